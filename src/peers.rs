@@ -281,15 +281,16 @@ impl Peers {
         self.index_of_life(peer).is_some()
     }
 
-    /// Whether this node vouches for what this life of `peer` says as an owner: it is in the view, and nobody may be taking
-    /// over from it who was told that it is gone.
+    /// Whether this node vouches for what this life of `peer` says as an owner: it is in the view, it knows the
+    /// voters, and no claimant may be taking over from it.
     pub fn vouches_for(&self, peer: &Peer) -> bool {
         let inner = self.inner.lock();
         let over = inner.passed_over.iter().any(|((owner, generation, _), at)| {
             (owner, *generation) == (&peer.node_id, peer.generation) && at.elapsed() < TAKEOVER_MAX
         });
+        let outdated = inner.view.outdated.contains(&peer.node_id);
         drop(inner);
-        !over && self.is_member(peer)
+        !over && !outdated && self.is_member(peer)
     }
 
     /// `claimant` is told that `owner`, as the table knows it, is gone.

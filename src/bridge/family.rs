@@ -7,15 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::find::HANDED_ON;
 use super::fork::pid;
+use super::starter::LEAVE_SLACK;
+use crate::clock::Clock;
 use crate::segment::Segment;
 use crate::segment::table::NodeState;
 
-/// How long a node may take to notice that nobody is left.
-const NOTICE_PATIENCE: Duration = Duration::from_millis(250);
+/// How long the last workers may take to end after their master.
+const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The processes of one start of the module.
 pub(super) struct Family {
@@ -107,12 +110,20 @@ extern "C" fn at_exit() {
     // SAFETY: the descriptor is the segment's, which is not used in this process any more; the process ends.
     unsafe { libc::close(family.segment.descriptors().alive.as_raw_fd()) };
     let begun = Instant::now();
-    while family.segment.has_node() && begun.elapsed() < family.leave_timeout {
-        let leaves = family.segment.table().state() == NodeState::Leaving;
-        // Others are there and keep it.
-        if !leaves && begun.elapsed() >= NOTICE_PATIENCE {
+    let segment = &family.segment;
+    // A node that was just forked has not taken the claim yet.
+    let is_starting = || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
+    while (segment.has_node() || is_starting()) && begun.elapsed() < family.leave_timeout + LEAVE_SLACK {
+        if begun.elapsed() >= WORKERS_TIMEOUT && has_processes(segment) && segment.table().state() != NodeState::Leaving
+        {
             return;
         }
         std::thread::sleep(Duration::from_millis(2));
     }
+}
+
+/// Whether a PHP process still holds the lifeline, and so keeps the node.
+fn has_processes(segment: &Segment) -> bool {
+    let mut lifeline = [PollFd::new(&segment.descriptors().hangup, PollFlags::empty())];
+    poll(&mut lifeline, Some(&Timespec::default())) == Ok(0)
 }

@@ -33,6 +33,9 @@ use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
 /// How long a flush of all owners may take, in deadlines of one operation.
 const FLUSH_PATIENCE: u32 = 20;
 
+/// Time between two looks at whether the node has joined.
+const JOIN_POLL: Duration = Duration::from_millis(2);
+
 thread_local! {
     static WINDOW: Cell<Window> = const { Cell::new(Window { stamp: 0, origin: 0 }) };
 }
@@ -59,7 +62,7 @@ pub(super) struct Open {
     pub(super) clustered: bool,
     sapi: Sapi,
     log: Option<LogSink>,
-    /// The segment has (or has had) a node, or needs none: it stays this process's.
+    /// The segment has (or has had) a node, or needs none: it stays this process's, and calls wait for no join.
     settled: AtomicBool,
     /// The host's segment, when it turned out later that there is one.
     successor: OnceLock<Box<Open>>,
@@ -114,20 +117,31 @@ impl Host {
         Ok(open)
     }
 
+    /// The segment for a call. The first calls of a host wait here until its node has joined.
     pub(super) fn open_host(&self) -> Result<&Open, Refusal> {
         let Ok(open) = self.current() else {
             tally::set_degraded(false);
             return Err(Refusal::Disabled);
         };
-        if open.settled.load(Ordering::Relaxed) { Ok(open) } else { Ok(self.settle(open)) }
+        if open.settled.load(Ordering::Relaxed) { Ok(open) } else { Ok(self.wait_for_join(open)) }
+    }
+
+    #[cold]
+    fn wait_for_join<'a>(&'a self, mut open: &'a Open) -> &'a Open {
+        loop {
+            open = self.settle(self.current().unwrap_or(open));
+            if open.store.clock().now_ms() >= open.segment.annex().join_until_ms.load(Ordering::Acquire) {
+                open.settled.store(open.segment.table().has_had_node(), Ordering::Relaxed);
+                return open;
+            }
+            std::thread::sleep(JOIN_POLL);
+        }
     }
 
     /// As long as this process's segment has never had a node, the host's node may be another segment's (two servers
     /// that start at once, say): then that one is the host's, and this process moves there.
-    #[cold]
-    fn settle<'a>(&'a self, open: &'a Open) -> &'a Open {
+    pub(super) fn settle<'a>(&'a self, open: &'a Open) -> &'a Open {
         let Some(starter) = open.starter.as_ref().filter(|_| !open.segment.table().has_had_node()) else {
-            open.settled.store(true, Ordering::Relaxed);
             return open;
         };
         let now = open.store.clock().now_ms();
@@ -184,7 +198,7 @@ impl Host {
             open.enter();
         }
         if !open.sapi.is_cli() {
-            let open = self.open_host().unwrap_or(open);
+            let open = self.settle(open);
             // Also while the lease holds: it outlives a node that is killed by a second.
             open.ensure_node(open.store.clock().now_ms());
         }

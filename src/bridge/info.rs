@@ -80,8 +80,8 @@ impl Host {
 
     /// A script asks for the host's state: as good a first use as any.
     pub fn touch(&self) {
-        if let Ok(open) = self.open_host() {
-            open.speaks();
+        if let Ok(open) = self.current() {
+            self.settle(open).speaks();
         }
     }
 

@@ -113,19 +113,16 @@ fn close_range(first: u32, last: u32) {
     }
 }
 
-/// Signals do what they do by default, and none is blocked; a broken pipe is an error of the write.
+/// Signals do what they do by default; a broken pipe is an error of the write. Those that end the node stay blocked, so that
+/// it leaves in order however early they come.
 fn drop_signals() {
     for signal in 1..=libc::SIGRTMAX() {
         let action = if signal == libc::SIGPIPE { libc::SIG_IGN } else { libc::SIG_DFL };
         // SAFETY: replaces handlers of PHP's; the two that cannot be changed, and those of the C library, refuse.
         unsafe { libc::signal(signal, action) };
     }
-    // SAFETY: the set is filled before it is read.
-    unsafe {
-        let mut none = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
-        libc::sigemptyset(none.as_mut_ptr());
-        libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
-    }
+    // SAFETY: reads one valid set.
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &crate::node::stop_signals(), std::ptr::null_mut()) };
 }
 
 /// Gives back memory that PHP shares between its processes (opcache's, APCu's, the server's scoreboard): after a

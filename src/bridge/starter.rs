@@ -26,7 +26,7 @@ const LOOK_EVERY_MS: u64 = 100;
 const START_PAUSE_MS: u64 = 500;
 
 /// How much longer than `leave_timeout_ms` the end of PHP may take.
-const LEAVE_SLACK: Duration = Duration::from_millis(500);
+pub(super) const LEAVE_SLACK: Duration = Duration::from_millis(500);
 
 /// The node, where this process runs it.
 pub(super) struct Starter {
@@ -117,6 +117,11 @@ impl Starter {
     /// Starts the node.
     pub(super) fn start(&self, now_ms: u64) {
         let table = self.segment.table();
+        if !table.has_had_node() {
+            let until_ms = now_ms + self.config.join_wait_ms;
+            let _ =
+                self.segment.annex().join_until_ms.compare_exchange(0, until_ms, Ordering::AcqRel, Ordering::Relaxed);
+        }
         if table.is_retired() || self.segment.is_damaged() || !table.may_start(now_ms, START_PAUSE_MS) {
             return;
         }
@@ -141,6 +146,7 @@ impl Starter {
             let _here = self.log.install();
             tracing::error!("{reason}");
             self.segment.table().reason.set(&reason);
+            self.segment.annex().end_join_wait();
         }
     }
 

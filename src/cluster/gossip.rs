@@ -18,6 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
 use super::sighting::{Phase, Snapshot};
 use super::transport::{GossipStats, bind, prepare};
+use super::vote::Vote;
 use crate::config::HostPort;
 use crate::error::SetupError;
 use crate::seal::Seals;
@@ -70,6 +71,7 @@ pub struct GossipConfig {
 enum Command {
     Phase(Phase, oneshot::Sender<()>),
     Number(String, u64, oneshot::Sender<()>),
+    Vote(Vote),
     Shutdown {
         rounds: u32,
     },
@@ -118,7 +120,7 @@ impl Gossip {
         let (publish, snapshots) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
-            words: Words { phase: Phase::Joining, numbers: BTreeMap::new() },
+            words: Words { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
             life_id: cfg.generation,
             cfg,
             socket,
@@ -169,6 +171,11 @@ impl Gossip {
         }
     }
 
+    /// Publishes a vote and tells all live nodes at once.
+    pub fn set_vote(&self, vote: Vote) {
+        let _ = self.commands.send(Command::Vote(vote));
+    }
+
     /// Tells the last phase to all live nodes, goes on for `rounds` intervals and ends. The port is free afterwards.
     pub async fn shutdown(mut self, rounds: u32) {
         let _ = self.commands.send(Command::Shutdown { rounds });
@@ -192,6 +199,7 @@ impl Drop for Gossip {
 struct Words {
     phase: Phase,
     numbers: BTreeMap<String, u64>,
+    vote: Vote,
 }
 
 struct Supervisor {
@@ -278,6 +286,7 @@ impl Supervisor {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ended = Box::pin(life.ended());
         let mut changes = life.changes().await;
+        let votes = life.votes().await;
         loop {
             tokio::select! {
                 reason = &mut ended => return End::Died(reason),
@@ -297,6 +306,7 @@ impl Supervisor {
                     self.greet_seeds(&life);
                 }
                 Ok(()) = changes.changed() => self.refresh(&life).await,
+                () = votes.notified() => self.refresh(&life).await,
             }
         }
     }
@@ -310,6 +320,13 @@ impl Supervisor {
                     self.greet_all(life);
                 }
                 let _ = done.send(());
+            }
+            Command::Vote(vote) => {
+                if let Some(life) = life {
+                    life.publish_vote(&vote).await;
+                    self.greet_all(life);
+                }
+                self.words.vote = vote;
             }
             Command::Number(name, value, done) => {
                 let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();

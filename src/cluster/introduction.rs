@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use super::sighting::{Phase, Sighting};
+use super::vote::Vote;
 
 /// A [`Phase`].
 pub(super) const PHASE: &str = "phase";
@@ -15,6 +17,8 @@ pub(super) const ORIGIN: &str = "origin";
 pub(super) const PROTOCOL: &str = "protocol";
 /// The boot time in nanoseconds.
 pub(super) const GENERATION: &str = "generation";
+/// A [`Vote`].
+pub(super) const VOTE: &str = "vote";
 /// Before the name of a number.
 pub(super) const NUMBER: &str = "n.";
 pub(super) const CLIENT: &str = "client";
@@ -29,13 +33,14 @@ pub fn introduced<'a>(
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<Sighting> {
     let (mut generation, mut phase, mut client, mut origin, mut protocol) = (None, None, None, None, None);
-    let mut numbers = BTreeMap::new();
+    let (mut numbers, mut vote) = (BTreeMap::new(), None);
     for (name, value) in values {
         match name {
             PHASE => phase = Phase::parse(value),
             ROLE => client = Some(value == CLIENT),
             ORIGIN => origin = u64::from_str_radix(value, 16).ok(),
             PROTOCOL => protocol = value.parse().ok(),
+            VOTE => vote = Vote::parse(value).map(Arc::new),
             GENERATION => generation = value.parse().ok(),
             _ => {
                 if let (Some(name), Ok(value)) = (name.strip_prefix(NUMBER), value.parse()) {
@@ -54,5 +59,6 @@ pub fn introduced<'a>(
         protocol: protocol?,
         live,
         numbers,
+        vote,
     })
 }

@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::election::{Election, ON_ITS_WAY_MS};
 use super::quorum::Voters;
 use super::sighting::{Phase, Sighting, Snapshot};
 use crate::config::testing_number;
 
-/// A member that is gone is remembered this long, for the quorum, after it was last alive.
+mod voters;
+
+/// A member that is gone is remembered this long after it was last alive.
 pub const REMEMBER_MS: u64 = 10 * 60 * 1000;
 
 /// [`REMEMBER_MS`], unless a test has to see what happens afterwards.
@@ -70,10 +73,14 @@ pub struct View {
     pub members: Vec<Member>,
     /// Who counts for the quorum, in the view or not.
     pub voters: Voters,
+    /// Members that do not know this node's latest voter set. This node does not vouch for them.
+    pub outdated: BTreeSet<String>,
+    /// See [`View::misses_anyone`].
+    anyone_away: bool,
     /// Another node that may own slots (for a member also: a client that has joined) has been seen alive since the start,
     /// or there is nobody to join.
     pub joined: bool,
-    /// This side may speak for the cluster: joined, and more than half of the settled members are alive here, or
+    /// This side may speak for the cluster: joined, and more than half of the voters are alive here, or
     /// exactly half with the lowest node id among them.
     pub quorum: bool,
     /// Why this node must not take part: another node has its id and was there first.
@@ -101,7 +108,7 @@ impl View {
 
     /// Whether a settled member is away, which may come back.
     pub fn misses_anyone(&self) -> bool {
-        self.voters.any(|node_id| self.member(node_id).is_none())
+        self.anyone_away
     }
 
     /// The member with this node id.
@@ -123,9 +130,6 @@ pub struct Suspect {
     /// The origin it is known by: a ping succeeds only if the answer carries it.
     pub origin: u64,
 }
-
-/// What a quorum that has just lost a member has agreed on is with the others within this.
-const ON_ITS_WAY_MS: u64 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
@@ -188,6 +192,7 @@ pub struct Membership {
     remember_ms: u64,
     /// As of when this node has all that the members own; `None`: it lacks something.
     in_sync_ms: Option<u64>,
+    election: Election,
 }
 
 impl Membership {
@@ -203,6 +208,7 @@ impl Membership {
             view: None,
             remember_ms: remember_ms(),
             in_sync_ms: None,
+            election: Election::default(),
         }
     }
 
@@ -373,7 +379,8 @@ impl Membership {
         let voters = self.voters(now_ms);
         let majority = voters.is_quorum(|node_id| members.iter().any(|member| member.node_id == node_id));
         let quorum = self.joined && refused.is_none() && majority;
-        let mut view = View { epoch: 1, members, voters, joined: self.joined, quorum, refused };
+        let (outdated, anyone_away) = (self.outdated(), self.anyone_away(now_ms));
+        let mut view = View { epoch: 1, members, voters, outdated, anyone_away, joined: self.joined, quorum, refused };
         if let Some(last) = &self.view {
             view.epoch = last.epoch + u64::from(!same(last, &view));
         }
@@ -390,15 +397,6 @@ impl Membership {
                 self.me.node_id, namesake.sighting.address
             )
         })
-    }
-
-    /// The members that count for the quorum.
-    fn voters(&self, now_ms: u64) -> Voters {
-        let mine = (self.phase == Phase::Ready && !self.me.client).then_some(&self.me.node_id);
-        let remembered =
-            |known: &&Known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
-        let others = self.known.values().filter(|known| known.settled).filter(remembered);
-        others.map(|known| &known.sighting.node_id).chain(mine).cloned().collect()
     }
 }
 
@@ -433,6 +431,7 @@ fn member(known: &Known) -> Member {
 fn same(a: &View, b: &View) -> bool {
     let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
     (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
+        && (&a.outdated, a.anyone_away) == (&b.outdated, b.anyone_away)
         && a.members.len() == b.members.len()
         && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
 }

@@ -3,6 +3,7 @@
 //! [`gossip`] runs chitchat over UDP and reports what it sees as a [`Snapshot`]; [`membership`] turns snapshots and
 //! the results of TCP pings into the [`View`] that placement and quorum are computed from. The latter is pure.
 
+mod election;
 pub mod gossip;
 mod introduction;
 pub mod membership;
@@ -11,6 +12,7 @@ mod seeds;
 mod sighting;
 mod transport;
 mod voice;
+mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
 pub use introduction::introduced;
@@ -20,3 +22,4 @@ pub use seeds::names_others;
 pub use sighting::{Phase, Sighting, Snapshot};
 pub use transport::{GossipStats, bind, is_message};
 pub use voice::Voice;
+pub use vote::Vote;

@@ -2,37 +2,61 @@
 
 use std::collections::BTreeSet;
 
-/// Node ids of the settled members; whether they are in the view or not.
+/// The node ids that count, in the view or not. While the voter set changes there are several sets, and a quorum is one of
+/// each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Voters(BTreeSet<String>);
+pub struct Voters(Vec<BTreeSet<String>>);
 
 impl FromIterator<String> for Voters {
     fn from_iter<I: IntoIterator<Item = String>>(node_ids: I) -> Self {
-        Self(node_ids.into_iter().collect())
+        Self(vec![node_ids.into_iter().collect()])
     }
 }
 
 impl Voters {
+    /// A quorum is needed of each of these sets.
+    pub(super) fn joint(sets: Vec<BTreeSet<String>>) -> Self {
+        Self(sets)
+    }
+
+    /// Of two voters, one that is alone in the view is a quorum.
+    pub(super) fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
+        for set in self.0.iter_mut().filter(|set| set.len() == 2 && set.iter().any(|node_id| is_present(node_id))) {
+            set.retain(|node_id| is_present(node_id));
+        }
+        self
+    }
+
     /// The largest value that a quorum has reached: more than half of the voters, or half of them with the lowest node id
     /// among them. `None`: no quorum has any.
     pub fn reached<T: Ord + Copy>(&self, by: impl Fn(&str) -> Option<T>) -> Option<T> {
-        let mut values: Vec<Option<T>> = self.0.iter().map(|node_id| by(node_id)).collect();
-        let lowest = values.first().copied().flatten();
-        values.sort_unstable_by(|a, b| b.cmp(a));
-        let half = values.len() / 2;
-        let by_more = values.get(half).copied().flatten();
-        let by_half = (values.len() == 2 * half && half > 0).then(|| values[half - 1].min(lowest)).flatten();
-        by_more.max(by_half)
+        let in_set = |set: &BTreeSet<String>| {
+            let mut values: Vec<Option<T>> = set.iter().map(|node_id| by(node_id)).collect();
+            let lowest = values.first().copied().flatten();
+            values.sort_unstable_by(|a, b| b.cmp(a));
+            let half = values.len() / 2;
+            let by_more = values.get(half).copied().flatten();
+            let by_half = (values.len() == 2 * half && half > 0).then(|| values[half - 1].min(lowest)).flatten();
+            by_more.max(by_half)
+        };
+        self.0.iter().map(in_set).min().flatten()
     }
 
     /// Whether `pick` picks any of them.
     pub fn any(&self, pick: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().any(|node_id| pick(node_id))
+        self.0.iter().flatten().any(|node_id| pick(node_id))
+    }
+
+    /// Whether this node id is in every set.
+    pub fn has(&self, node_id: &str) -> bool {
+        self.0.iter().all(|set| set.contains(node_id))
     }
 
     /// All but this one.
     pub fn without(&self, node_id: &str) -> Self {
-        self.0.iter().filter(|other| *other != node_id).cloned().collect()
+        let mut sets = self.0.clone();
+        sets.retain_mut(|set| !(set.remove(node_id) && set.is_empty()));
+        Self(sets)
     }
 
     /// Whether those that `pick` picks are a quorum.

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::vote::Vote;
 
 /// How far a node is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -59,6 +62,8 @@ pub struct Sighting {
     pub live: bool,
     /// The small numbers it publishes, by name.
     pub numbers: BTreeMap<String, u64>,
+    /// Its voter set; `None`: its release has none.
+    pub vote: Option<Arc<Vote>>,
 }
 
 /// All that gossip knows at one moment.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use super::{Gossip, Phase, Snapshot};
+use super::{Gossip, Phase, Snapshot, Vote};
 
 /// Says how this node is, and shows what is heard of the others.
 #[async_trait]
@@ -18,6 +18,9 @@ pub trait Voice: Send + Sync {
 
     /// Publishes a number under a name. Returns when it is on its way.
     async fn set_number(&self, name: &str, value: u64);
+
+    /// Publishes this node's vote and tells all live nodes at once.
+    fn set_vote(&self, vote: Vote);
 }
 
 #[async_trait]
@@ -32,5 +35,9 @@ impl Voice for Gossip {
 
     async fn set_number(&self, name: &str, value: u64) {
         Gossip::set_number(self, name, value).await;
+    }
+
+    fn set_vote(&self, vote: Vote) {
+        Gossip::set_vote(self, vote);
     }
 }

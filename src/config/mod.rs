@@ -124,6 +124,10 @@ pub struct Config {
     pub socket: SocketName,
     /// `ephpm_kv.leave_timeout_ms`
     pub leave_timeout_ms: u64,
+    /// `ephpm_kv.join_wait_ms`: how long after the start of its first node a host's calls wait for the cluster.
+    pub join_wait_ms: u64,
+    /// `ephpm_kv.two_host_failover`
+    pub two_host_failover: bool,
     /// `ephpm_kv.namespace`
     pub namespace: String,
     /// `ephpm_kv.session_lock_ttl`, in seconds; 0: sessions are not locked.
@@ -164,6 +168,8 @@ impl Default for Config {
             sweep_interval_s: 10,
             socket: SocketName::Auto,
             leave_timeout_ms: 2000,
+            join_wait_ms: 2000,
+            two_host_failover: false,
             namespace: String::new(),
             session_lock_ttl_s: 30,
             session_lock_wait_s: 10,

@@ -102,7 +102,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 }
 
 /// All settings but the two secrets, which [`all`] adds.
-static PLAIN: [Setting; 24] = settings! { "ephpm_kv.":
+static PLAIN: [Setting; 26] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory", "64M", "size of the host segment", "4M to 64G",
@@ -113,6 +113,10 @@ static PLAIN: [Setting; 24] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.advertise, optional(value, parse::dialable));
     "join", "", "seed nodes, comma separated", "host:port,host:port... or empty",
         |draft, value| put(&mut draft.config.join, parse::seeds(value));
+    "join_wait_ms", "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
+        |draft, value| put(&mut draft.config.join_wait_ms, parse::integer(value, 0..=60_000));
+    "two_host_failover", "0", "whether each of two hosts takes over when the other is silent, also over a cut link", "1 or 0",
+        |draft, value| put(&mut draft.config.two_host_failover, parse::switch(value));
     "node_id", "", "stable identity of this host; empty for host name and port",
         "1 to 64 printable ASCII characters without spaces, or empty",
         |draft, value| {

@@ -87,6 +87,8 @@ impl Ownership {
         if !able || voice.spoke && !held {
             voice.fall_silent();
         }
+        // A node without slots has nothing to ask.
+        voice.confirmed = voice.confirmed || able && !voice.asking && !self.holds_any();
         if able && voice.confirmed {
             voice.spoke = true;
         } else if able && !voice.asking {

@@ -249,7 +249,18 @@ mod tests {
         let origin = u64::from(node_id.as_bytes()[0]);
         let address = ([127, 0, 0, 1], origin as u16).into();
         let (node_id, numbers) = (node_id.to_string(), Default::default());
-        Sighting { node_id, generation: 1, address, phase, client: false, origin, protocol: 1, live: true, numbers }
+        Sighting {
+            node_id,
+            generation: 1,
+            address,
+            phase,
+            client: false,
+            origin,
+            protocol: 1,
+            live: true,
+            numbers,
+            vote: None,
+        }
     }
 
     /// This node is "b".

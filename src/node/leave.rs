@@ -43,6 +43,20 @@ fn nobody_will_come(node: &Node, apart: bool) -> bool {
 /// Hands slots and shares over, tells the cluster, and waits until it knows. That it has gone it says only if others know
 /// all that it would be asked after: then what they know nothing of was not applied.
 pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
+    hand_over(node, gossip, deadline).await;
+    while vote_is_needed(node) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Whether the members that stay have a quorum only with leavers, until they have removed these from the voters.
+fn vote_is_needed(node: &Node) -> bool {
+    let view = node.peers.view();
+    let stays = |node_id: &str| view.member(node_id).is_some_and(|member| !member.phase.leaves());
+    view.quorum && view.voters.any(|voter| view.is_me(voter)) && has_heirs(node) && !view.voters.is_quorum(stays)
+}
+
+async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
     let table = node.segment.table();
     tracing::info!("leaving the cluster");
     let mut apart = false;

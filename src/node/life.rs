@@ -16,8 +16,8 @@ use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
 use super::{Home, Job, Place, Start, timers};
 use crate::cluster::{self, Gossip, GossipConfig, Me, names_others};
-use crate::config::Config;
 use crate::config::secret::SecretKey;
+use crate::config::{Config, HostPort};
 use crate::dataplane::link::TcpDialer;
 use crate::dataplane::{Limits, is_served, server};
 use crate::error::SetupError;
@@ -52,7 +52,7 @@ struct Ports {
 
 /// Lives until its orders are to stop.
 pub(super) async fn live(start: Start) {
-    let Start { config, mut place, mut client, mut node_id, guest_id, segment, home, stamp, .. } = start;
+    let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, home, stamp, .. } = start;
     let own_process = matches!(home, Home::Process);
     let begun = Instant::now();
     let mut orders = match Orders::new(home, &segment, &config, stamp) {
@@ -94,6 +94,7 @@ pub(super) async fn live(start: Start) {
                     tracing::error!("{reason}");
                 }
                 segment.table().set_state(NodeState::Alone, &reason);
+                segment.annex().end_join_wait();
                 if wait_alone(&mut orders, BIND_RETRY).await {
                     return;
                 }
@@ -122,13 +123,20 @@ pub(super) async fn live(start: Start) {
     let secrets = segment.table().keyring_version();
     let seals = seals_of(&segment, config.secret);
     let dialer = Arc::new(TcpDialer { hello: hello.clone(), seals: seals.clone(), limits });
+    if place != Place::Host {
+        config.join.extend(host_seed(&config));
+    }
     let others = names_others(&config.join, ports.listen, address);
+    if client && !others {
+        segment.annex().end_join_wait();
+    }
     let (node, news) = Node::over(config, store, me, dialer, others);
     let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
         Ok(gossip) => Arc::new(gossip),
         Err(error) => {
             tracing::error!("{error}");
             segment.table().set_state(NodeState::Alone, &error.to_string());
+            segment.annex().end_join_wait();
             while !wait_alone(&mut orders, Duration::from_secs(3_600)).await {}
             return;
         }
@@ -158,6 +166,12 @@ pub(super) async fn live(start: Start) {
     }
     let _ = stop_serving.send(true);
     tracing::info!("left the cluster");
+}
+
+/// The host's own node as a seed, if it may be running: `ephpm_kv.join` need not name it.
+fn host_seed(config: &Config) -> Option<HostPort> {
+    let address = config.advertise.filter(|_| host_address(config).is_none_or(|socket| is_served(&socket)))?;
+    Some(HostPort { host: address.ip().to_string(), port: address.port() }).filter(|seed| !config.join.contains(seed))
 }
 
 /// Takes jobs until told to stop; returns the time to leave in.

@@ -11,6 +11,7 @@ mod parts;
 mod serve;
 #[cfg(test)]
 mod simulation;
+mod status;
 mod timers;
 
 use std::os::fd::{AsRawFd, RawFd};
@@ -32,6 +33,7 @@ use crate::wire::message::Call;
 pub use life::{seals_of, settings_of};
 pub use log::LogSink;
 pub use meet::{calls_address, host_address};
+pub use orders::stop_signals;
 
 /// How long another process may hold the claim that runs no node, in milliseconds.
 const CLAIM_PATIENCE_MS: u64 = 10;

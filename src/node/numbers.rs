@@ -1,7 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use super::parts::Node;
-use crate::cluster::{Sighting, Snapshot, View, Voice};
+use crate::cluster::{Sighting, Snapshot, View, Voice, Vote};
 
 /// Time between two positions that this node publishes, in milliseconds.
 const TELL_POSITION_MS: u64 = 1_000;
@@ -33,6 +33,7 @@ pub(super) struct Told {
     minority: bool,
     misses: bool,
     at_ms: u64,
+    vote: Vote,
 }
 
 impl Told {
@@ -54,6 +55,18 @@ impl Told {
             (self.position, self.at_ms) = (position, now);
             gossip.set_number(POSITION, position).await;
         }
+    }
+
+    /// Publishes this node's vote if it has changed. The view that follows from the vote must be in force.
+    pub(super) fn tell_vote(&mut self, gossip: &dyn Voice, vote: Vote) {
+        if vote == self.vote {
+            return;
+        }
+        if vote.number != 0 && vote.rank() != self.vote.rank() {
+            tracing::info!(number = vote.number, voters = ?vote.voters, "new voter set");
+        }
+        gossip.set_vote(vote.clone());
+        self.vote = vote;
     }
 }
 

@@ -161,18 +161,23 @@ impl Process {
     }
 }
 
-/// The signals that end the node's process, as a descriptor: a handler would need state that outlives forks.
-fn signals() -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: the set is filled before it is read; the process is the node's, so its mask is, too.
-    let descriptor = unsafe {
+/// The signals that end the node's process. They are blocked from its fork on.
+pub fn stop_signals() -> libc::sigset_t {
+    // SAFETY: the set is filled before it is read.
+    unsafe {
         let mut set = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
         libc::sigemptyset(set.as_mut_ptr());
         for signal in [libc::SIGTERM, libc::SIGQUIT, libc::SIGINT] {
             libc::sigaddset(set.as_mut_ptr(), signal);
         }
-        libc::pthread_sigmask(libc::SIG_BLOCK, set.as_ptr(), std::ptr::null_mut());
-        libc::signalfd(-1, set.as_ptr(), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK)
-    };
+        set.assume_init()
+    }
+}
+
+/// The same as a descriptor: a handler would need state that outlives forks.
+fn signals() -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: reads one valid set.
+    let descriptor = unsafe { libc::signalfd(-1, &stop_signals(), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK) };
     if descriptor < 0 {
         return Err(io::Error::last_os_error());
     }

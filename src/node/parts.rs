@@ -1,5 +1,6 @@
 //! What a running node consists of.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub(super) struct Node {
     pub(super) homeward: Arc<Homeward>,
     pub(super) ownership: Arc<Ownership>,
     pub(super) membership: Mutex<Membership>,
+    /// Owners, with their generation, that have answered a call under their lease while this node joined.
+    pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
     /// The node hands over what it has.
     pub(super) leaving: watch::Sender<bool>,
     /// The node takes no more calls.
@@ -52,6 +55,7 @@ impl Node {
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
         let segment = store.segment().clone();
         let mut membership = Membership::new(me, seeds_others);
+        membership.set_failover(config.two_host_failover);
         let view = membership.view(store.clock().now_ms());
         let (events, news) = mpsc::unbounded_channel();
         let peers = Arc::new(Peers::new(segment.clone(), dialer, view.clone(), events));
@@ -73,6 +77,7 @@ impl Node {
             homeward,
             ownership,
             membership: Mutex::new(membership),
+            answering: Mutex::default(),
             leaving: watch::channel(false).0,
             closing: AtomicBool::new(false),
             config,

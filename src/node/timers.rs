@@ -13,14 +13,12 @@ use tokio::time::MissedTickBehavior;
 use super::absence::{self, Absence};
 use super::numbers::{Told, hear_numbers, is_apart, is_in_minority};
 use super::parts::Node;
-use crate::cluster::{Member, Phase, View, Voice};
+use super::status::{awaited, hears_quorum, in_sync_as_of, is_calm, may_lease_until, publish, ready_others};
+use crate::cluster::{Phase, View, Voice};
 use crate::config::Config;
-use crate::handoff::slots::LEASE_MS;
 use crate::peers::{NoAnswer, PeerEvent};
 use crate::placement;
-use crate::replicator::Synced;
-use crate::segment::table::{NodeState, Owner, SLOTS};
-use crate::wire::hello::{protocol, speaks_with};
+use crate::segment::table::{NodeState, Owner};
 use crate::wire::message::Request;
 
 /// Deadline of the ping that confirms or refutes a death.
@@ -31,9 +29,6 @@ const SILENCE_TO_PING: Duration = Duration::from_millis(250);
 
 /// How long seeds may be silent before a line says so, in milliseconds.
 const SILENCE_TO_WARN_MS: u64 = 2_000;
-
-/// How long a node that has become a member waits for slots to move before it calls itself ready, in milliseconds.
-const MOVES_PATIENCE_MS: u64 = 2_000;
 
 /// Time between two looks for members that were given up, in milliseconds.
 const LOOK_FOR_LOST_MS: u64 = 1_000;
@@ -90,6 +85,7 @@ pub(super) fn start(
         tokio::spawn(follow_membership(node.clone(), gossip)),
         tokio::spawn(replicate(node.clone())),
         tokio::spawn(keep_slots(node.clone())),
+        tokio::spawn(serve_processes(node.clone())),
         tokio::spawn(housekeep(node.clone())),
         tokio::spawn(ping_members(node.clone())),
         tokio::spawn(node.replicator.clone().compare_forever(node.config.small_value_max)),
@@ -145,9 +141,16 @@ async fn keep_slots(node: Arc<Node>) {
             node.ownership.tick().await;
         }
         node.homeward.retry();
-        if !node.closing.load(Ordering::Relaxed) {
-            node.read_mail();
-        }
+    }
+}
+
+/// Reads what PHP processes have left, and frees the locks of those that have ended. A takeover must not delay this.
+async fn serve_processes(node: Arc<Node>) {
+    let mut tick = every(Duration::from_millis(BEAT_MS));
+    while !node.closing.load(Ordering::Relaxed) {
+        node.read_mail();
+        node.router.release_locks();
+        tick.tick().await;
     }
 }
 
@@ -159,7 +162,7 @@ async fn housekeep(node: Arc<Node>) {
     loop {
         tick.tick().await;
         round += 1;
-        node.router.release_locks();
+
         let entries = node.store.stats().entries;
         // Twice the average, so that a round ends within the interval while entries come and go.
         node.store.sweep(SWEEP_STEP_MIN.max((2 * entries / steps) as usize));
@@ -237,16 +240,24 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
         }
         let now = node.now_ms();
         let snapshot = snapshots.borrow_and_update().clone();
-        let (mut view, suspects, anyone_away) = {
+        let (mut view, suspects, vote) = {
             let in_sync = in_sync_as_of(&node, now);
             let mut membership = node.membership.lock();
             membership.set_in_sync(in_sync);
             membership.observe(&snapshot, now);
+            if node.config.two_host_failover
+                && node.config.join.len() <= 2
+                && !before.me().client
+                && now - started >= tempo.founding_ms
+            {
+                membership.start_alone();
+            }
+            membership.elect(&|| is_calm(&node, now), now);
             let suspects = membership.suspects();
-            (membership.view(now), suspects, membership.anyone_away(now))
+            (membership.view(now), suspects, membership.vote().clone())
         };
         let table = node.segment.table();
-        let anyone_away = anyone_away || node.peers.misses_anyone() || node.replicator.is_anyone_behind();
+        let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_anyone_behind();
         table.tombstone_grace_ms.store(absence.grace_ms(anyone_away, now), Ordering::Relaxed);
         let since_boot_ms = node.store.clock().since_boot_ms();
         let strangers = absence.look(table, &view, since_boot_ms);
@@ -283,6 +294,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
             before = view.clone();
             node.peers.changed.notify_waiters();
         }
+        told.tell_vote(gossip.as_ref(), vote);
         if *node.leaving.borrow() {
             // Until its slots have moved it speaks for them; one that never spoke for the cluster does not begin to.
             if !node.closing.load(Ordering::Relaxed) && view.quorum && node.segment.table().lease_holds(now) {
@@ -339,41 +351,6 @@ fn names(view: &View) -> Vec<(&str, u64)> {
     owners.map(|member| (member.node_id.as_str(), member.generation)).collect()
 }
 
-/// Names the members that a joining node waits for.
-fn behind(node: &Node, view: &View) -> String {
-    let no_room = |member: &&Member| node.replicator.synced(&member.node_id, member.generation) == Synced::NoRoom;
-    if let Some(member) = awaited(node, view).find(no_room) {
-        return format!(": no room for what {} owns, raise ephpm_kv.memory", member.node_id);
-    }
-    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.node_id.as_str()).collect();
-    if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
-}
-
-/// The ready members whose entries this node does not have yet, or that it cannot call.
-fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
-    let lacks = |member: &&Member| {
-        node.replicator.synced(&member.node_id, member.generation) != Synced::Yes
-            || !node.peers.is_reachable(&member.node_id)
-    };
-    ready_others(view).filter(lacks)
-}
-
-/// The other members that may own slots and do not leave.
-fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
-    view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.client)
-}
-
-/// As of when this node has what all ready members own; `None`: it lacks something.
-fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
-    let view = node.peers.view();
-    if awaited(node, &view).next().is_some() {
-        return None;
-    }
-    let mut answered_ago = ready_others(&view).map(|member| node.peers.answered_ago(&member.node_id));
-    let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
-    Some(now.saturating_sub(longest.as_millis() as u64))
-}
-
 /// A joining node is ready once it has met the cluster and holds what the ready members own. Where there is no cluster
 /// yet, whoever founds it gives silent seeds some time: they may be founding one themselves, with others.
 fn may_be_ready(node: &Node, view: &View, seeds_silent: bool, settled_for_ms: u64) -> bool {
@@ -387,81 +364,4 @@ fn may_be_ready(node: &Node, view: &View, seeds_silent: bool, settled_for_ms: u6
 /// smaller side, which the other side has not heard of. It counts there, as a joining node, and becomes ready afterwards.
 fn is_let_in(view: &View, is_in_minority: impl Fn(&str) -> bool) -> bool {
     view.me().client || ready_others(view).next().is_none() || ready_others(view).any(|m| !is_in_minority(&m.node_id))
-}
-
-/// Why answers are degraded when a live member speaks no protocol that this node does: it may own what we ask for.
-fn foreign(view: &View) -> Option<String> {
-    let others = view.members.iter().filter(|member| !member.is_me && !member.client && !member.phase.leaves());
-    let mut foreign = others.filter(|member| !speaks_with(member.protocol));
-    foreign.next().map(|member| {
-        let (node_id, theirs, ours) = (&member.node_id, member.protocol, protocol());
-        format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
-    })
-}
-
-/// Until when this host may speak for the cluster: as long after a quorum was there to answer as others wait before they
-/// take over from one that is gone. So one that the others do not hear stops in time, whatever it hears of them.
-fn may_lease_until(node: &Node, now: u64) -> u64 {
-    node.peers.quorum_answered_ago().map_or(0, |ago| now.saturating_sub(ago.as_millis() as u64) + LEASE_MS)
-}
-
-/// Whether a quorum of the members is in the view and has answered lately.
-fn hears_quorum(node: &Node, view: &View, now: u64) -> bool {
-    view.quorum && may_lease_until(node, now) > now
-}
-
-/// Publishes the state and renews the lease; whether this host is with its cluster.
-fn publish(node: &Node, view: &View, let_in: bool, now: u64, member_for_ms: u64) -> bool {
-    let table = node.segment.table();
-    // Ready for callers once every slot has an owner to send them to, and the moves that this node's joining caused
-    // are done (or take too long). From then on every slot always has an owner.
-    let member = view.me().phase == Phase::Ready;
-    let owned = || (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Nobody);
-    let moved = || node.ownership.is_settled() || member_for_ms >= MOVES_PATIENCE_MS;
-    let settled = member && (table.state() == NodeState::Ready || (owned() && moved()));
-    let held = table.lease_holds(now);
-    let lease_until = may_lease_until(node, now);
-    let heard = hears_quorum(node, view, now);
-    let able = view.refused.is_none() && settled && view.joined && heard;
-    let speaks = node.ownership.may_speak(able, held);
-    // A node that could speak for the cluster is ready once it does.
-    let ready = settled && (table.state() == NodeState::Ready || speaks || !view.quorum);
-    let foreign = foreign(view);
-    let (state, reason) = match (&view.refused, ready) {
-        (Some(why), _) => (NodeState::Alone, why.clone()),
-        (None, false) if !view.joined => {
-            (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())
-        }
-        (None, false) if foreign.is_some() => (NodeState::Joining, foreign.clone().unwrap_or_default()),
-        (None, false) if !let_in => {
-            (NodeState::Joining, "less than half of the members can be seen: joining when more are back".to_string())
-        }
-        (None, false) => (NodeState::Joining, format!("catching up with the cluster{}", behind(node, view))),
-        (None, true) if !heard => {
-            (NodeState::Ready, "less than half of the members can be seen; answers are degraded".to_string())
-        }
-        (None, true) if foreign.is_some() => (NodeState::Ready, foreign.clone().unwrap_or_default()),
-        (None, true) if !speaks => {
-            (NodeState::Ready, "asking the members who owns what; answers are degraded until then".to_string())
-        }
-        (None, true) => (NodeState::Ready, String::new()),
-    };
-    let lease = if speaks && foreign.is_none() { lease_until } else { 0 };
-    table.lease_until_ms.store(lease, Ordering::Release);
-    if table.state() != state || table.reason.get() != reason {
-        match state {
-            NodeState::Ready if reason.is_empty() => tracing::info!("ready"),
-            NodeState::Joining => tracing::info!("{reason}"),
-            NodeState::Ready if able => tracing::info!("{reason}"),
-            _ => tracing::warn!("{reason}"),
-        }
-        table.set_state(state, &reason);
-    }
-    node.replicator.publish_complete();
-    table.set_heard(lease != 0);
-    if lease != 0 && !held {
-        // What was changed without an owner is settled, or replayed, now.
-        node.store.rescan_dirty();
-    }
-    able
 }

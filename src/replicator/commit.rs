@@ -67,13 +67,25 @@ impl Replicator {
                 if end.is_none() && self.commits.made.load(Ordering::Acquire) >= pass {
                     end = Some(self.position());
                 }
-                if end.is_some_and(|end| self.is_safe(key, begun, end)) {
+                if end.is_some_and(|end| self.is_safe(key, begun, end) && self.has_second_copy(begun, end)) {
                     return;
                 }
                 acked.await;
             }
         };
         tokio::time::timeout_at(Instant::now() + timeout, done).await.is_ok()
+            || end.is_some_and(|end| self.is_safe(key, begun, end))
+    }
+
+    /// One of two hosts is a quorum alone, but the other goes on from its own copy when this one dies. So a commit waits for
+    /// that copy while the other host takes calls.
+    fn has_second_copy(&self, begun: u64, end: u64) -> bool {
+        let view = self.peers.view();
+        if !view.voters.is_quorum(|node_id| view.is_me(node_id)) {
+            return true;
+        }
+        let lacks = |node_id: &str| self.inner.lock().receivers.get(node_id).is_some_and(|it| !it.has_all(begun, end));
+        !view.voters.any(|node_id| self.peers.is_reachable(node_id) && lacks(node_id))
     }
 
     /// Whether enough members have all batches after position `begun` up to `end`.

@@ -1,5 +1,6 @@
 //! The host segment: the memory that all PHP processes of one host share.
 
+pub mod annex;
 pub mod calls;
 pub mod damage;
 pub mod descriptors;
@@ -19,6 +20,7 @@ use rustix::mm::{Advice, MapFlags, ProtFlags};
 use crate::clock::Clock;
 use crate::error::SetupError;
 use crate::metrics::Metrics;
+use annex::Annex;
 use calls::Calls;
 use descriptors::Descriptors;
 use mailbox::Mailbox;
@@ -68,6 +70,8 @@ struct Header {
     mailbox: Mailbox,
     calls: Calls,
 }
+
+const _: () = assert!(size_of::<Header>() + size_of::<Annex>() <= size_of::<Header>().next_multiple_of(1 << 16));
 
 /// The mapping. Forked children share it; it is left out of core dumps; its pages are touched only when used.
 pub struct Segment {
@@ -187,6 +191,14 @@ impl Segment {
     #[inline]
     pub fn table(&self) -> &Table {
         &self.header().table
+    }
+
+    /// The words behind the header.
+    #[inline]
+    pub fn annex(&self) -> &Annex {
+        // SAFETY: it lies in the zeroed padding before the store's area (asserted above), is aligned as the header's words
+        // are, and has atomics only.
+        unsafe { self.base.add(size_of::<Header>()).cast::<Annex>().as_ref() }
     }
 
     /// The host's counters of events.

@@ -53,11 +53,16 @@ pub struct Text<const N: usize>(Bytes<N>);
 impl<const N: usize> Text<N> {
     /// Replaces the text; what does not fit is cut at a character boundary.
     pub fn set(&self, text: &str) {
+        self.0.set(self.fitted(text).as_bytes());
+    }
+
+    /// As much of `text` as fits.
+    pub fn fitted<'t>(&self, text: &'t str) -> &'t str {
         let mut len = text.len().min(N);
         while !text.is_char_boundary(len) {
             len -= 1;
         }
-        self.0.set(&text.as_bytes()[..len]);
+        &text[..len]
     }
 
     /// Reads the text; empty when a writer died half-way through or keeps writing.

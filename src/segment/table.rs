@@ -263,6 +263,11 @@ impl Table {
         now_ms >= next && begin(next).is_ok()
     }
 
+    /// Whether the pause after the last start of a node still lasts.
+    pub fn was_just_started(&self, now_ms: u64) -> bool {
+        now_ms < self.next_start_ms.load(Ordering::Relaxed)
+    }
+
     /// A PHP process of this user has the segment. Beyond 64 users the others' new processes are refused.
     pub fn add_user(&self, uid: u32) {
         let word = uid.wrapping_add(1);

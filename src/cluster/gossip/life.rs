@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{GossipConfig, Words};
-use crate::cluster::introduction::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, introduced};
+use crate::cluster::introduction::{
+    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, introduced,
+};
 use crate::cluster::sighting::{Phase, Sighting, Snapshot};
 use crate::cluster::transport::{GossipStats, UdpTransport};
+use crate::cluster::vote::Vote;
 
 /// A dead node's state is kept this long, so that it is not taken for a new one while others still mention it.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(10 * 60);
@@ -75,6 +78,7 @@ impl Life {
             (ORIGIN.to_owned(), format!("{:x}", cfg.origin)),
             (PROTOCOL.to_owned(), cfg.protocol.to_string()),
             (GENERATION.to_owned(), cfg.generation.to_string()),
+            (VOTE.to_owned(), words.vote.to_string()),
         ];
         state.extend(words.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Last, since keys travel in this order: who has seen the phase has seen all.
@@ -99,6 +103,17 @@ impl Life {
         self.handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await
     }
 
+    /// Wakes when a vote arrives. [`Life::changes`] waits for the next round.
+    pub async fn votes(&self) -> Arc<Notify> {
+        let votes = Arc::new(Notify::new());
+        let subscribe = |chitchat: &mut chitchat::Chitchat| {
+            let votes = votes.clone();
+            chitchat.subscribe_event(VOTE, move |_| votes.notify_one()).forever();
+        };
+        self.handle.with_chitchat(subscribe).await;
+        votes
+    }
+
     /// Starts an exchange with the node at `address` now.
     pub fn greet(&self, address: SocketAddr) {
         let _ = self.handle.gossip(address);
@@ -106,6 +121,10 @@ impl Life {
 
     pub async fn publish_phase(&self, phase: Phase) {
         self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(PHASE, phase.as_str())).await;
+    }
+
+    pub async fn publish_vote(&self, vote: &Vote) {
+        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(VOTE, vote)).await;
     }
 
     pub async fn publish_number(&self, name: &str, value: u64) {
@@ -187,6 +206,7 @@ mod tests {
             protocol: 1,
             live,
             numbers: BTreeMap::new(),
+            vote: None,
         };
         Seen { sighting, life_id }
     }

@@ -22,6 +22,7 @@ fn node(node_id: &str, port: u16) -> Sighting {
         protocol: 1,
         live: true,
         numbers: BTreeMap::new(),
+        vote: None,
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::network::{Life, Place};
 use super::random::Random;
-use crate::cluster::{Phase, Sighting, Snapshot, Voice};
+use crate::cluster::{Phase, Sighting, Snapshot, Voice, Vote};
 
 /// Nodes that one tells in a round.
 const FANOUT: usize = 3;
@@ -26,6 +26,7 @@ const FORGET_AFTER_MS: u64 = 20_000;
 struct Said {
     phase: Phase,
     numbers: BTreeMap<String, u64>,
+    vote: Arc<Vote>,
     /// To be told at once.
     urgent: bool,
 }
@@ -49,6 +50,11 @@ impl Voice for SimulatedVoice {
 
     async fn set_number(&self, name: &str, value: u64) {
         self.said.lock().numbers.insert(name.to_owned(), value);
+    }
+
+    fn set_vote(&self, vote: Vote) {
+        let mut said = self.said.lock();
+        (said.vote, said.urgent) = (Arc::new(vote), true);
     }
 }
 
@@ -116,7 +122,7 @@ impl Gossips {
     /// A node begins to talk.
     pub fn begin(&mut self, place: Place, life: Life, me: Sighting, now: u64) -> Arc<SimulatedVoice> {
         let (publish, snapshots) = watch::channel(Arc::default());
-        let said = Said { phase: me.phase, numbers: BTreeMap::new(), urgent: false };
+        let said = Said { phase: me.phase, numbers: BTreeMap::new(), vote: Arc::default(), urgent: false };
         let said = Arc::new(Mutex::new(said));
         self.talkers[place] = Some(Talker {
             life,
@@ -216,7 +222,12 @@ impl Gossips {
         let mut news: Vec<(Place, Heard)> =
             talker.heard.iter().map(|((place, _), heard)| (*place, passed_on(heard))).collect();
         let said = talker.said.lock();
-        let me = Sighting { phase: said.phase, numbers: said.numbers.clone(), ..talker.me.clone() };
+        let me = Sighting {
+            phase: said.phase,
+            numbers: said.numbers.clone(),
+            vote: Some(said.vote.clone()),
+            ..talker.me.clone()
+        };
         news.push((from, Heard { sighting: me, heartbeat: talker.heartbeat, advanced_at: now }));
         drop(said);
         self.letters.push(Letter { due, from, to, news, is_answer });

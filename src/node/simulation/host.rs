@@ -158,6 +158,7 @@ impl Host {
             protocol: PROTOCOL,
             live: true,
             numbers: BTreeMap::new(),
+            vote: None,
         };
         let voice = gossips.begin(self.place, life, sighting, now);
         let hello = Peer {

@@ -1,0 +1,193 @@
+//! Agreement on the voter set: one round of Paxos for each number, with gossip as its only transport. Pure.
+//!
+//! Each node publishes its [`Vote`] and reads those of the others, so there is no leader. A ballot changes one name. Half
+//! of the voters can be a quorum, so a quorum of the old set and one of the new set need not overlap. Two rules close
+//! that gap:
+//!
+//! - A node that has promised a ballot needs a quorum of both sets.
+//! - A node that has accepted a ballot does not vouch for a member that does not know the new set.
+
+use std::collections::BTreeSet;
+
+use super::quorum::Voters;
+use super::sighting::Phase;
+use super::vote::{Ballot, Vote};
+
+/// Deaths alone leave this many voters. Fewer would survive no further death, and the dead host would not count when it
+/// returns.
+const VOTERS_KEPT: usize = 3;
+
+/// What a quorum has confirmed reaches the other members within this time, in milliseconds.
+pub(super) const ON_ITS_WAY_MS: u64 = 200;
+
+/// A node that may own slots, as this node last heard of it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Elector<'a> {
+    pub node_id: &'a str,
+    pub phase: Phase,
+    /// It is in the view.
+    pub present: bool,
+    pub vote: &'a Vote,
+}
+
+/// What this node knows of itself for one step.
+#[derive(Clone, Copy)]
+pub(super) struct Facts<'a> {
+    pub node_id: &'a str,
+    pub phase: Phase,
+    /// As of when it has all that the ready members own; `None`: it lacks something.
+    pub in_sync_ms: Option<u64>,
+    /// Whether no takeover is due or under way.
+    pub is_calm: &'a dyn Fn() -> bool,
+    pub now_ms: u64,
+}
+
+/// This node's part in the agreement.
+#[derive(Debug, Default)]
+pub(super) struct Election {
+    vote: Vote,
+    /// The names of all ballots that it has promised for this set. Any of them may have been chosen.
+    changes: BTreeSet<String>,
+    promised_ms: u64,
+    /// `ephpm_kv.two_host_failover`
+    pub failover: bool,
+}
+
+impl Election {
+    /// What this node publishes.
+    pub fn vote(&self) -> &Vote {
+        &self.vote
+    }
+
+    /// Replaces the set.
+    pub fn install(&mut self, number: u64, voters: BTreeSet<String>) {
+        self.vote = Vote::new(number, voters);
+        self.changes.clear();
+    }
+
+    /// The voters, and the nodes that a ballot may have added.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.vote.voters.union(&self.changes)
+    }
+
+    /// The sets that a quorum is needed of now.
+    pub fn voters(&self, is_present: impl Fn(&str) -> bool) -> Voters {
+        self.joint(self.changes.iter().map(String::as_str), is_present)
+    }
+
+    fn joint<'a>(&self, changes: impl Iterator<Item = &'a str>, is_present: impl Fn(&str) -> bool) -> Voters {
+        let sets = changes.map(|node_id| self.vote.after(node_id)).chain([self.vote.voters.clone()]);
+        let voters = Voters::joint(sets.collect());
+        if self.failover { voters.with_failover(is_present) } else { voters }
+    }
+
+    /// Whether a member with this vote could count a quorum that does not overlap those of this node's latest set.
+    pub fn is_outdated(&self, theirs: &Vote) -> bool {
+        let next = |vote: &Vote, ballot: &Option<Ballot>| ballot.as_ref().map(|ballot| vote.after(&ballot.node_id));
+        let accepted = next(&self.vote, &self.vote.accepted);
+        let latest = accepted.as_ref().unwrap_or(&self.vote.voters);
+        let knows = theirs.voters == *latest || next(theirs, &theirs.promised).as_ref() == Some(latest);
+        self.vote.number != 0 && theirs.rank() <= self.vote.rank() && !knows
+    }
+
+    /// Takes the highest set of the present members, or else the members that this node has `seen`. `me`: this node's id,
+    /// unless it is a client.
+    pub fn follow(&mut self, me: Option<&str>, others: &[Elector<'_>], seen: BTreeSet<String>) {
+        // New hosts must not hand the names of a cluster that has ended from one to the next.
+        let mut known: BTreeSet<&str> = others.iter().map(|other| other.node_id).collect();
+        known.extend(me);
+        let is_valid = |vote: &&Vote| vote.number != 0 && vote.voters.iter().any(|voter| known.contains(&**voter));
+        let present = || others.iter().filter(|other| other.present).map(|other| other.vote);
+        // A client can outlive its cluster and meet a new one.
+        let own = (me.is_some() || present().next().is_none()).then_some(&self.vote);
+        match present().chain(own).filter(is_valid).max_by_key(|vote| vote.rank()) {
+            Some(best) if best.rank() == self.vote.rank() => {}
+            Some(best) => self.install(best.number, best.voters.clone()),
+            None => self.install(0, seen),
+        }
+    }
+
+    /// Proposes, promises, accepts and installs, as far as the votes of the `others` allow.
+    pub fn take_part(&mut self, me: Facts<'_>, others: &[Elector<'_>]) {
+        loop {
+            let before = self.vote.clone();
+            let mut all = others.to_vec();
+            all.push(Elector { node_id: me.node_id, phase: me.phase, present: true, vote: &before });
+            self.step(me, &all);
+            if self.vote == before {
+                return;
+            }
+        }
+    }
+
+    fn step(&mut self, me: Facts<'_>, all: &[Elector<'_>]) {
+        let agrees = |elector: &Elector<'_>| elector.vote.rank() == self.vote.rank();
+        if self.vote.number == 0 {
+            // The first set has no set before it, so it needs all of its voters.
+            let is_there = |voter: &String| find(all, voter).is_some_and(|voter| voter.present && agrees(voter));
+            if self.vote.voters.contains(me.node_id) && self.vote.voters.iter().all(is_there) {
+                self.vote.number = 1;
+            }
+            return;
+        }
+        let votes = || all.iter().filter(|elector| agrees(elector)).map(|elector| elector.vote);
+        let accepted = votes().filter_map(|vote| vote.accepted.as_ref()).max();
+        let has_accepted = |elector: &Elector<'_>| agrees(elector) && elector.vote.accepted.as_ref() == accepted;
+        if let Some(chosen) = accepted.filter(|ballot| self.decides(&ballot.node_id, all, has_accepted)) {
+            return self.install(self.vote.number.saturating_add(1), self.vote.after(&chosen.node_id));
+        }
+        let ballot = match (votes().filter_map(|vote| vote.promised.as_ref()).max(), accepted) {
+            // An accepted ballot may have been chosen, so every later one carries its name.
+            (Some(highest), Some(accepted)) if highest.node_id != accepted.node_id => {
+                Ballot { round: highest.round.saturating_add(1), ..accepted.clone() }
+            }
+            (Some(highest), _) => highest.clone(),
+            (None, _) => match self.next_change(me, all) {
+                Some(node_id) => Ballot { round: 1, node_id },
+                None => return,
+            },
+        };
+        let has_promised = |elector: &Elector<'_>| agrees(elector) && elector.vote.promised.as_ref() == Some(&ballot);
+        if self.vote.promised.as_ref() != Some(&ballot) {
+            self.changes.insert(ballot.node_id.clone());
+            (self.vote.promised, self.promised_ms) = (Some(ballot), me.now_ms);
+        } else if self.decides(&ballot.node_id, all, has_promised)
+            // A member that has not promised yet would lose its lease for a moment.
+            && all.iter().filter(|elector| elector.present && !elector.phase.leaves()).all(has_promised)
+            && self.has_data_for(&ballot.node_id, me)
+        {
+            self.vote.accepted = Some(ballot);
+        }
+    }
+
+    /// Whether this node has what quorums of the old set have confirmed. A new voter has pulled it before it became ready.
+    fn has_data_for(&self, change: &str, me: Facts<'_>) -> bool {
+        let removes = self.vote.voters.contains(change);
+        me.in_sync_ms.is_some_and(|at_ms| !removes || at_ms >= self.promised_ms + ON_ITS_WAY_MS && (me.is_calm)())
+    }
+
+    /// Whether the nodes that `pick` picks can decide a ballot: a quorum of both sets, or all that do not leave.
+    fn decides(&self, change: &str, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
+        let picks = |node_id: &str| find(all, node_id).is_some_and(&pick);
+        let stays = |node_id: &str| !find(all, node_id).is_some_and(|elector| elector.phase.leaves());
+        let both = self.joint([change].into_iter(), |node_id| find(all, node_id).is_some_and(|it| it.present));
+        both.is_quorum(picks) || both.any(stays) && !both.any(|node_id| stays(node_id) && !picks(node_id))
+    }
+
+    /// The name that this node proposes to change. Dead voters go first, while a leaver's vote still helps.
+    fn next_change(&self, me: Facts<'_>, all: &[Elector<'_>]) -> Option<String> {
+        let voters = &self.vote.voters;
+        let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.node_id).min();
+        let joiner = first(&|it| it.present && it.phase == Phase::Ready && !voters.contains(it.node_id));
+        let leaver = first(&|it| it.phase.leaves() && voters.contains(it.node_id));
+        let is_dead = |voter: &&String| find(all, voter).is_none_or(|it| !it.present && !it.phase.leaves());
+        let must_go = voters.len() > VOTERS_KEPT || joiner.or(leaver).is_some();
+        let change = voters.iter().find(is_dead).filter(|_| must_go).map(String::as_str).or(joiner).or(leaver)?;
+        let can_pass = me.phase == Phase::Ready && self.decides(change, all, |elector| elector.present);
+        (can_pass && (!voters.contains(change) || (me.is_calm)())).then(|| change.to_owned())
+    }
+}
+
+fn find<'a, 'b>(all: &'a [Elector<'b>], node_id: &str) -> Option<&'a Elector<'b>> {
+    all.iter().find(|elector| elector.node_id == node_id)
+}

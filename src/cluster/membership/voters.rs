@@ -1,0 +1,106 @@
+//! The voters of a view: the agreed set, or the settled members while no set is agreed.
+
+use std::collections::BTreeSet;
+
+use super::{Known, Membership};
+use crate::cluster::election::{Elector, Facts};
+use crate::cluster::{Phase, Vote, Voters};
+
+impl Membership {
+    /// Sets `ephpm_kv.two_host_failover`.
+    pub fn set_failover(&mut self, failover: bool) {
+        self.election.failover = failover;
+    }
+
+    /// Lets this node found a cluster although no seed has answered.
+    pub fn start_alone(&mut self) {
+        self.joined = true;
+    }
+
+    /// What this node publishes about the voters.
+    pub fn vote(&self) -> &Vote {
+        self.election.vote()
+    }
+
+    /// Takes part in the agreement on the voter set. `is_calm`: whether no takeover is due or under way.
+    pub fn elect(&mut self, is_calm: &dyn Fn() -> bool, now_ms: u64) {
+        let settled = self.settled(now_ms);
+        let hosts = self.known.values().filter(|known| !known.sighting.client);
+        // A host of a release without voter sets counts the settled members, and all hosts must count alike.
+        if hosts.clone().any(|known| known.sighting.vote.is_none() && (known.settled || known.in_view())) {
+            return self.election.install(0, settled);
+        }
+        let others: Vec<Elector<'_>> = hosts.filter_map(elector).collect();
+        // A second node with one id must not vote under it.
+        let me = (!self.me.client && self.refused(now_ms).is_none()).then_some(self.me.node_id.as_str());
+        self.election.follow(me, &others, settled);
+        if let Some(node_id) = me {
+            let facts = Facts { node_id, phase: self.phase, in_sync_ms: self.in_sync_ms, is_calm, now_ms };
+            self.election.take_part(facts, &others);
+        }
+    }
+
+    /// Removes voters without a quorum, because an operator knows that they are dead. The error says why nothing changed.
+    pub fn forget(&mut self, node_ids: &[String]) -> Result<(), String> {
+        let Vote { number, mut voters, .. } = self.vote().clone();
+        if self.me.client {
+            return Err("this node is a client: call it on a member, as root or as the user of PHP".to_owned());
+        }
+        if number == 0 {
+            return Err("the hosts have agreed on no voter set: a dead host counts for 10 minutes".to_owned());
+        }
+        for node_id in node_ids {
+            if self.is_present(node_id) {
+                return Err(format!("{node_id:?} is alive"));
+            }
+            if !self.missing().contains(node_id) {
+                return Err(format!("{node_id:?} is not a voter; the missing voters are {:?}", self.missing()));
+            }
+        }
+        voters.retain(|voter| !node_ids.contains(voter));
+        voters.insert(self.me.node_id.clone());
+        // The next number may belong to a ballot that the dead hosts have decided.
+        self.election.install(number.saturating_add(2), voters);
+        Ok(())
+    }
+
+    /// The voters that are not in the view.
+    pub fn missing(&self) -> Vec<String> {
+        self.election.names().filter(|voter| !self.is_present(voter)).cloned().collect()
+    }
+
+    pub(super) fn voters(&mut self, now_ms: u64) -> Voters {
+        if self.vote().number == 0 {
+            self.election.install(0, self.settled(now_ms));
+        }
+        self.election.voters(|node_id| self.is_present(node_id))
+    }
+
+    pub(super) fn outdated(&self) -> BTreeSet<String> {
+        let members = self.known.values().filter(|known| known.in_view() && !known.sighting.client);
+        let outdated = members.filter_map(elector).filter(|member| self.election.is_outdated(member.vote));
+        outdated.map(|member| member.node_id.to_owned()).collect()
+    }
+
+    fn is_present(&self, node_id: &str) -> bool {
+        node_id == self.me.node_id || self.known.get(node_id).is_some_and(Known::in_view)
+    }
+
+    fn settled(&self, now_ms: u64) -> BTreeSet<String> {
+        let mine = (self.phase == Phase::Ready && !self.me.client).then_some(&self.me.node_id);
+        let remembered =
+            |known: &&Known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
+        let others = self.known.values().filter(|known| known.settled).filter(remembered);
+        others.map(|known| &known.sighting.node_id).chain(mine).cloned().collect()
+    }
+}
+
+fn elector(known: &Known) -> Option<Elector<'_>> {
+    let sighting = &known.sighting;
+    Some(Elector {
+        node_id: &sighting.node_id,
+        phase: sighting.phase,
+        present: known.in_view(),
+        vote: sighting.vote.as_ref()?,
+    })
+}

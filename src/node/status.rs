@@ -1,0 +1,193 @@
+//! What the node tells the PHP processes of its host: its state, the reason for it, and the lease.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::parts::Node;
+use crate::cluster::{Member, Phase, View};
+use crate::handoff::slots::LEASE_MS;
+use crate::placement;
+use crate::record::{Key, KeyBuf};
+use crate::replicator::Synced;
+use crate::segment::table::{NodeState, Owner, SLOTS};
+use crate::wire::hello::{protocol, speaks_with};
+use crate::wire::message::{Call, Op, Request, Response};
+
+/// How long a new member waits for slots, voters and owners before it calls itself ready, in milliseconds.
+const MOVES_PATIENCE_MS: u64 = 2_000;
+
+/// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
+const REPLAYED_WITHIN_MS: u64 = 3_000;
+
+/// Names the members that a joining node waits for.
+fn behind(node: &Node, view: &View) -> String {
+    let no_room = |member: &&Member| node.replicator.synced(&member.node_id, member.generation) == Synced::NoRoom;
+    if let Some(member) = awaited(node, view).find(no_room) {
+        return format!(": no room for what {} owns, raise ephpm_kv.memory", member.node_id);
+    }
+    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.node_id.as_str()).collect();
+    if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
+}
+
+/// The ready members whose entries this node does not have yet, or that it cannot call.
+pub(super) fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
+    let lacks = |member: &&Member| {
+        node.replicator.synced(&member.node_id, member.generation) != Synced::Yes
+            || !node.peers.is_reachable(&member.node_id)
+    };
+    ready_others(view).filter(lacks)
+}
+
+/// The other members that may own slots and do not leave.
+pub(super) fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
+    view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.client)
+}
+
+/// As of when this node has what all ready members own; `None`: it lacks something.
+pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
+    let view = node.peers.view();
+    if awaited(node, &view).next().is_some() {
+        return None;
+    }
+    let mut answered_ago = ready_others(&view).map(|member| node.peers.answered_ago(&member.node_id));
+    let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
+    Some(now.saturating_sub(longest.as_millis() as u64))
+}
+
+/// Why answers are degraded when a live member speaks no protocol that this node does: it may own what we ask for.
+fn foreign(view: &View) -> Option<String> {
+    let others = view.members.iter().filter(|member| !member.is_me && !member.client && !member.phase.leaves());
+    let mut foreign = others.filter(|member| !speaks_with(member.protocol));
+    foreign.next().map(|member| {
+        let (node_id, theirs, ours) = (&member.node_id, member.protocol, protocol());
+        format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
+    })
+}
+
+/// Until when this host may speak for the cluster: as long after a quorum was there to answer as others wait before they
+/// take over from one that is gone. So one that the others do not hear stops in time, whatever it hears of them.
+pub(super) fn may_lease_until(node: &Node, now: u64) -> u64 {
+    node.peers.quorum_answered_ago().map_or(0, |ago| now.saturating_sub(ago.as_millis() as u64) + LEASE_MS)
+}
+
+/// Whether a quorum of the members is in the view and has answered lately.
+pub(super) fn hears_quorum(node: &Node, view: &View, now: u64) -> bool {
+    view.quorum && may_lease_until(node, now) > now
+}
+
+/// Publishes the state and renews the lease; whether this host is with its cluster.
+pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, member_for_ms: u64) -> bool {
+    let table = node.segment.table();
+    let held = table.lease_holds(now);
+    let was_ready = table.state() == NodeState::Ready;
+    // A new member takes the lease before it takes slots, so that it answers their first calls under it.
+    let owned = || (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Nobody);
+    let settled = view.me().phase == Phase::Ready && (was_ready || owned());
+    let lease_until = may_lease_until(node, now);
+    let heard = hears_quorum(node, view, now);
+    let able = view.refused.is_none() && settled && view.joined && heard;
+    let speaks = node.ownership.may_speak(able, held);
+    // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs does not
+    // hold this up for long.
+    let votes = view.me().client || view.voters.has(&view.me().node_id);
+    let in_place = || (!view.quorum || owners_answer(node, view) && votes) && node.ownership.is_settled();
+    let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (speaks || !view.quorum);
+    let ready = settled && (was_ready || may_begin());
+    let foreign = foreign(view);
+    let (state, reason) = match (&view.refused, ready) {
+        (Some(why), _) => (NodeState::Alone, why.clone()),
+        (None, false) if !view.joined => {
+            (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())
+        }
+        (None, false) if foreign.is_some() => (NodeState::Joining, foreign.clone().unwrap_or_default()),
+        (None, false) if !let_in => (
+            NodeState::Joining,
+            format!("less than half of the members can be seen: joining when more are back{}", missing(node)),
+        ),
+        (None, false) => (NodeState::Joining, format!("catching up with the cluster{}", behind(node, view))),
+        (None, true) if !heard => (
+            NodeState::Ready,
+            format!("less than half of the members can be seen; answers are degraded{}", missing(node)),
+        ),
+        (None, true) if foreign.is_some() => (NodeState::Ready, foreign.clone().unwrap_or_default()),
+        (None, true) if !speaks => {
+            (NodeState::Ready, "asking the members who owns what; answers are degraded until then".to_string())
+        }
+        (None, true) => (NodeState::Ready, String::new()),
+    };
+    let lease = if speaks && foreign.is_none() { lease_until } else { 0 };
+    if !held || awaited(node, view).next().is_some() {
+        node.segment.annex().reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
+    }
+    table.lease_until_ms.store(lease, Ordering::Release);
+    // The table cuts a long reason, which would then look new each time.
+    let reason = table.reason.fitted(&reason);
+    if table.state() != state || table.reason.get() != reason {
+        match state {
+            NodeState::Ready if reason.is_empty() => tracing::info!("ready"),
+            NodeState::Joining => tracing::info!("{reason}"),
+            NodeState::Ready if able => tracing::info!("{reason}"),
+            _ => tracing::warn!("{reason}"),
+        }
+        table.set_state(state, reason);
+    }
+    node.replicator.publish_complete();
+    if state != NodeState::Joining {
+        node.segment.annex().end_join_wait();
+    }
+    table.set_heard(lease != 0);
+    if lease != 0 && !held {
+        // What was changed without an owner is settled, or replayed, now.
+        node.store.rescan_dirty();
+    }
+    able
+}
+
+/// Whether every slot has an owner in the view, and this node has finished its takeovers if it can.
+pub(super) fn is_calm(node: &Node, now: u64) -> bool {
+    let (table, view) = (node.segment.table(), node.peers.view());
+    let has_owner = |slot| matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
+    let finished = table.lease_holds(now) || !view.quorum || view.me().phase != Phase::Ready;
+    finished && (0..SLOTS as u16).all(has_owner)
+}
+
+/// Whether every other owner has answered a call under its lease. Sends a read to each owner that has not.
+fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
+    let mut all = true;
+    for member in ready_others(view) {
+        let life = (member.node_id.clone(), member.generation);
+        if node.answering.lock().contains(&life) && node.peers.is_reachable(&life.0) {
+            continue;
+        }
+        all = false;
+        let Some(key) = key_of(node, &life.0) else { continue };
+        let node = node.clone();
+        tokio::spawn(async move {
+            let read = Request::Call(Call { key, op: Op::Get { bytes: false } });
+            let answer = node.peers.ask(&life.0, read, node.patience()).await;
+            if matches!(answer, Ok(Response::Reply(reply)) if !reply.degraded) {
+                node.answering.lock().insert(life);
+            }
+        });
+    }
+    all
+}
+
+/// Any key that `node_id` owns.
+fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
+    let owner = Owner::Member(node.peers.index_of(node_id)?);
+    let name = (0..SLOTS as u16)
+        .map(u16::to_le_bytes)
+        .find(|name| node.segment.table().owner(placement::slot(name)) == owner)?;
+    Some(KeyBuf::new(Key { namespace: b"", name: &name }))
+}
+
+/// The voters that this node misses, for the end of a reason.
+fn missing(node: &Node) -> String {
+    let missing = node.membership.lock().missing();
+    if missing.is_empty() {
+        return String::new();
+    }
+    format!(" (ephpm_kv_forget() removes dead hosts; missing: {})", missing.join(", "))
+}
