@@ -53,9 +53,14 @@ pub enum SessionRefusal {
     /// Its lock was not had in time.
     #[error("another request has the session open, for longer than ephpm_kv.session_lock_wait")]
     Locked,
-    /// Its lock has ended, and another request has had the session since.
-    #[error("the session was open for longer than ephpm_kv.session_lock_ttl, and another request has had it since")]
+    /// The request has no lock, and another request has written the session since it was read.
+    #[error(
+        "the session was open without a lock, or for longer than ephpm_kv.session_lock_ttl, and another request has had it since"
+    )]
     LockLost,
+    /// Only hosts that cannot be reached have its data.
+    #[error("no host that keeps this session can be reached (ephpm_kv.replicas, ephpm_kv.small_value_max)")]
+    Unreachable,
     /// The store, or the owner, refused.
     #[error("{0}")]
     Refused(#[from] Refusal),

@@ -1,7 +1,7 @@
 //! Counters and key-value for PHP that are right on a whole cluster, inside PHP.
 //!
 //! Layers, each importing only what stands below it (`tests/layers.rs` holds the code to this):
-//! `php` > `bridge` > `node` > `router`, `handoff` > `replicator` > `peers` > `cluster`, `dataplane` >
+//! `php` > `bridge` > `node` > `session` > `router`, `handoff` > `replicator` > `peers` > `cluster`, `dataplane` >
 //! `segment`, `store`, `placement`, `wire`, `requests` > `record`, `error`, `clock`, `quiet`, `config`, `metrics`.
 
 pub mod bridge;
@@ -25,5 +25,6 @@ pub mod requests;
 pub mod router;
 pub mod seal;
 pub mod segment;
+pub mod session;
 pub mod store;
 pub mod wire;

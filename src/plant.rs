@@ -28,6 +28,8 @@ pub enum Fault {
     Lose,
     /// `resurrect`: what an owner has deleted for another host comes back.
     Resurrect,
+    /// `lock-kept`: a request closes its session and keeps the lock.
+    LockKept,
 }
 
 /// The fault that `EPHPM_KV_PLANT=NAME:N` names, on every N-th occasion.
@@ -80,6 +82,7 @@ impl Plant {
                 "stale" => Fault::Stale,
                 "lose" => Fault::Lose,
                 "resurrect" => Fault::Resurrect,
+                "lock-kept" => Fault::LockKept,
                 _ => return None,
             };
             Some((fault, every.parse().ok().filter(|every| *every > 0)?))

@@ -17,6 +17,9 @@ pub const NAMESPACE_LEN_MAX: usize = 65;
 /// such a namespace.
 pub const LIMIT_MARK: u8 = 0;
 
+/// What the keys of a PHP session have before its id.
+pub const SESSION_PREFIX: &[u8] = b"session:{";
+
 /// A borrowed key: any 1 to [`KEY_LEN_MAX`] bytes in a namespace (empty for none).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key<'a> {
@@ -30,6 +33,16 @@ impl Key<'_> {
     /// Whether this is a rate limit's.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_MARK)
+    }
+
+    /// Whether this is the data of a PHP session.
+    pub fn is_session(&self) -> bool {
+        self.name.starts_with(SESSION_PREFIX) && self.name.ends_with(b"}") && !self.is_limit()
+    }
+
+    /// Whether this is the lock of a PHP session.
+    pub fn is_session_lock(&self) -> bool {
+        self.name.starts_with(SESSION_PREFIX) && self.name.ends_with(b"}:lock")
     }
 }
 
@@ -73,7 +86,8 @@ impl KeyBuf {
 /// One life of a key, from creation to delete or deadline: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Window {
-    /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter).
+    /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). Of a session: its version, see
+    /// `store::session`.
     pub stamp: u64,
     /// The segment that created it.
     pub origin: u64,
@@ -149,6 +163,21 @@ impl State {
         (self.term, self.stamp) > (other.term, other.stamp)
     }
 
+    /// The write or delete that this comes from.
+    pub fn write_id(&self) -> WriteId {
+        WriteId { window: self.window, deleted_at: if self.is_tombstone() { self.stamp } else { 0 } }
+    }
+
+    /// Whether this is a delete.
+    pub fn is_tombstone(&self) -> bool {
+        matches!(self.body, Body::Tombstone(_))
+    }
+
+    /// Whether this is a set or a delete that no owner has taken yet.
+    pub fn awaits_replay(&self) -> bool {
+        self.diverged.is_some_and(|diverged| diverged.sets || self.is_tombstone())
+    }
+
     /// How many bytes the value has, here or elsewhere; `None`: it is no such value.
     pub fn byte_len(&self) -> Option<u32> {
         match &self.body {
@@ -209,6 +238,24 @@ pub enum Outcome {
     DecidedAll(Vec<Decision>),
     /// Refused as a whole: nothing changed.
     Refused(Refusal),
+}
+
+/// The number of a request: at most one effect each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RequestId {
+    /// The caller's stream, not 0.
+    pub stream: u64,
+    /// Counts up in the stream from 1.
+    pub id: u64,
+}
+
+/// Names the write or delete that a state comes from. A takeover or a new expiry keeps it. The default: no such key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteId {
+    /// The window of the state.
+    pub window: Window,
+    /// The stamp of a tombstone; 0 for a value.
+    pub deleted_at: u64,
 }
 
 /// What an owner knows of a request.

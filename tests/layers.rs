@@ -8,13 +8,14 @@ use std::path::PathBuf;
 use sources::{files, root};
 
 /// Top-level modules by layer, lowest first. A module may import what stands in a lower layer.
-const LAYERS: [&[&str]; 9] = [
+const LAYERS: [&[&str]; 10] = [
     &["record", "error", "clock", "quiet", "config", "metrics", "plant", "ratelimit"],
     &["segment", "store", "placement", "wire", "seal", "requests"],
     &["cluster", "dataplane"],
     &["peers"],
     &["replicator"],
     &["router", "handoff"],
+    &["session"],
     &["node"],
     &["bridge"],
     &["php"],

@@ -1,6 +1,7 @@
 //! To a node that is a thread of this process: a bounded queue, a bell, and a slot to wait in.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use crossbeam_channel::{Receiver, Sender};
 
 use crate::error::SetupError;
 use crate::node::Job;
+use crate::record::RequestId;
 
 /// Most calls that wait for the node to look at them.
 const JOBS_MAX: usize = 1_024;
@@ -43,6 +45,12 @@ impl Channel {
     /// The descriptor that rings.
     pub(super) fn bell(&self) -> RawFd {
         self.bell.as_raw_fd()
+    }
+
+    /// A new name for a call.
+    pub(super) fn ticket(&self) -> RequestId {
+        static CALLS: AtomicU64 = AtomicU64::new(1);
+        RequestId { stream: super::fork::pid().into(), id: CALLS.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Queues `job`; `false`: full, or the node has ended.

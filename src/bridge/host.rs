@@ -21,11 +21,12 @@ use crate::node::{Job, LogSink};
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf, State, Window};
 use crate::router::{
-    Look, Place, amount, as_owner, count_here, estimate, has_moved, op_kind, path_of, place, place_read,
+    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, op_kind, path_of, place, place_read,
     standing_of_write, still_speaks,
 };
 use crate::segment::Segment;
 use crate::segment::damage::guard;
+use crate::segment::holder::Holder;
 use crate::segment::table::NodeState;
 use crate::store::{Counted, Standing, Store, StoreOptions, Ttl, Value, counter_value};
 use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
@@ -57,7 +58,7 @@ pub(super) struct Open {
     pub(super) store: Store,
     /// Absent without a cluster.
     pub(super) starter: Option<Starter>,
-    socket: HostSocket,
+    pub(super) socket: HostSocket,
     /// A cluster is configured, whether or not it may start.
     pub(super) clustered: bool,
     sapi: Sapi,
@@ -145,6 +146,7 @@ impl Host {
             return open;
         };
         let now = open.store.clock().now_ms();
+        starter.begin_join_wait(now);
         if !starter.is_missing(now) {
             return open;
         }
@@ -275,7 +277,8 @@ impl Host {
     pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
         let inline = |store: &Store, standing| store.set_nx(key, value, ttl_ms, standing);
         let op = || Op::SetNx { value: bytes::Bytes::copy_from_slice(value), ttl_ms };
-        self.conditional(key, OpKind::SetNx, inline, op, done)
+        Ok(self.conditional(key, OpKind::SetNx, inline, op, done)?
+            || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?)
     }
 
     /// Adds bytes at the end of the value; the new length. Without an owner: [`Refusal::NoOwner`], nothing changed.
@@ -547,7 +550,7 @@ impl Open {
     }
 
     /// Whether there is a node that may find what is not here.
-    fn can_ask(&self) -> bool {
+    pub(super) fn can_ask(&self) -> bool {
         let table = self.segment.table();
         self.clustered && table.state() != NodeState::Alone && !table.node_is_silent(self.store.clock().now_ms())
     }
@@ -630,7 +633,13 @@ impl Open {
         let asked = match self.starter.as_ref().and_then(Starter::channel) {
             Some(channel) => {
                 let (job, node_deadline) = (call.clone(), node_deadline(deadline, self.config.timeout_ms));
-                channel.ask(deadline, move |done| Job::Call { call: job, deadline: node_deadline, done })
+                let ticket = channel.ticket();
+                let asked =
+                    channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
+                if matches!(asked, Asked::Undecided) {
+                    abandon(&self.segment, ticket, call);
+                }
+                asked
             }
             None => match self.socket.ask(&Request::Call(call.clone()), deadline) {
                 Asked::Answered(Response::Reply(reply)) => Asked::Answered(reply),

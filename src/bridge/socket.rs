@@ -11,6 +11,8 @@ use crate::config::Config;
 use crate::dataplane::client_blocking::{Blocking, BlockingError};
 use crate::dataplane::{Limits, UnixAddr};
 use crate::node::{calls_address, settings_of};
+use crate::record::RequestId;
+use crate::router::abandon;
 use crate::segment::Segment;
 use crate::wire::hello::LocalHello;
 use crate::wire::message::{Request, Response};
@@ -85,7 +87,16 @@ impl HostSocket {
         match held.blocking.call(request, deadline) {
             Ok(response) => Asked::Answered(response),
             Err(BlockingError::NotSent(_)) => Asked::NotTaken,
-            Err(BlockingError::TimedOut) => Asked::Undecided,
+            Err(BlockingError::TimedOut) => {
+                if let Request::Call(call) = request {
+                    abandon(
+                        &self.segment,
+                        RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() },
+                        call,
+                    );
+                }
+                Asked::Undecided
+            }
             Err(BlockingError::Lost(_)) => Asked::Lost,
         }
     }

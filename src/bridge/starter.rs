@@ -114,14 +114,19 @@ impl Starter {
         self.segment.claim().try_lock().is_some()
     }
 
-    /// Starts the node.
-    pub(super) fn start(&self, now_ms: u64) {
-        let table = self.segment.table();
-        if !table.has_had_node() {
+    /// Begins the time for which calls wait for the segment's first node, unless it has begun.
+    pub(super) fn begin_join_wait(&self, now_ms: u64) {
+        if self.armed.load(Ordering::Relaxed) {
             let until_ms = now_ms + self.config.join_wait_ms;
             let _ =
                 self.segment.annex().join_until_ms.compare_exchange(0, until_ms, Ordering::AcqRel, Ordering::Relaxed);
         }
+    }
+
+    /// Starts the node.
+    pub(super) fn start(&self, now_ms: u64) {
+        let table = self.segment.table();
+
         if table.is_retired() || self.segment.is_damaged() || !table.may_start(now_ms, START_PAUSE_MS) {
             return;
         }

@@ -98,7 +98,9 @@ impl Ages {
 /// A request that was on the way for `late_ms`. `None`: one that is too late. A call's (later than `call_max`) caller has
 /// been answered, and may have made other calls since; changes have been brought in another way, or will be.
 pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Request> {
-    let late_max = match request {
+    let late_max = match &request {
+        // About `timeout_ms`: then its caller writes the session itself, and the next request can follow at once.
+        Request::Call(call) if call.writes_session() => call_max / 4,
         Request::Call(_) => call_max,
         Request::Replicate(_) | Request::Share(_) | Request::Replay(_) | Request::Offer(_) => CHANGE_AGE_MAX,
         _ => Duration::MAX,

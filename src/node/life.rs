@@ -177,7 +177,7 @@ fn host_seed(config: &Config) -> Option<HostPort> {
 /// Takes jobs until told to stop; returns the time to leave in.
 async fn work(node: &Arc<Node>, orders: &mut Orders) -> Duration {
     let take = &mut |job| match job {
-        Job::Call { call, deadline, done } => node.router.submit(call, deadline.into(), done),
+        Job::Call { ticket, call, deadline, done } => node.submit(ticket, call, deadline.into(), done),
         Job::Flush { namespace, deadline, done } => {
             let node = node.clone();
             tokio::spawn(async move { done(node.flush_everywhere(namespace, deadline.into()).await) });

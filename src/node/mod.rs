@@ -24,6 +24,7 @@ use crossbeam_channel::Receiver;
 use crate::config::Config;
 use crate::error::SetupError;
 use crate::metrics::Lost;
+use crate::record::RequestId;
 use crate::router::Done;
 use crate::segment::Segment;
 use crate::segment::descriptors::Descriptors;
@@ -45,6 +46,8 @@ const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
 pub enum Job {
     /// Decide this call by the deadline.
     Call {
+        /// The caller's name for it.
+        ticket: RequestId,
         /// The call.
         call: Call,
         /// When the caller stops waiting.

@@ -15,14 +15,16 @@ use crate::dataplane::link::Dialer;
 use crate::handoff::shares::Homeward;
 use crate::handoff::slots::Ownership;
 use crate::peers::{PeerEvent, Peers};
+use crate::record::RequestId;
 use crate::replicator::Replicator;
 use crate::replicator::scope::Rules;
-use crate::router::Router;
+use crate::router::{Done, Router, can_be_abandoned};
 use crate::segment::Segment;
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::codec::decode_unanswered;
-use crate::wire::message::{Request, Response};
+use crate::wire::message::{Call, Request, Response};
+use crate::wire::{decode_frame, decode_request};
 
 /// The parts, for the tasks and handlers that work on them.
 pub(super) struct Node {
@@ -89,8 +91,20 @@ impl Node {
     pub(super) fn read_mail(&self) {
         self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
             Some(unanswered) => self.router.find_out(unanswered),
-            None => tracing::error!("a message of a PHP process makes no sense"),
+            None => match request_in(message) {
+                Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
+                Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),
+                _ => tracing::error!("a message of a PHP process makes no sense"),
+            },
         });
+    }
+
+    /// Takes the call of a PHP thread, see [`Router::submit`].
+    pub(super) fn submit(&self, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        if can_be_abandoned(&call) {
+            self.read_mail();
+        }
+        self.router.submit(ticket, call, deadline, done);
     }
 
     /// Coarse monotonic milliseconds.
@@ -140,4 +154,9 @@ impl Node {
             PeerEvent::Lost | PeerEvent::Down => self.peers.no_connection(&node_id),
         }
     }
+}
+
+fn request_in(message: &[u8]) -> Option<Request> {
+    let frame = decode_frame(&mut message.into(), message.len()).ok()??;
+    decode_request(frame).ok().map(|(_, request)| request)
 }

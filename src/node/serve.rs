@@ -10,6 +10,7 @@ use super::absence::was_together;
 use super::parts::Node;
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;
+use crate::record::RequestId;
 use crate::router::is_conditional;
 use crate::wire::message::{Request, Response};
 
@@ -70,6 +71,21 @@ impl PeerHandler {
                 Answer::Now(Response::Done)
             }
             Request::Offer(copies) => Answer::Now(node.replicator.take_offer(copies)),
+            Request::Receipt(receipt) => {
+                node.router.take_receipt(receipt);
+                Answer::Now(Response::Done)
+            }
+            Request::Undo(request, call) => {
+                node.router.take_undo(request, &call);
+                Answer::Now(Response::Done)
+            }
+            Request::LockWanted(key, value) => {
+                node.router.check_lock(&key, &value);
+                Answer::Now(Response::Done)
+            }
+            Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
+                Answer::Now(Response::Error("not a request of a peer".to_string()))
+            }
             Request::Standing => Answer::Now(Response::Standing { together: was_together(node) }),
             Request::Flush { namespace } => {
                 let (node, caller) = (node.clone(), peer.node_id.clone());
@@ -101,7 +117,7 @@ fn to_the_end(answer: impl Future<Output = Response> + Send + 'static) -> Answer
 pub(super) struct HostHandler(pub(super) Arc<Node>);
 
 impl Handler for HostHandler {
-    fn handle(&self, _: &Peer, _: u64, request: Request) -> Answer {
+    fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let node = self.0.clone();
         let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
         match request {
@@ -109,7 +125,12 @@ impl Handler for HostHandler {
             _ if node.closing.load(Ordering::Relaxed) => Answer::Now(Response::Error("the node is ending".to_string())),
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();
-                node.router.submit(call, deadline, Box::new(move |reply| drop(done.send(reply))));
+                node.submit(
+                    RequestId { stream: peer.stream, id },
+                    call,
+                    deadline,
+                    Box::new(move |reply| drop(done.send(reply))),
+                );
                 Answer::Later(Box::pin(async move {
                     match reply.await {
                         Ok(reply) => Response::Reply(reply),
@@ -124,6 +145,17 @@ impl Handler for HostHandler {
                     Response::Error("an owner is out of reach".to_string())
                 }
             })),
+            Request::Reconcile(key) => Answer::Later(Box::pin(async move {
+                node.router.clone().reconcile(key, deadline).await;
+                Response::Done
+            })),
+            Request::Forget(node_ids) => {
+                let forgotten = node.membership.lock().forget(&node_ids);
+                if forgotten.is_ok() {
+                    tracing::warn!(?node_ids, "ephpm_kv_forget() has removed voters");
+                }
+                Answer::Now(forgotten.map_or_else(Response::Error, |()| Response::Done))
+            }
             _ => Answer::Now(Response::Error("not a request of a host's process".to_string())),
         }
     }

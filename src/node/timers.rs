@@ -162,7 +162,7 @@ async fn housekeep(node: Arc<Node>) {
     loop {
         tick.tick().await;
         round += 1;
-
+        node.router.undo_refused();
         let entries = node.store.stats().entries;
         // Twice the average, so that a round ends within the interval while entries come and go.
         node.store.sweep(SWEEP_STEP_MIN.max((2 * entries / steps) as usize));

@@ -3,14 +3,16 @@
 use std::cell::UnsafeCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ext_php_rs::ffi::{E_WARNING, php_error_docref, zend_throw_error};
+use ext_php_rs::ffi::{E_WARNING, HashTable, php_error_docref, zend_throw_error};
 use ext_php_rs::types::{ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 
-use super::args::{Args, Parsed, in_namespace};
+use super::args::{Args, Parsed, Thrown, in_namespace};
+use super::multi::each;
 use super::text::{Shown, Text};
-use super::{host, info, ini};
+use super::{ffi, host, info, ini};
 use crate::error::Refusal;
+use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use crate::store::{Ttl, Value};
 
 /// How PHP calls a function.
@@ -181,6 +183,21 @@ functions! {
         }
     }
 
+    /// `ephpm_kv_lock_token(): string`
+    fn lock_token(args, result) {
+        args.none()?;
+        parked(host().lock_token(), |token| result.set_zend_string(ZendStr::new(token, false)));
+    }
+
+    /// `ephpm_kv_forget(array $node_ids): bool`
+    fn forget(args, result) {
+        let forgotten = host().forget(node_ids(args.table()?)?);
+        result.set_bool(forgotten.is_ok());
+        if let Err(why) = forgotten.map_err(|why| Text::new(format_args!("no host is forgotten: {why}"))) {
+            emit(&why);
+        }
+    }
+
     /// `ephpm_kv_degraded(): bool`
     fn degraded(args, result) {
         args.none()?;
@@ -236,6 +253,24 @@ fn count(result: &mut Zval, key: &[u8], by: i64, ttl_ms: Option<u64>) {
         Ok(value) => result.set_long(value),
         Err(refusal) => refuse(result, key, refusal),
     }
+}
+
+/// The strings of an array; throws unless they can be the node ids of a cluster.
+fn node_ids(table: *mut HashTable) -> Parsed<Vec<String>> {
+    let mut node_ids = Vec::new();
+    let read = each(table, |item| {
+        let node_id = item.value.dereference().zend_str().map(ZendStr::as_bytes);
+        let fits = |node_id: &&[u8]| (1..=NODE_ID_LEN_MAX).contains(&node_id.len()) && node_ids.len() < MEMBERS_MAX;
+        node_ids.push(String::from_utf8_lossy(node_id.filter(fits).ok_or(Thrown)?).into_owned());
+        Ok(())
+    });
+    if read.is_ok() && !node_ids.is_empty() {
+        return Ok(node_ids);
+    }
+    drop(node_ids);
+    // SAFETY: called from within a function call; the format has no conversions.
+    unsafe { ffi::zend_argument_value_error(1, c"must contain 1 to 256 strings of 1 to 64 bytes".as_ptr()) };
+    Err(Thrown)
 }
 
 /// Whether it was done. Without an owner it was not, which is an ordinary answer: nobody is warned.

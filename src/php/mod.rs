@@ -120,6 +120,7 @@ unsafe extern "C" fn request_shutdown(_type: c_int, _module_number: c_int) -> c_
     guarded(|| {
         requests::end();
         host().request_end();
+        session::request_end();
     })
 }
 

@@ -1,17 +1,23 @@
 //! `session.save_handler = ephpm_kv`: PHP's sessions, on all hosts.
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
+use std::sync::atomic::{AtomicPtr, Ordering};
 
-use ext_php_rs::ffi::{_zend_module_dep as Dependency, E_WARNING, php_error_docref, zend_string};
+use ext_php_rs::ffi::{
+    _zend_module_dep as Dependency, E_WARNING, ext_php_rs_executor_globals, php_error_docref, zend_string,
+};
 use ext_php_rs::types::ZendStr;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::args::bytes_of;
 use super::text::Text;
-use super::{ffi, host, ini, ttl};
-use crate::bridge::{Host, Session};
+use super::{ffi, host, ini, log, ttl};
+use crate::bridge::Host;
 use crate::error::SessionRefusal;
+use crate::session::{Opening, Session};
 
 /// What PHP keeps for a handler from opening to closing: a `Box<Opened>`, or NULL.
 type Data = *mut *mut c_void;
@@ -31,6 +37,14 @@ struct SaveHandler {
     update_timestamp: unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int,
 }
 
+/// `php_session_create_id`
+static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
+
+thread_local! {
+    /// The hash of the last id that this request has made and not used yet.
+    static NEW_ID: Cell<Option<u128>> = const { Cell::new(None) };
+}
+
 /// The session that a request has open, once it is read.
 #[derive(Default)]
 struct Opened(Option<Session>);
@@ -42,7 +56,7 @@ impl Opened {
         let session = match self.0.take() {
             Some(session) if session.has_id(id) => session,
             other => {
-                other.iter().for_each(|session| host.close_session(session));
+                other.into_iter().for_each(|session| host.close_session(session));
                 Session::new(ini::namespace(), id)?
             }
         };
@@ -64,16 +78,53 @@ pub fn register() {
     // freed, and PHP does not change it.
     unsafe {
         let find = |name: &CStr| libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr());
-        let (register, create_sid) = (find(c"php_session_register_module"), find(c"php_session_create_id"));
-        if register.is_null() || create_sid.is_null() {
+        let (register, create_id) = (find(c"php_session_register_module"), find(c"php_session_create_id"));
+        if register.is_null() || create_id.is_null() {
             return;
         }
         let register: unsafe extern "C" fn(*const SaveHandler) -> c_int = std::mem::transmute(register);
-        let create_sid = std::mem::transmute::<*mut c_void, unsafe extern "C" fn(Data) -> *mut zend_string>(create_sid);
+        CREATE_ID.store(create_id, Ordering::Release);
         let name = c"ephpm_kv".as_ptr();
         let handler =
             SaveHandler { name, open, close, read, write, destroy, gc, create_sid, validate_sid, update_timestamp };
         register(Box::leak(Box::new(handler)));
+    }
+}
+
+/// At the end of a request: tells the operator of sessions that were evicted.
+pub fn request_end() {
+    NEW_ID.set(None);
+    if let Some([once, used]) = host().evicted_sessions() {
+        log(
+            libc::LOG_WARNING,
+            format_args!(
+                "memory is full: evicted {once} sessions that were opened once and {used} that were in use; raise ephpm_kv.memory, or lower session.gc_maxlifetime"
+            ),
+        );
+    }
+}
+
+/// Whether the running `session_start()` has the option `read_and_close`. PHP does not tell the handler. A handler of the
+/// script that wraps this one has its frames in between.
+fn reads_and_closes() -> bool {
+    // SAFETY: PHP is in a call of this thread: its frames, their functions and the arguments of an internal function are live.
+    // The first argument follows its frame. Nothing here runs a script.
+    unsafe {
+        let first = (*ext_php_rs_executor_globals()).current_execute_data.as_ref();
+        let mut frames = std::iter::successors(first, |frame| frame.prev_execute_data.as_ref());
+        let start = frames.find(|frame| {
+            let function =
+                frame.func.as_ref().map(|function| &function.common).filter(|function| function.scope.is_null());
+            function
+                .and_then(|function| function.function_name.as_ref())
+                .is_some_and(|name| name.as_bytes() == b"session_start")
+        });
+        let options = start.filter(|frame| frame.This.u2.num_args > 0).and_then(|frame| frame.zend_call_arg(0));
+        let option = options.and_then(|options| options.array()?.get("read_and_close"));
+        // PHP takes these types, and reads them as an integer.
+        option.is_some_and(|it| {
+            it.is_true() || it.long().or_else(|| it.str()?.parse().ok()).is_some_and(|number| number != 0)
+        })
     }
 }
 
@@ -104,10 +155,12 @@ fn lifetime(seconds: ffi::Long) -> u64 {
 }
 
 unsafe extern "C" fn open(data: Data, _path: *const c_char, _name: *const c_char) -> c_int {
-    // SAFETY: PHP passes a place for a pointer that is NULL or this handler's: session_reset() opens without closing.
+    // SAFETY: PHP passes a place for a pointer that is NULL or this handler's: session_reset() opens without closing,
+    // and keeps its lock.
     unsafe {
-        close(data);
-        *data = Box::into_raw(Box::<Opened>::default()).cast();
+        if (*data).is_null() {
+            *data = Box::into_raw(Box::<Opened>::default()).cast();
+        }
     }
     ffi::SUCCESS
 }
@@ -121,7 +174,7 @@ unsafe extern "C" fn close(data: Data) -> c_int {
     handle(|host| {
         // SAFETY: PHP has no pointer to it any more.
         if let Opened(Some(session)) = *unsafe { Box::from_raw(opened) } {
-            host.close_session(&session);
+            host.close_session(session);
         }
         Ok(true)
     })
@@ -130,12 +183,15 @@ unsafe extern "C" fn close(data: Data) -> c_int {
 unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
     // SAFETY: the session is open, the id a live string.
     let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
+    let read_only = reads_and_closes();
     let status = handle(|host| {
         let session = opened.of(host, id)?;
-        host.open_session(session, lifetime(ttl)).map(|()| true)
+        let is_new = NEW_ID.take() == Some(xxh3_128(id));
+        let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new };
+        host.run_session(async |calls| session.open(calls, opening).await).map(|()| true)
     });
     if status == ffi::SUCCESS {
-        let text = opened.0.as_ref().and_then(Session::data).unwrap_or_default();
+        let text = opened.0.as_ref().map(Session::data).unwrap_or_default();
         // SAFETY: PHP passes a place for a string of its own.
         unsafe { *value = ZendStr::new(text, false).into_raw() };
     }
@@ -147,7 +203,8 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
     let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
     handle(|host| {
         let session = opened.of(host, id)?;
-        host.write_session(session, value, lifetime(ttl)).map(|()| true)
+        NEW_ID.set(None);
+        host.run_session(async |calls| session.write(calls, value, lifetime(ttl)).await).map(|()| true)
     })
 }
 
@@ -162,10 +219,12 @@ unsafe extern "C" fn update_timestamp(
     let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
     handle(|host| {
         let session = opened.of(host, id)?;
-        if !host.session_is_there(session, lifetime(ttl))? {
-            host.write_session(session, value, lifetime(ttl))?;
-        }
-        Ok(true)
+        host.run_session(async |calls| {
+            if session.exists(calls, lifetime(ttl)).await? == Some(false) {
+                session.write(calls, value, lifetime(ttl)).await?;
+            }
+            Ok(true)
+        })
     })
 }
 
@@ -173,8 +232,8 @@ unsafe extern "C" fn destroy(_data: Data, id: *mut zend_string) -> c_int {
     // SAFETY: as in `read`.
     let id = unsafe { bytes_of(id) };
     handle(|host| {
-        host.destroy_session(&Session::new(ini::namespace(), id)?)?;
-        Ok(true)
+        let session = Session::new(ini::namespace(), id)?;
+        host.run_session(async |calls| Ok(session.destroy(calls).await?)).map(|()| true)
     })
 }
 
@@ -185,15 +244,28 @@ unsafe extern "C" fn gc(_data: Data, _ttl: ffi::Long, deleted: *mut ffi::Long) -
     0
 }
 
+unsafe extern "C" fn create_sid(data: Data) -> *mut zend_string {
+    // SAFETY: `register` has stored PHP's function, which has this type and gives a string or NULL.
+    unsafe {
+        let create: unsafe extern "C" fn(Data) -> *mut zend_string =
+            std::mem::transmute(CREATE_ID.load(Ordering::Acquire));
+        let id = create(data);
+        NEW_ID.set((!id.is_null()).then(|| xxh3_128(bytes_of(id))));
+        id
+    }
+}
+
 /// Whether an id that a client sent is one of ours (`session.use_strict_mode`). Only the owner can say no: a visitor whose
-/// session cannot be looked up now keeps its id.
+/// session cannot be looked up now keeps its id. PHP asks this of a new id, too, and wants a no.
 unsafe extern "C" fn validate_sid(_data: Data, id: *mut zend_string) -> c_int {
     const LIFETIME: &CStr = c"session.gc_maxlifetime";
     // SAFETY: as in `read`; the setting is the session extension's, whose call this is.
     let (id, ttl) = unsafe { (bytes_of(id), ffi::zend_ini_long(LIFETIME.as_ptr(), LIFETIME.count_bytes(), 0)) };
     handle(|host| {
         let Ok(session) = Session::new(ini::namespace(), id) else { return Ok(false) };
-        let is_there = host.session_is_there(&session, lifetime(ttl));
-        Ok(is_there != Ok(false) || host.degraded())
+        if NEW_ID.get() == Some(xxh3_128(id)) {
+            return Ok(false);
+        }
+        Ok(host.run_session(async |calls| Ok(session.exists(calls, lifetime(ttl)).await?)) != Ok(Some(false)))
     })
 }

@@ -40,6 +40,7 @@ const EXPECTED: Parameter = Parameter(c"expected", STRING | NULL, None);
 const NEW: Parameter = Parameter(c"new", STRING | NULL, None);
 const DELTAS: Parameter = Parameter(c"deltas", ARRAY, None);
 const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null"));
+const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
 const RULES: Parameter = Parameter(c"rules", ARRAY, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
 const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
@@ -52,7 +53,7 @@ macro_rules! table {
     };
 }
 
-static FUNCTIONS: [Function; 24] = table! {
+static FUNCTIONS: [Function; 26] = table! {
     c"ephpm_kv_incr", f::incr, [KEY, BY_ONE], INT | FALSE;
     c"ephpm_kv_incr_ttl", f::incr_ttl, [KEY, BY, TTL], INT | FALSE;
     c"ephpm_kv_del", f::del, [KEY], INT;
@@ -65,6 +66,7 @@ static FUNCTIONS: [Function; 24] = table! {
     c"ephpm_kv_setnx", f::setnx, [KEY, VALUE, TTL_NONE], BOOL;
     c"ephpm_kv_append", f::append, [KEY, VALUE], INT | FALSE;
     c"ephpm_kv_cas", f::cas, [KEY, EXPECTED, NEW, TTL_NONE], BOOL;
+    c"ephpm_kv_lock_token", f::lock_token, [], STRING;
     c"ephpm_kv_exists", f::exists, [KEY], BOOL;
     c"ephpm_kv_ttl", f::ttl, [KEY], INT;
     c"ephpm_kv_pttl", f::pttl, [KEY], INT;
@@ -73,6 +75,7 @@ static FUNCTIONS: [Function; 24] = table! {
     c"ephpm_kv_owner", f::owner, [KEY], STRING;
     c"ephpm_kv_info", f::info_array, [], ARRAY;
     c"ephpm_kv_metrics", f::metrics, [], STRING;
+    c"ephpm_kv_forget", f::forget, [NODE_IDS], BOOL;
     c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, WINDOW, COST, POLICY], ARRAY;
     c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;

@@ -336,6 +336,15 @@ impl Replicator {
         dropped
     }
 
+    /// Merges another host's copy of a session, whichever host owns it; whether it did. An old copy of a session that has
+    /// ended here is left out.
+    pub fn take_session(&self, copy: &Copy) -> bool {
+        let key = copy.key.as_key();
+        let may_lack = self.peers.view().me().phase == crate::cluster::Phase::Joining;
+        let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || self.store.held(key).is_some());
+        takes && self.store.apply_copy(copy, false) != crate::store::Applied::Full
+    }
+
     /// A peer has copies of keys of this host's that this host did not show it, or not with all that was counted, or
     /// that come after what it showed.
     pub fn take_offer(&self, copies: Vec<Copy>) -> Response {
@@ -345,6 +354,9 @@ impl Replicator {
             let key = copy.key.as_key();
             let whole = !matches!(copy.state.body, Body::Elsewhere { .. });
             let slot = placement::slot(key.name);
+            if whole && self.take_session(&copy) {
+                continue;
+            }
             if !(speaks && whole && self.owns(slot)) || copy.state.term > table.term(slot) {
                 continue;
             }

@@ -1,9 +1,8 @@
-//! Locks that no process of this host holds any more, because it was killed or never heard that it had one: the node deletes
-//! them, so that nobody waits for their time to pass.
+//! The locks of this host's processes. The node deletes a lock when its process has ended, or could not release it.
 //!
-//! Every host can wait for a lock, but only processes of the holder's host can see that the holder is gone.
+//! Every host can wait for a lock, but only the holder's host can see that the holder is gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,91 +12,163 @@ use tokio::time::Instant;
 
 use super::{Router, Target};
 use crate::placement;
-use crate::record::KeyBuf;
+use crate::record::{Body, KeyBuf};
 use crate::segment::holder::{Holder, Process};
-use crate::wire::message::{Call, Op, Outcome, Reply};
+use crate::wire::message::{Call, Op, Outcome, Reply, Request};
 
-/// Locks that are remembered of a process: its last ones. One without threads has one session open at a time.
-const LOCKS_MAX: usize = 64;
+/// Locks that are remembered of a process: its last ones. Each of its threads has one session open at a time.
+const LOCKS_MAX: usize = 4_096;
 
-/// Locks that are given up at a time.
-const AT_ONCE: usize = 1_000;
+/// Locks that are deleted at a time.
+const AT_ONCE: usize = 200;
 
-/// Locks that wait for an owner to be given up; more end by themselves.
+/// Locks that wait for an owner to delete them.
 const ORPHANS_MAX: usize = 20_000;
 
-/// A lock that a process has asked for, and may have had and given up since.
-pub(super) struct Lock {
-    process: Process,
+/// Time between two looks at a process that holds a lock.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Lock {
     key: KeyBuf,
     value: Bytes,
-    ends: Instant,
+    process: Process,
+}
+
+/// The locks that a process holds or asks for, oldest first, with their expiry.
+struct Taken {
+    locks: Vec<(Lock, Option<Instant>)>,
+    looked: Instant,
 }
 
 /// Locks of this host's processes.
 #[derive(Default)]
 pub(super) struct Locks {
-    taken: Mutex<BTreeMap<Process, Vec<Lock>>>,
-    /// Nobody holds these, but their owners may not know it yet.
-    orphans: Mutex<Vec<Lock>>,
+    taken: Mutex<BTreeMap<Process, Taken>>,
+    /// No process holds these, but their owners may not know it yet.
+    orphans: Mutex<BTreeSet<Lock>>,
 }
 
-impl Router {
-    /// The lock that a process of this host asks for with this call, if it does.
-    pub(super) fn lock_of(&self, call: &Call) -> Option<Lock> {
-        let (value, ttl_ms) = match &call.op {
-            Op::SetNx { value, ttl_ms } | Op::Cas { new: Some(value), ttl_ms, .. } => (value, (*ttl_ms)?),
-            _ => return None,
-        };
-        let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.segment().origin()))?;
-        let ends = Instant::now() + Duration::from_millis(ttl_ms);
-        Some(Lock { process: holder.process, key: call.key.clone(), value: value.clone(), ends })
+impl Locks {
+    fn remember(&self, lock: Lock, ttl_ms: Option<u64>) {
+        let (now, mut all) = (Instant::now(), self.taken.lock());
+        let locks = &mut all.entry(lock.process).or_insert(Taken { locks: Vec::new(), looked: now }).locks;
+        locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
+        locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
     }
 
-    /// Remembers a lock that was taken; one that may have been taken without its process hearing of it is given up.
-    pub(super) fn note_lock(self: &Arc<Self>, lock: Lock, reply: &Reply) {
-        if reply.degraded {
-            self.orphan(lock);
-        } else if reply.outcome == Outcome::Done(true) {
-            let (now, mut all) = (Instant::now(), self.locks.taken.lock());
-            let taken = all.entry(lock.process).or_default();
-            taken.retain(|other| other.ends > now && other.key != lock.key);
-            taken.drain(..taken.len().saturating_sub(LOCKS_MAX - 1));
-            taken.push(lock);
+    fn forget(&self, lock: &Lock) {
+        if let Some(taken) = self.taken.lock().get_mut(&lock.process) {
+            taken.locks.retain(|(other, _)| other != lock);
         }
+    }
+
+    fn is_taken(&self, lock: &Lock) -> bool {
+        self.taken.lock().get(&lock.process).is_some_and(|taken| taken.locks.iter().any(|(other, _)| other == lock))
     }
 
     fn orphan(&self, lock: Lock) {
-        let mut orphans = self.locks.orphans.lock();
+        let mut orphans = self.orphans.lock();
         if orphans.len() < ORPHANS_MAX {
-            orphans.push(lock);
+            orphans.insert(lock);
+        }
+    }
+}
+
+impl Router {
+    /// The lock with this value, if the value names a process of this host.
+    fn own_lock(&self, key: &KeyBuf, value: &[u8]) -> Option<Lock> {
+        let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.segment().origin()))?;
+        Some(Lock { key: KeyBuf::new(key.as_key()), value: Bytes::copy_from_slice(value), process: holder.process })
+    }
+
+    /// The lock that `call` asks for, with its TTL.
+    fn asked_for(&self, call: &Call) -> Option<(Lock, Option<u64>)> {
+        let (Op::SetNx { value, ttl_ms } | Op::Cas { new: Some(value), ttl_ms, .. }) = &call.op else { return None };
+        Some((self.own_lock(&call.key, value)?, *ttl_ms))
+    }
+
+    /// The lock that `call` ends or replaces.
+    fn given_up(&self, call: &Call) -> Option<Lock> {
+        let Op::Cas { expected: Some(value), .. } = &call.op else { return None };
+        self.own_lock(&call.key, value)
+    }
+
+    /// Before a conditional call: another host can see a session lock, and ask after it, before its answer is here.
+    pub(super) fn expect_lock(&self, call: &Call) {
+        if let Some((lock, ttl_ms)) = self.asked_for(call).filter(|_| call.key.as_key().is_session_lock()) {
+            self.locks.remember(lock, ttl_ms);
         }
     }
 
-    /// Gives up the locks that nobody holds any more, where there is an owner who can be told.
+    /// After a conditional call: keeps track of the locks that it has taken and ended.
+    pub(super) fn note_lock(&self, call: &Call, reply: &Reply) {
+        if reply.degraded {
+            return self.release_session_lock(call);
+        }
+        let (done, asked_for) = (reply.outcome == Outcome::Done(true), self.asked_for(call));
+        self.given_up(call).iter().for_each(|lock| self.locks.forget(lock));
+        let Some((lock, ttl_ms)) = asked_for else { return };
+        if done || call.key.as_key().is_session_lock() {
+            self.locks.forget(&lock);
+        }
+        if done { self.locks.remember(lock, ttl_ms) } else { self.ask_holder(&call.key) }
+    }
+
+    /// A request takes a call on its session lock as failed, and goes on without that lock.
+    pub fn release_session_lock(&self, call: &Call) {
+        let lock = self.asked_for(call).map(|(lock, _)| lock).or_else(|| self.given_up(call));
+        if let Some(lock) = lock.filter(|_| call.key.as_key().is_session_lock()) {
+            self.locks.forget(&lock);
+            self.locks.orphan(lock);
+        }
+    }
+
+    /// Tells the holder's node that a request waits for this lock. That node may be younger than the lock.
+    fn ask_holder(&self, key: &KeyBuf) {
+        let Some(Body::Bytes(value)) = self.store.state(key.as_key()).map(|state| state.body) else { return };
+        let (holder, view) = (Holder::parse(&value), self.peers.view());
+        match view.members.iter().find(|member| holder.is_some_and(|holder| holder.is_of(member.origin))) {
+            Some(member) if member.is_me => self.check_lock(key, &value),
+            Some(member) => _ = self.peers.send(&member.node_id, Request::LockWanted(key.clone(), value)),
+            None => {}
+        }
+    }
+
+    /// A request waits for this lock: deletes it unless a process holds it. A session lock that this node does not know
+    /// goes in any case, since a session is not written over a newer one without its lock.
+    pub fn check_lock(&self, key: &KeyBuf, value: &[u8]) {
+        if let Some(lock) = self.own_lock(key, value).filter(|lock| !self.locks.is_taken(lock))
+            && (key.as_key().is_session_lock() || lock.process.is_gone())
+        {
+            self.locks.orphan(lock);
+        }
+    }
+
+    /// Deletes the locks that no process holds any more, where an owner can be reached.
     pub fn release_locks(self: &Arc<Self>) {
         let now = Instant::now();
-        self.locks.taken.lock().retain(|process, taken| {
-            taken.retain(|lock| lock.ends > now);
-            if !taken.is_empty() && process.is_gone() {
-                taken.drain(..).for_each(|lock| self.orphan(lock));
+        self.locks.taken.lock().retain(|process, Taken { locks, looked }| {
+            if now >= *looked + LOOK_EVERY {
+                *looked = now;
+                locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
+                if !locks.is_empty() && process.is_gone() {
+                    locks.drain(..).for_each(|(lock, _)| self.locks.orphan(lock));
+                }
             }
-            !taken.is_empty()
+            !locks.is_empty()
         });
-        let mut orphans = self.locks.orphans.lock();
-        orphans.retain(|lock| lock.ends > now);
-        let has_owner = |lock: &Lock| {
+        if !self.peers.table().lease_holds(self.store.clock().now_ms()) {
+            return;
+        }
+        let has_owner = |lock: &&Lock| {
             matches!(self.target(placement::slot(lock.key.as_key().name)), Target::Here(_) | Target::Peer(_))
         };
-        let (due, later): (Vec<Lock>, Vec<Lock>) = orphans.drain(..).partition(has_owner);
-        *orphans = later;
-        drop(orphans);
-        for (number, lock) in due.into_iter().enumerate() {
-            if number < AT_ONCE {
-                tokio::spawn(self.clone().let_go(lock));
-            } else {
-                self.orphan(lock);
-            }
+        let mut orphans = self.locks.orphans.lock();
+        let due: Vec<Lock> = orphans.iter().filter(has_owner).take(AT_ONCE).cloned().collect();
+        for lock in due {
+            orphans.remove(&lock);
+            tokio::spawn(self.clone().let_go(lock));
         }
     }
 
@@ -106,7 +177,7 @@ impl Router {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };
         let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.patience).await;
         if reply.degraded {
-            self.orphan(lock);
+            self.locks.orphan(lock);
         }
     }
 }

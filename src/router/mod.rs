@@ -9,7 +9,10 @@ mod estimate;
 mod locks;
 mod place;
 mod read;
+mod recent;
+mod reconcile;
 mod serve;
+mod undo;
 mod unresolved;
 
 use std::sync::Arc;
@@ -25,8 +28,9 @@ use crate::metrics::{Lost, OpKind, Path};
 use crate::peers::Peers;
 use crate::placement;
 use crate::plant::Plant;
-use crate::record::{Body, Copy, State};
+use crate::record::{Body, Copy, RequestId, State};
 use crate::replicator::{Keeps, Replicator};
+use crate::segment::Segment;
 use crate::segment::table::Owner;
 use crate::store::{Standing, Store};
 use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
@@ -37,6 +41,7 @@ pub use place::{
     Look, Place, as_owner, direct_owner, has_moved, place, place_read, standing_of_hit, standing_of_write, still_speaks,
 };
 pub use serve::local_outcome;
+pub use undo::is_unlock;
 pub use unresolved::amount;
 
 /// Redirections that one call follows before it degrades.
@@ -45,6 +50,9 @@ const REDIRECTS_MAX: u32 = 3;
 /// How long a call waits before it looks again for an owner that is being established.
 const OWNER_POLL: Duration = Duration::from_millis(2);
 
+/// Most members that get a receipt, or exchange a session: the keepers first.
+const NEIGHBOURS_MAX: usize = 16;
+
 /// Routes calls whose key this host does not own inline.
 pub struct Router {
     store: Store,
@@ -52,6 +60,9 @@ pub struct Router {
     replicator: Arc<Replicator>,
     combine: combine::Combiner,
     locks: locks::Locks,
+    undos: undo::Undos,
+    /// Counts the conditional calls that this node decides for its own host.
+    own_calls: AtomicU64,
     plant: Plant,
     /// How long a caller waits.
     patience: Duration,
@@ -103,6 +114,8 @@ impl Router {
             replicator,
             combine: combine::Combiner::default(),
             locks: locks::Locks::default(),
+            undos: undo::Undos::default(),
+            own_calls: AtomicU64::new(1),
             plant: Plant::from_environment(),
             patience,
             open: AtomicU64::new(0),
@@ -124,27 +137,47 @@ impl Router {
     }
 
     /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
-    pub fn submit(self: &Arc<Self>, call: Call, deadline: Instant, done: Done) {
+    /// `ticket` is the caller's name for the call, see [`Router::abandon`].
+    pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
         match combine::Group::of(&call) {
             Some(group) => self.submit_combined(group, call, deadline, done),
             None => {
                 let router = self.clone();
                 self.open.fetch_add(1, Ordering::Relaxed);
                 tokio::spawn(async move {
-                    let lock = router.lock_of(&call);
-                    let reply = router.decide(call, deadline).await;
-                    if let Some(lock) = lock {
-                        router.note_lock(lock, &reply);
-                    }
-                    done(reply);
+                    done(router.decide_for(ticket, call, deadline).await);
                     router.open.fetch_sub(1, Ordering::Relaxed);
                 });
             }
         }
     }
 
+    /// Decides the call of a PHP thread, and keeps what is needed if the thread ends or stops waiting.
+    async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
+        if can_be_abandoned(&call) && self.is_abandoned(ticket) {
+            self.release_session_lock(&call);
+            return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
+        }
+        if !is_conditional(&call.op) {
+            return self.decide(call, deadline).await;
+        }
+        self.expect_lock(&call);
+        let mut request = None;
+        let reply = self.decide_as(&mut request, call.clone(), deadline).await;
+        self.note_lock(&call, &reply);
+        if let Some(request) = request.filter(|_| confirm::changes(&reply.outcome) && !is_unlock(&call)) {
+            self.note_success(ticket, request, &call);
+        }
+        reply
+    }
+
     /// Decides one call, which may carry several deltas.
     async fn decide(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
+        self.decide_as(&mut None, call, deadline).await
+    }
+
+    /// The same; `request` gets the name that the owner knows the call by.
+    async fn decide_as(self: &Arc<Self>, request: &mut Option<RequestId>, call: Call, deadline: Instant) -> Reply {
         if matches!(call.op, Op::Get { .. }) {
             return self.read(call, deadline).await;
         }
@@ -159,12 +192,13 @@ impl Router {
                     }
                 }
                 Target::Here(term) if is_conditional(&call.op) => {
-                    let begun = self.begin(&call, term);
+                    let begun = self.begin(*request.insert(self.own_request()), &call, term);
                     let reply = self.apply_here(&call, term);
+                    self.send_receipt(&call, begun, &reply.outcome);
                     return self.confirm(&call, begun, reply).await;
                 }
                 Target::Here(term) => return self.apply_here(&call, term),
-                Target::Peer(index) => match self.attempt(index, slot, &call, deadline).await {
+                Target::Peer(index) => match self.attempt(index, slot, &call, request, deadline).await {
                     Attempt::Answered(reply) => return reply,
                     Attempt::NotApplied => return self.degrade(&call, "the owner could not be asked"),
                     Attempt::Unresolved(pending) => return self.leave_unresolved(call, pending),
@@ -182,6 +216,12 @@ impl Router {
                 Target::Unreachable => return self.degrade(&call, "the owner cannot be reached"),
             }
         }
+    }
+
+    /// A name for a call that travels on no connection.
+    fn own_request(&self) -> RequestId {
+        let stream = self.store.segment().origin() ^ self.peers.table().generation.load(Ordering::Relaxed);
+        RequestId { stream, id: self.own_calls.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Waits a moment for news of owners; `false`: no time is left for that.
@@ -210,12 +250,20 @@ impl Router {
     }
 
     /// One attempt at a peer.
-    async fn attempt(self: &Arc<Self>, index: u16, slot: u16, call: &Call, deadline: Instant) -> Attempt {
+    async fn attempt(
+        self: &Arc<Self>,
+        index: u16,
+        slot: u16,
+        call: &Call,
+        request: &mut Option<RequestId>,
+        deadline: Instant,
+    ) -> Attempt {
         let Ok(in_flight) = self.peers.send_to(index, Request::Call(call.clone())) else {
             return Attempt::NotApplied;
         };
         let started = Instant::now();
         let (stream, id, mut reply) = (in_flight.stream, in_flight.id, in_flight.reply);
+        *request = Some(RequestId { stream, id });
         let cell = self.peers.table().member(index);
         // As they are now: when the answer is overdue the cell may be another life's, or another node's.
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
@@ -318,6 +366,26 @@ pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
 /// not at all.
 pub fn is_conditional(op: &Op) -> bool {
     matches!(op, Op::SetNx { .. } | Op::Append { .. } | Op::Cas { .. })
+}
+
+/// Whether a PHP thread tells its node when it stops waiting for this call. It has answered a conditional call with
+/// `false`; it has written a session in its own copy, and a late write would replace newer ones.
+pub fn can_be_abandoned(call: &Call) -> bool {
+    is_conditional(&call.op) || call.writes_session()
+}
+
+/// A PHP thread stops waiting for its node to decide the call with this ticket.
+pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
+    if can_be_abandoned(call) {
+        leave_for_node(segment, &Request::Abandon(ticket));
+    }
+}
+
+/// Leaves a request for this host's node, or for the next one. A full mailbox drops it.
+pub fn leave_for_node(segment: &Segment, request: &Request) {
+    let mut message = bytes::BytesMut::new();
+    crate::wire::encode_request(0, request, &mut message);
+    segment.mailbox().leave(&message);
 }
 
 /// As whom the owner of `term` carries out an operation.

@@ -57,7 +57,7 @@ impl Router {
                     let speaks = self.peers.table().lease_holds(self.store.clock().now_ms());
                     return read_reply(state, !speaks);
                 }
-                Target::Peer(index) => match self.attempt(index, slot, &call, for_owner).await {
+                Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
                     Attempt::Answered(reply) => return reply,
                     Attempt::Redirected if redirects < REDIRECTS_MAX => redirects += 1,
                     Attempt::Moving if self.owner_may_come(for_owner).await => {}

@@ -68,10 +68,13 @@ impl Router {
         if degraded && conditional {
             return Response::Reply(super::refused(call)).into();
         }
-        let begun = conditional.then(|| self.begin(call, term));
+        let begun = conditional.then(|| self.begin(request, call, term));
         let standing = super::standing_of(&call.op, term, !degraded);
         match self.store.call(call.key.as_key(), op, standing, request) {
             Called::Done { outcome, state } => {
+                if let Some(begun) = begun {
+                    self.send_receipt(call, begun, &outcome);
+                }
                 if let (Some(mut dead), Some(now)) = (dead, self.store.state(call.key.as_key())) {
                     (dead.state.term, dead.state.stamp) = (now.term, now.stamp + 1);
                     self.store.apply_copy(&dead, false);

@@ -10,7 +10,7 @@ use super::{Attempt, Pending, Router};
 use crate::cluster::membership::remember_ms;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::Fate;
+use crate::record::{Fate, RequestId};
 use crate::wire::message::{Call, Op, Reply, Request, Response, Unanswered};
 
 /// How long a late answer is waited for before its call is asked after: over a partition it may never come.
@@ -49,6 +49,9 @@ impl Router {
     }
 
     fn ask_after(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {
+        if super::is_conditional(&call.op) {
+            return self.undo_everywhere(RequestId { stream: pending.stream, id: pending.id }, &call);
+        }
         // Only increments are counted: the other operations left this host's copy as the caller sees it.
         if !matches!(call.op, Op::Incr { .. }) {
             return;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::hash::{BuildHasher, RandomState};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
@@ -22,6 +22,7 @@ pub struct Holder {
     segment: u64,
     /// The process that runs the request.
     pub process: Process,
+    /// Random.
     request: u64,
 }
 
@@ -53,17 +54,25 @@ impl Process {
 impl Holder {
     /// A new request of this process, on the host with this segment; `None`: the kernel does not say when the process began.
     pub fn new(segment: u64) -> Option<Self> {
-        static REQUESTS: AtomicU64 = AtomicU64::new(0);
-        Some(Self { segment, process: Process::own()?, request: REQUESTS.fetch_add(1, Ordering::Relaxed) })
+        Some(Self { segment, process: Process::own()?, request: RandomState::new().hash_one(segment) })
     }
 
-    /// What stands in a lock; `None`: something else.
+    /// The same as the value of a lock. Where the kernel does not name the process, the value is only random.
+    pub fn token(segment: u64) -> String {
+        Self::new(segment).map_or_else(
+            || format!("held:{:x}", RandomState::new().hash_one(std::process::id())),
+            |holder| holder.to_string(),
+        )
+    }
+
+    /// What stands in a lock, before a space and any text; `None`: something else.
     pub fn parse(text: &[u8]) -> Option<Self> {
+        let text = text.strip_prefix(b"holder:")?.split(|byte| *byte == b' ').next()?;
         let mut parts = std::str::from_utf8(text).ok()?.split(':');
         let holder = Self {
             segment: u64::from_str_radix(parts.next()?, 16).ok()?,
             process: Process { id: parts.next()?.parse().ok()?, began: parts.next()?.parse().ok()? },
-            request: parts.next()?.parse().ok()?,
+            request: u64::from_str_radix(parts.next()?, 16).ok()?,
         };
         parts.next().is_none().then_some(holder)
     }
@@ -76,7 +85,7 @@ impl Holder {
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}:{}:{}:{}", self.segment, self.process.id, self.process.began, self.request)
+        write!(f, "holder:{:x}:{}:{}:{:016x}", self.segment, self.process.id, self.process.began, self.request)
     }
 }
 

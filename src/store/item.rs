@@ -415,11 +415,12 @@ impl Locked<'_> {
         }
         let diverged = if item.diverged.is_some() { Shape::DIVERGED } else { 0 };
         let shortened = if self.shortens(at, item) { Shape::SHORTENED } else { 0 };
+        let used = at.is_some_and(|at| self.is_used_session(key, at, item));
         let shape = Shape {
             chain,
             key_len: key_len as u16,
             namespace_len: key.namespace.len() as u8,
-            flags: diverged | shortened | Shape::REFERENCED,
+            flags: diverged | shortened | Shape::REFERENCED | if used { Shape::USED } else { 0 },
         };
         let words = [item.window.stamp, item.window.origin, item.stamp, item.term, shape.encode()];
         let reference = at.unwrap_or_else(|| self.alloc(class));
@@ -468,6 +469,8 @@ impl Locked<'_> {
         }
         self.finish();
         self.inner.count_pending(at.is_some() && old_meta.has(Meta::PENDING), meta.has(Meta::PENDING));
+        let was_used = old.is_some_and(|old| old.flags & Shape::USED != 0);
+        self.inner.count_used(was_used && old_meta.has_bytes(), used && meta.has_bytes());
         if first_apart {
             self.inner.count_degraded(key);
         }
@@ -550,7 +553,7 @@ impl Locked<'_> {
             let Some((before, word)) = before else { area.damaged("an entry in no chain") };
             self.put(area.word(before, 2), word & !0xffff_ffff | next);
         }
-        let chain = Shape::decode(area.word(reference, 7).load(Ordering::Relaxed)).chain;
+        let Shape { chain, flags, .. } = Shape::decode(area.word(reference, 7).load(Ordering::Relaxed));
         self.put_pair(reference, 0, meta.next(0, 0));
         self.free(reference);
         self.put_counts(Some(meta), None);
@@ -559,6 +562,7 @@ impl Locked<'_> {
         }
         self.finish();
         self.inner.count_pending(meta.has(Meta::PENDING), false);
+        self.inner.count_used(flags & Shape::USED != 0 && meta.has_bytes(), false);
         let _ = self.drain_freeing();
     }
 

@@ -22,6 +22,7 @@ mod merge;
 mod ops;
 mod replaced;
 mod replay;
+mod session;
 mod shard;
 mod slab;
 mod stubs;
@@ -41,7 +42,7 @@ use crate::record::{Copy, State, Window};
 use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
-pub use crate::record::{Fate, Outcome};
+pub use crate::record::{Fate, Outcome, RequestId};
 pub use denied::Ask;
 pub use digest::Digests;
 pub use fold::FOLD_KEPT_S;
@@ -110,15 +111,6 @@ pub enum Ttl {
     NoDeadline,
     /// Remaining milliseconds, at least 1.
     Ms(u64),
-}
-
-/// The number of a request: at most one effect each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestId {
-    /// The caller's stream, not 0.
-    pub stream: u64,
-    /// Counts up in the stream from 1.
-    pub id: u64,
 }
 
 /// An operation that another host asks of the owner.

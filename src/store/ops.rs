@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::hit::Quick;
 use super::item::{Content, Item, Kind, clamped};
 use super::layout::{Meta, Shape, shard_of};
+use super::session;
 use super::shard::Locked;
 use super::sweep::Room;
 use super::{Called, Counted, Fail, Op, Outcome, RequestId, Standing, Store, Ttl, Value};
@@ -164,6 +165,23 @@ impl Locked<'_> {
         value: &[u8],
         deadline: u64,
     ) -> Result<u32, Fail> {
+        let window = (change.key.is_session() && canonical_integer(value).is_none()).then(|| {
+            let live = found.as_ref().map(|(_, item)| item).filter(|item| item.is_live(self.inner.clock.now_ms()));
+            let origin = self.inner.origin();
+            Window { stamp: session::next_version(live, self.inner.hlc(), origin), origin }
+        });
+        self.replace_in(change, found, value, deadline, window)
+    }
+
+    /// The same in this window; `None`: in a new one.
+    pub fn replace_in(
+        &mut self,
+        change: &Change<'_>,
+        found: Option<(u32, Item)>,
+        value: &[u8],
+        deadline: u64,
+        window: Option<Window>,
+    ) -> Result<u32, Fail> {
         if value.len() > self.inner.options.value_max as usize {
             return Err(Fail::Refused(Refusal::ValueTooLarge));
         }
@@ -180,6 +198,12 @@ impl Locked<'_> {
             (_, integer) => {
                 item.diverge(Diverged { at: item.window.stamp, amount: integer.unwrap_or(0), sets: true });
             }
+        }
+        if let Some(window) = window {
+            if let Some((_, old)) = found.as_ref().filter(|_| window.origin != item.window.origin) {
+                item.shares = old.marks_for(window.origin, item.window.stamp);
+            }
+            item.window = window;
         }
         let content = if integer.is_some() { Content::Shares } else { Content::Bytes(value) };
         let reference = self.put_item(change, found.map(|(reference, _)| reference), &item, content)?;
@@ -207,6 +231,9 @@ impl Locked<'_> {
             return Ok((true, None));
         }
         let was_counter = item.kind == Kind::Counter;
+        if change.key.is_session() && !was_counter {
+            item.window.stamp |= session::DELETED;
+        }
         let content = item.end(self.inner.grace_deadline(now_ms));
         if change.standing != Standing::Degraded {
             // What the owner counted is home. A degraded delete may yet yield to the owner's state, and then what was

@@ -40,7 +40,8 @@ impl Locked<'_> {
             }
             Body::Bytes(bytes) => {
                 let deadline = self.inner.deadline(now_ms, state.ttl_ms);
-                Some(self.replace_at(change, found, bytes, deadline)?)
+                // The write keeps its name: a session's version is in it, and an undo looks for it.
+                Some(self.replace_in(change, found, bytes, deadline, Some(state.window))?)
             }
             // Another host has the bytes that were set, or nobody has.
             Body::Elsewhere { .. } => {
@@ -121,7 +122,9 @@ impl Locked<'_> {
             self.save(key, hash, Some(reference), &item, Content::Keep, None)?;
             return Ok(());
         }
-        self.overrule(copy, hash, reference, &item)
+        let kept =
+            self.session_to_keep(key, reference, &item, state, true).map(|state| Copy { key: copy.key.clone(), state });
+        self.overrule(kept.as_ref().unwrap_or(copy), hash, reference, &item)
     }
 }
 

@@ -37,8 +37,8 @@ pub(super) enum Room {
 enum Visit {
     /// What has expired, and old tombstones.
     Sweep,
-    /// What may give way to an object of this class as well.
-    Evict { class: usize, room: Room },
+    /// What may give way to an object of this class as well. `spare`: no session that is in use.
+    Evict { class: usize, room: Room, spare: bool },
     /// What tells of evictions and has been sent.
     Told,
 }
@@ -91,7 +91,8 @@ impl Locked<'_> {
             } else if visit == Visit::Told && self.is_told(reference, meta) {
                 self.free_entry(reference);
                 freed += 1;
-            } else if let Visit::Evict { class: wanted, room } = visit
+            } else if let Visit::Evict { class: wanted, room, spare } = visit
+                && !(spare && self.has_flag(reference, Shape::USED))
                 && !meta.has(Meta::COUNTER)
                 && self.evict(reference, meta, room, wanted == class)
             {
@@ -114,8 +115,8 @@ impl Locked<'_> {
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
         let whose = self.whose(key);
-        // A limit that is forgotten is one that is not kept.
-        if !meta.has(Meta::LIVE) || key.is_limit() {
+        // A limit that is forgotten is one that is not kept, and so is a lock.
+        if !meta.has(Meta::LIVE) || key.is_limit() || key.is_session_lock() {
             return false;
         }
         let may = match whose {
@@ -132,7 +133,7 @@ impl Locked<'_> {
             cell.store(shape.encode(), Ordering::Relaxed);
             return false;
         }
-        match whose {
+        let evicted = match whose {
             Whose::Own(term) => self.delete_evicted(reference, key, hash, term).is_ok(),
             Whose::Others if meta.has_bytes() => self.stub(reference, key, hash).is_ok(),
             _ => {
@@ -142,7 +143,12 @@ impl Locked<'_> {
                 }
                 true
             }
+        };
+        if evicted && key.is_session() && !matches!(whose, Whose::Others) {
+            let used = usize::from(shape.flags & Shape::USED != 0);
+            self.area.segment().annex().evicted_sessions[used].fetch_add(1, Ordering::Relaxed);
         }
+        evicted
     }
 
     /// Whether this says that a value was evicted, and has been sent: then it may go.
@@ -288,7 +294,8 @@ impl Inner {
             }
         }
         // First what the shard has itself, then anything; each page twice, since the first visit may only unmark.
-        for mine in [true, false] {
+        let passes = [(true, true), (true, false), (false, true), (false, false)];
+        for (spare, mine) in passes.into_iter().skip(if self.spares_used_sessions() { 0 } else { 2 }) {
             let mut visited = 0;
             let evictable = if mine { bytes(shard) } else { (0..super::SHARDS).any(bytes) };
             let budget = if evictable { RECLAIM_PAGES * pages.max(1) } else { RECLAIM_PAGES / 8 };
@@ -302,7 +309,7 @@ impl Inner {
                 if enough(&locked) {
                     return true;
                 }
-                locked.visit(page, Visit::Evict { class, room }, enough);
+                locked.visit(page, Visit::Evict { class, room, spare }, enough);
                 if enough(&locked) {
                     return true;
                 }

@@ -109,6 +109,8 @@ impl Shape {
     pub const REFERENCED: u8 = 2;
     /// A copy from before may live on when this has expired: then this leaves a tombstone.
     pub const SHORTENED: u8 = 4;
+    /// A session that a second request has opened.
+    pub const USED: u8 = 8;
 
     pub fn decode(word: u64) -> Self {
         Self {

@@ -125,7 +125,7 @@ impl Reader {
         KeyBuf::from_parts(bytes, namespace_len.into()).ok_or_else(|| self.invalid("key"))
     }
 
-    fn window(&mut self) -> Result<Window, WireError> {
+    pub(super) fn window(&mut self) -> Result<Window, WireError> {
         Ok(Window { stamp: self.u64()?, origin: self.u64()? })
     }
 
@@ -203,7 +203,7 @@ pub(super) fn put_key(out: &mut BytesMut, key: &KeyBuf) {
     out.put_slice(key.as_bytes());
 }
 
-fn put_window(out: &mut BytesMut, window: &Window) {
+pub(super) fn put_window(out: &mut BytesMut, window: &Window) {
     out.put_u64_le(window.stamp);
     out.put_u64_le(window.origin);
 }

@@ -8,13 +8,15 @@ use bytes::{BufMut, BytesMut};
 use super::WireError;
 use super::body::{
     COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_key, put_list, put_option, put_state, put_text, put_ttl,
+    put_window,
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
-    AppliedIds, Batch, Call, Fate, Homecoming, Op, Outcome, Reply, Request, Response, SlotRange, Unanswered, Wants,
+    AppliedIds, Batch, Call, Fate, Homecoming, Op, Outcome, Receipt, Reply, Request, Response, SlotRange, Unanswered,
+    Wants,
 };
 use crate::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
-use crate::record::{Copy, KeyBuf, Limited};
+use crate::record::{Copy, KeyBuf, Limited, RequestId, WriteId};
 
 /// Most copies in a [`Request::Share`] or [`Request::Replay`] and most answers in its response, whose smallest takes one byte on the wire
 /// but a hundred in memory.
@@ -48,6 +50,12 @@ mod kind {
     pub const STANDING: u8 = 0x20;
     pub const DIGEST: u8 = 0x21;
     pub const OFFER: u8 = 0x22;
+    pub const RECEIPT: u8 = 0x23;
+    pub const UNDO: u8 = 0x24;
+    pub const LOCK_WANTED: u8 = 0x25;
+    pub const ABANDON: u8 = 0x26;
+    pub const RECONCILE: u8 = 0x27;
+    pub const FORGET: u8 = 0x28;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -114,6 +122,27 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         }),
         Request::Offer(copies) => encode_frame(kind::OFFER, id, out, |out| put_list(out, copies, put_copy)),
         Request::Flush { namespace } => encode_frame(kind::FLUSH, id, out, |out| put_blob(out, namespace)),
+        Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| {
+            put_request_id(out, receipt.request);
+            for write in [receipt.before, receipt.after] {
+                put_window(out, &write.window);
+                out.put_u64_le(write.deleted_at);
+            }
+            put_ttl(out, receipt.ttl_ms);
+        }),
+        Request::Undo(request, call) => encode_frame(kind::UNDO, id, out, |out| {
+            out.put_u64_le(request.stream);
+            encode_call(request.id, call, out);
+        }),
+        Request::LockWanted(key, value) => encode_frame(kind::LOCK_WANTED, id, out, |out| {
+            put_key(out, key);
+            put_blob(out, value);
+        }),
+        Request::Abandon(request) => encode_frame(kind::ABANDON, id, out, |out| put_request_id(out, *request)),
+        Request::Reconcile(key) => encode_frame(kind::RECONCILE, id, out, |out| put_key(out, key)),
+        Request::Forget(node_ids) => {
+            encode_frame(kind::FORGET, id, out, |out| put_list(out, node_ids, |out, node_id| put_text(out, node_id)))
+        }
     }
 }
 
@@ -257,6 +286,17 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list(10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
+        kind::RECEIPT => Request::Receipt(Receipt {
+            request: request_id(r)?,
+            before: write_id(r)?,
+            after: write_id(r)?,
+            ttl_ms: r.option(Reader::u64)?,
+        }),
+        kind::UNDO => undo(r)?,
+        kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
+        kind::ABANDON => Request::Abandon(request_id(r)?),
+        kind::RECONCILE => Request::Reconcile(r.key()?),
+        kind::FORGET => Request::Forget(r.list(2, Reader::text)?),
         kind => return Err(WireError::UnknownType(kind)),
     };
     reader.end()?;
@@ -361,6 +401,31 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
 
 fn call(key: KeyBuf, op: Op) -> Request {
     Request::Call(Call { key, op })
+}
+
+fn put_request_id(out: &mut BytesMut, request: RequestId) {
+    out.put_u64_le(request.stream);
+    out.put_u64_le(request.id);
+}
+
+fn request_id(r: &mut Reader) -> Result<RequestId, WireError> {
+    Ok(RequestId { stream: r.u64()?, id: r.u64()? })
+}
+
+fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
+    Ok(WriteId { window: r.window()?, deleted_at: r.u64()? })
+}
+
+/// A stream, and the frame of the call as it was sent.
+fn undo(r: &mut Reader) -> Result<Request, WireError> {
+    let (stream, len) = (r.u64()?, r.left());
+    let mut bytes = BytesMut::from(r.take(len)?);
+    let frame = decode_frame(&mut bytes, len).ok().flatten();
+    let is_conditional = |frame: &Frame| [kind::SET_NX, kind::APPEND, kind::CAS].contains(&frame.kind);
+    match frame.filter(is_conditional).map(decode_request) {
+        Some(Ok((id, Request::Call(call)))) if bytes.is_empty() => Ok(Request::Undo(RequestId { stream, id }, call)),
+        _ => Err(r.invalid("call to undo")),
+    }
 }
 
 fn slot_digest(r: &mut Reader) -> Result<(u16, u64), WireError> {

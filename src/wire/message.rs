@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::ratelimit::{Hit, Rule};
-use crate::record::{Copy, KeyBuf, Limited, State};
+use crate::record::{Copy, KeyBuf, Limited, RequestId, State, WriteId};
 pub use crate::record::{Fate, Outcome};
 
 /// One operation on one key, ordered by the key's owner.
@@ -13,6 +13,13 @@ pub struct Call {
     pub key: KeyBuf,
     /// What to do with it.
     pub op: Op,
+}
+
+impl Call {
+    /// Whether it replaces the data of a session.
+    pub fn writes_session(&self) -> bool {
+        matches!(self.op, Op::Set { .. }) && self.key.as_key().is_session()
+    }
 }
 
 /// The operations.
@@ -105,6 +112,19 @@ pub struct Unanswered {
     pub sent_ms: u64,
     /// Stamp of the host's clock when the caller was told an estimate: a later delete ends what the call counts.
     pub told: u64,
+}
+
+/// What a `setnx`, `cas` or `append` has changed. With it any host can undo that change and no other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The call.
+    pub request: RequestId,
+    /// What it found.
+    pub before: WriteId,
+    /// What it left.
+    pub after: WriteId,
+    /// Remaining milliseconds of what it found; `None`: no expiry.
+    pub ttl_ms: Option<u64>,
 }
 
 /// One batch of replication from an owner.
@@ -231,8 +251,21 @@ pub enum Request {
         /// Slots with the digest of what they hold.
         slots: Vec<(u16, u64)>,
     },
-    /// Copies of keys that the receiver owns and has never heard of.
+    /// Copies of keys that the receiver owns and has never heard of, or of sessions.
     Offer(Vec<Copy>),
+    /// The sender has applied a conditional call. An earlier release of protocol 1 answers this and all that follow with an
+    /// error.
+    Receipt(Receipt),
+    /// The caller of this conditional call got `false`: the receiver undoes the call in its copy.
+    Undo(RequestId, Call),
+    /// A request waits for this lock, whose value names a process of the receiver's host.
+    LockWanted(KeyBuf, Bytes),
+    /// From a PHP process, in the mailbox: it has stopped waiting for this request to its node.
+    Abandon(RequestId),
+    /// From a PHP process: exchange this session with the members that can be reached.
+    Reconcile(KeyBuf),
+    /// From a PHP process: remove these dead voters.
+    Forget(Vec<String>),
 }
 
 /// The answer to a [`Request`].
@@ -284,7 +317,7 @@ pub enum Response {
         /// The slots.
         contested: Vec<SlotRange>,
     },
-    /// To Flush, Digest and Offer.
+    /// To every request that has no other answer.
     Done,
     /// To Share and Replay, in order.
     Shares(Vec<Homecoming>),

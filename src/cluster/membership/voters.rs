@@ -35,6 +35,10 @@ impl Membership {
         let me = (!self.me.client && self.refused(now_ms).is_none()).then_some(self.me.node_id.as_str());
         self.election.follow(me, &others, settled);
         if let Some(node_id) = me {
+            // The caller knows of a death from the next view on.
+            let in_force =
+                self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.node_id));
+            let is_calm = &|| in_force && is_calm();
             let facts = Facts { node_id, phase: self.phase, in_sync_ms: self.in_sync_ms, is_calm, now_ms };
             self.election.take_part(facts, &others);
         }

@@ -40,6 +40,10 @@ pub struct Verdict {
     pub lost: u64,
     /// Planted faults that were played.
     pub planted: u64,
+    /// Requests of visitors.
+    pub visits: u64,
+    /// Those that had to see what the one before had written.
+    pub visits_judged: u64,
 }
 
 impl Verdict {
@@ -220,6 +224,9 @@ pub fn sums(run: &Run) -> Verdict {
             Use::Once => one_winner(run, &name, calls, &value, &mut verdict),
             Use::Text => every_word_once(run, &name, calls, &value, &mut verdict),
             Use::Timed(_) | Use::Mixed => {}
+        }
+        if matches!(usage.usage, Use::Once | Use::Text) {
+            no_means_no(run, &name, calls, &value, &mut verdict);
         }
         chains(&name, calls, counted.get(&key).map_or(&[][..], Vec::as_slice), &mut verdict);
         if matches!(usage.usage, Use::Count | Use::Long) {
@@ -450,5 +457,18 @@ fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdi
         if times > 1 || times == 0 && must_be_there() {
             verdict.violations.push(format!("{name}: {word} is there {times} times in {text}: {record:?}"));
         }
+    }
+}
+
+/// The last change of a value is not one whose caller got `false`. A node that ends takes its undos and receipts with it.
+fn no_means_no(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
+    let Seen::Bytes(text) = value else { return };
+    let last = text.split_inclusive(|byte| *byte == b',').next_back();
+    let is_last = |record: &&&Record| matches!(&record.op, Op::SetNx { value, .. } | Op::Append { value } if Some(&value[..]) == last);
+    let Some(record) = calls.iter().find(is_last).filter(|record| matches!(record.ret, Ret::Refused(_))) else {
+        return;
+    };
+    if is_lossless(&run.plan) && run.kills.is_empty() {
+        verdict.violations.push(format!("{name} is {text:?}, but this was refused: {record:?}"));
     }
 }

@@ -312,6 +312,11 @@ impl Plan {
         self.troubles.iter().any(|(_, from, until)| *from <= at + TROUBLE_OVER_MS && at <= *until + TROUBLE_OVER_MS)
     }
 
+    /// Whether something was wrong with this host between two times, or had been a moment before.
+    pub fn is_host_troubled(&self, place: Place, begin: u64, end: u64) -> bool {
+        self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
+    }
+
     /// Whether a machine or a node is killed: only then may anything be lost.
     pub fn kills(&self) -> bool {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::KillNode(_) | Fault::KillHost(_)))

@@ -25,6 +25,7 @@ use crate::node::leave::{find_owners, leave};
 use crate::node::parts::Node;
 use crate::node::serve::{PeerHandler, deadline_of};
 use crate::node::{forget_predecessor, timers};
+use crate::record::{KeyBuf, RequestId};
 use crate::segment::Segment;
 use crate::segment::table::NodeState;
 use crate::store::{Store, StoreOptions};
@@ -71,6 +72,8 @@ pub struct Process {
     served: BTreeMap<ConnId, Served>,
     /// Calls of PHP threads that nobody has read yet, and whether it asks the owner itself.
     pub inbox: Vec<(u64, Call, bool)>,
+    /// The same for sessions that are to be reconciled.
+    pub to_reconcile: Vec<(u64, KeyBuf)>,
     lines: Lines,
     pub answers: Answers,
     /// It does not run until then.
@@ -199,6 +202,7 @@ impl Host {
             dialled,
             served: BTreeMap::new(),
             inbox: Vec::new(),
+            to_reconcile: Vec::new(),
             lines,
             answers: Arc::default(),
             stopped_until: None,
@@ -261,7 +265,7 @@ impl Host {
 
 impl Process {
     fn run(&mut self, now: u64, end: u64, arrivals: Vec<Arrival>, world: &World) {
-        let Self { runtime, time, node, handler, dialled, served, inbox, lines, answers, .. } = self;
+        let Self { runtime, time, node, handler, dialled, served, inbox, to_reconcile, lines, answers, .. } = self;
         let (time, calls) = (*time, std::mem::take(inbox));
         runtime.block_on(async {
             let behind = time.at(now).saturating_duration_since(Instant::now());
@@ -274,6 +278,15 @@ impl Process {
             }
             for (number, call, direct) in calls {
                 if direct { lines.ask(node, number, call, answers) } else { submit(node, number, call, answers) }
+            }
+            for (number, key) in to_reconcile.drain(..) {
+                let answers = answers.clone();
+                let reconciled =
+                    node.router.clone().reconcile(key, Instant::now() + deadline_of(node.config.timeout_ms));
+                tokio::spawn(async move {
+                    reconciled.await;
+                    answers.lock().push((number, None));
+                });
             }
             tokio::time::sleep_until(time.at(end)).await;
         });
@@ -289,10 +302,22 @@ impl Process {
         }));
     }
 
+    /// The answer to a thread's request, once it is there.
+    pub fn take_answer(&self, number: u64) -> Option<Option<Reply>> {
+        let mut answers = self.answers.lock();
+        let at = answers.iter().position(|(answered, _)| *answered == number)?;
+        Some(answers.swap_remove(at).1)
+    }
+
     /// Whether it leaves, or has left.
     pub fn is_leaving(&self) -> bool {
         self.leaving.is_some() || self.left_at.is_some()
     }
+}
+
+/// The name of a thread's call to its node.
+pub fn ticket(number: u64) -> RequestId {
+    RequestId { stream: 1, id: number }
 }
 
 /// What the host's socket does with a call.
@@ -303,7 +328,7 @@ pub fn submit(node: &Arc<Node>, number: u64, call: Call, answers: &Answers) {
     }
     let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
     let done = move |reply| answers.lock().push((number, Some(reply)));
-    node.router.submit(call, deadline, Box::new(done));
+    node.submit(ticket(number), call, deadline, Box::new(done));
 }
 
 fn receive(

@@ -23,6 +23,8 @@ mod plant;
 mod random;
 mod run;
 mod trace;
+mod visitors;
+mod visits;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -85,11 +87,15 @@ struct Sums {
     lost: u64,
     forks: u64,
     forked_runs: u64,
+    visits: u64,
+    visits_judged: u64,
 }
 
 impl Sums {
     fn add(&mut self, verdict: &Verdict) {
         self.runs += 1;
+        self.visits += verdict.visits;
+        self.visits_judged += verdict.visits_judged;
         self.calls += verdict.calls;
         self.degraded += verdict.degraded;
         self.lost += verdict.lost;
@@ -206,4 +212,14 @@ fn a_delete_that_is_undone_is_found() {
 #[test]
 fn an_increment_that_slips_past_a_freeze_is_found() {
     is_found(Plant::SlipPastFreeze);
+}
+
+#[test]
+fn a_session_lock_that_never_ends_is_found() {
+    is_found(Plant::KeepLock);
+}
+
+#[test]
+fn a_refused_change_that_stays_is_found() {
+    is_found(Plant::DropUndo);
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::history::{Counted, How, KeyUse, OwnerLog, Record, Ret, Use};
-use super::host::{Host, Machine};
+use super::host::{Host, Machine, ticket};
 use super::network::Place;
 use super::plant::Plant;
 use super::random::Random;
@@ -15,8 +15,8 @@ use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::record::KeyBuf;
 use crate::router::{
-    Place as Where, amount, count_here, estimate, has_moved, is_conditional, local_outcome, op_kind, path_of, place,
-    standing_of_write, still_speaks,
+    Place as Where, abandon, amount, count_here, estimate, has_moved, is_conditional, local_outcome, op_kind, path_of,
+    place, standing_of_write, still_speaks,
 };
 use crate::store::{Standing, Store, StoreOptions};
 use crate::wire::message::{Call, Op, Outcome, Reply};
@@ -100,16 +100,11 @@ impl Thread {
                 self.here(now, record, standing, speaks, true, host, workload);
             }
             Doing::Waiting { record, number, deadline } => {
-                let answers = host.process.as_ref().map(|process| process.answers.clone());
-                let answer = answers.and_then(|answers| {
-                    let mut answers = answers.lock();
-                    let at = answers.iter().position(|(answered, _)| *answered == number)?;
-                    Some(answers.swap_remove(at).1)
-                });
-                match answer {
+                match host.process.as_ref().and_then(|process| process.take_answer(number)) {
                     Some(Some(reply)) => self.answered(now, record, How::Asked, &reply, machine, workload),
                     Some(None) => self.not_taken(now, record, machine, workload),
                     None if now >= deadline => {
+                        abandon(&machine.segment, ticket(number), &workload.call(record));
                         let reply = estimate(&machine.store, &workload.call(record));
                         self.answered(now, record, How::Undecided, &reply, machine, workload);
                     }

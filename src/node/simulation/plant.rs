@@ -31,6 +31,10 @@ pub enum Plant {
     Resurrect,
     /// What a thread counts as the owner after the slot was handed over is not noticed.
     SlipPastFreeze,
+    /// A request ends and keeps the lock of its session.
+    KeepLock,
+    /// A host does not undo a call whose caller got `false`.
+    DropUndo,
 }
 
 /// The real handler behind the notes and the fault.
@@ -102,6 +106,10 @@ impl Planted {
             }
             (Plant::StaleCopy | Plant::Resurrect, Request::Replicate(batch)) => {
                 Ok(Request::Replicate(self.exchange(batch)))
+            }
+            (Plant::DropUndo, Request::Undo(..)) => {
+                self.played();
+                Err(Box::new(Response::Done))
             }
             (_, request) => Ok(request),
         }

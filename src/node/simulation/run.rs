@@ -16,9 +16,10 @@ use super::php::{Thread, Workload, key_of};
 use super::plant::Plant;
 use super::random::Random;
 use super::trace::Trace;
+use super::visitors::Visitor;
 use crate::config::{Config, HostPort};
 use crate::metrics::Lost;
-use crate::record::{Body, Share, State};
+use crate::record::{Body, Key, KeyBuf, Share, State};
 use crate::segment::table::{NodeState, Owner, SLOTS};
 
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.
@@ -36,6 +37,9 @@ const STEADY_MS: u64 = 200;
 /// Time between two looks whether they do.
 const LOOK_MS: u64 = 50;
 
+/// Visitors of a run.
+const VISITORS: usize = 3;
+
 /// A kill, and since when what the host did may not have reached the others.
 #[derive(Clone, Copy, Debug)]
 pub struct Kill {
@@ -52,6 +56,7 @@ pub struct Run {
     pub plan: Plan,
     pub hosts: Vec<Host>,
     pub workload: Workload,
+    pub visitors: Vec<Visitor>,
     pub kills: Vec<Kill>,
     /// What was lost and itemised on machines that are gone, by reason.
     pub lost_before: [u64; 3],
@@ -71,7 +76,7 @@ pub struct Run {
     /// Of everything that happened.
     pub digest: u64,
     next_fault: usize,
-    watched: Option<usize>,
+    watched: Option<KeyBuf>,
     shown: Vec<String>,
 }
 
@@ -124,10 +129,10 @@ impl Run {
             stopped_permille: if plant == Plant::SlipPastFreeze { 200 } else { 10 },
             until: plan.heal + 300,
         };
-        let watched = std::env::var("EPHPM_KV_SIM_KEY").ok().filter(|_| traced).and_then(|name| {
-            let is_it = |key: &KeyUse| key.key.as_bytes() == name.as_bytes();
-            workload.keys.iter().position(is_it)
-        });
+        let watched = std::env::var("EPHPM_KV_SIM_KEY")
+            .ok()
+            .filter(|_| traced)
+            .map(|name| KeyBuf::new(Key { namespace: b"", name: name.as_bytes() }));
         let hosts = (0..plan.places).map(|place| Host::new(place, plan.client == Some(place))).collect();
         Self {
             seed,
@@ -144,6 +149,7 @@ impl Run {
             lives: 0,
             stopped_hosts: vec![0; plan.places],
             random: random.fork(),
+            visitors: (0..VISITORS).map(|_| Visitor::new(random.fork())).collect(),
             trace: traced.then(Trace::begin),
             digest: seed,
             next_fault: 0,
@@ -189,8 +195,22 @@ impl Run {
     }
 
     fn judge(&mut self) -> Verdict {
-        let verdict = check::sums(self);
+        self.visit_once_more();
+        let mut verdict = check::sums(self);
+        super::visits::check(self, &mut verdict);
         if verdict.violations.is_empty() { self.delete_all(verdict) } else { verdict }
+    }
+
+    /// Every visitor makes a request to the healed cluster.
+    fn visit_once_more(&mut self) {
+        let since = self.now;
+        let is_due = |visitor: &Visitor| visitor.visits.last().is_none_or(|visit| visit.at < since);
+        while self.visitors.iter().any(is_due) {
+            for visitor in self.visitors.iter_mut().filter(|visitor| is_due(visitor)) {
+                visitor.begin(self.now, &self.hosts, &self.world.config, self.world.plant);
+            }
+            self.step();
+        }
     }
 
     /// Deletes every key on the healed cluster: none may come back.
@@ -254,6 +274,12 @@ impl Run {
                 self.threads[at].step(now, &mut self.hosts[place], &mut self.workload);
             }
         }
+        for visitor in &mut self.visitors {
+            if now < self.workload.until {
+                visitor.begin(now, &self.hosts, &self.world.config, self.world.plant);
+            }
+            visitor.step(now, &mut self.hosts, &self.stopped_hosts, &mut self.workload);
+        }
         let awake: Vec<bool> = (0..self.hosts.len()).map(|place| self.is_awake(place)).collect();
         self.gossips.step(now, &awake);
         let mut arrivals: Vec<Vec<Arrival>> = self.hosts.iter().map(|_| Vec::new()).collect();
@@ -312,12 +338,12 @@ impl Run {
 
     /// Tells how the key that is watched changes on each host.
     fn watch(&mut self) {
-        let Some(key) = self.watched else { return };
+        let Some(key) = &self.watched else { return };
         for (place, host) in self.hosts.iter().enumerate() {
             let Some(machine) = &host.machine else { continue };
-            let slot = self.workload.keys[key].slot;
+            let slot = crate::placement::slot(key.as_bytes());
             let (owner, term) = machine.segment.table().ownership(slot);
-            let state = machine.store.state(self.workload.keys[key].key.as_key());
+            let state = machine.store.state(key.as_key());
             let owner = match owner {
                 Owner::Member(index) => format!("of {}", machine.segment.table().member(index).node_id.get()),
                 other => format!("of {other:?}"),
@@ -501,6 +527,9 @@ impl Run {
                 ),
             ));
         }
+        for visitor in &self.visitors {
+            lines.extend(visitor.visits.iter().map(|visit| (visit.at, format!("{} {visit:?}", visitor.id))));
+        }
         lines.sort_by_key(|(at, _)| *at);
         let mut out = String::new();
         for (at, line) in lines {
@@ -584,7 +613,8 @@ fn brief(state: Option<State>, now: u64) -> String {
     };
     let until = state.ttl_ms.map_or(String::new(), |ttl_ms| format!(", until {}", (now + ttl_ms) / 5 * 5));
     let (window, stamp) = (state.window.stamp & 0xff_ffff, state.stamp & 0xff_ffff);
-    format!("{body} (window {window:x}, {}.{:x} {stamp:x}{until})", state.term >> 32, state.term & 0xffff)
+    let diverged = if state.diverged.is_some() { ", diverged" } else { "" };
+    format!("{body}{diverged} (window {window:x}, {}.{:x} {stamp:x}{until})", state.term >> 32, state.term & 0xffff)
 }
 
 fn keys(random: &mut Random) -> Vec<KeyUse> {

@@ -1,0 +1,25 @@
+//! An operator's word that hosts are dead.
+
+use std::time::{Duration, Instant};
+
+use super::channel::Asked;
+use super::host::Host;
+use crate::wire::message::{Request, Response};
+
+/// How long the node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Host {
+    /// Removes dead hosts from the voters, without a quorum. The error says why not.
+    pub fn forget(&self, node_ids: Vec<String>) -> Result<(), String> {
+        let open = self.open_host().map_err(|refusal| refusal.to_string())?;
+        if !open.clustered {
+            return Err("no cluster is configured".to_owned());
+        }
+        match open.socket.ask(&Request::Forget(node_ids), Instant::now() + TIMEOUT) {
+            Asked::Answered(Response::Done) => Ok(()),
+            Asked::Answered(Response::Error(why)) => Err(why),
+            _ => Err("this host's node does not answer".to_owned()),
+        }
+    }
+}

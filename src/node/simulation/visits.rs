@@ -1,0 +1,69 @@
+//! Judges what visitors have seen of their sessions.
+
+use super::check::Verdict;
+use super::faults::Fault;
+use super::run::Run;
+use super::visitors::{Visit, Visitor};
+
+/// No request waits longer than this for its session after the last fault.
+const WAIT_MAX_MS: u64 = 1_000;
+
+pub fn check(run: &Run, verdict: &mut Verdict) {
+    for visitor in &run.visitors {
+        verdict.visits += visitor.visits.len() as u64;
+        let wrong = waits(run, visitor).or_else(|| sequence(run, visitor, verdict)).or_else(|| end(run, visitor));
+        verdict.violations.extend(wrong.map(|what| format!("session {}: {what}", visitor.id)));
+    }
+}
+
+fn waits(run: &Run, visitor: &Visitor) -> Option<String> {
+    // A host that has died with the session open keeps its lock until the others miss it.
+    let died = |visit: &&Visit| visit.done.is_none();
+    let missed = visitor.visits.iter().filter(died).map(|visit| visit.at + 2 * WAIT_MAX_MS).max().unwrap_or(0);
+    let since = run.plan.heal.max(missed);
+    let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > visit.at.max(since) + WAIT_MAX_MS);
+    visitor.visits.iter().find(is_late).map(|visit| format!("waited too long: {visit:?}"))
+}
+
+/// A request sees what the one before it wrote, unless the host of one of them is in trouble, or was when it wrote a rival
+/// version. What happens to the owner, or to any third host, is no excuse.
+fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<String> {
+    for pair in visitor.visits.windows(2) {
+        let (before, visit) = (&pair[0], &pair[1]);
+        let (Some(wrote), Some((_, read))) = (before.wrote, visit.opened) else { continue };
+        if is_apart(run, before) || is_apart(run, visit) {
+            continue;
+        }
+        verdict.visits_judged += 1;
+        let is_rival = read.ok().flatten().is_some_and(|read| read.writes >= wrote.writes || has_two_lives(visitor));
+        let had_trouble = visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_apart(run, earlier));
+        if read != Ok(Some(wrote)) && !(is_rival && had_trouble) {
+            return Some(format!("{visit:?} follows {before:?}"));
+        }
+    }
+    None
+}
+
+/// When the cluster is whole the session has as many writes as any host that still lives has given it.
+fn end(run: &Run, visitor: &Visitor) -> Option<String> {
+    let (last, earlier) = visitor.visits.split_last()?;
+    let is_lost =
+        |visit: &Visit| run.kills.iter().any(|kill| kill.machine_too && kill.at >= visit.at && is_apart(run, visit));
+    let kept = earlier.iter().filter(|visit| !is_lost(visit)).filter_map(|visit| visit.wrote);
+    let most = kept.map(|data| data.writes).max()?;
+    let read = last.opened.and_then(|(_, read)| read.ok().flatten());
+    let holds = read.is_some_and(|read| read.writes >= most || has_two_lives(visitor));
+    (!holds).then(|| format!("had {most} writes, and at the end: {last:?}"))
+}
+
+/// Whether a host has begun the session anew, because it could not hear of the first request. One of the two lives yields.
+fn has_two_lives(visitor: &Visitor) -> bool {
+    visitor.visits.iter().skip(1).any(|visit| matches!(visit.opened, Some((_, Ok(None)))))
+}
+
+/// Whether the request's own host could not reach all others, or died or left under it.
+fn is_apart(run: &Run, visit: &Visit) -> bool {
+    let Some(done) = visit.done else { return true };
+    let leaves = run.plan.faults.iter().any(|(at, fault)| *fault == Fault::Leave(visit.place) && *at <= done);
+    leaves || run.plan.is_host_troubled(visit.place, visit.at, done)
+}

@@ -1,0 +1,51 @@
+//! A map that forgets its oldest entries.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Keeps entries for a time, and up to a number of bytes.
+pub(super) struct Recent<K, V> {
+    entries: BTreeMap<K, V>,
+    /// Oldest first, with the time and the bytes of each.
+    order: VecDeque<(K, Instant, usize)>,
+    bytes: usize,
+    bytes_max: usize,
+    age_max: Duration,
+}
+
+impl<K: Ord + Copy, V> Recent<K, V> {
+    pub fn new(age_max: Duration, bytes_max: usize) -> Self {
+        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, age_max }
+    }
+
+    /// Adds an entry whose value points to `heap_bytes` more. The newest entry stays, whatever its size.
+    pub fn insert(&mut self, key: K, value: V, heap_bytes: usize) {
+        self.trim();
+        if self.entries.insert(key, value).is_none() {
+            let bytes = size_of::<(K, V)>() + heap_bytes;
+            self.order.push_back((key, Instant::now(), bytes));
+            self.bytes += bytes;
+        }
+    }
+
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.entries.get(key)
+    }
+
+    pub fn newest_first(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.order.iter().rev().filter_map(|(key, ..)| self.entries.get_key_value(key))
+    }
+
+    /// Forgets what is too old, or too much.
+    pub fn trim(&mut self) {
+        while let Some(&(key, at, bytes)) = self.order.front()
+            && (self.bytes > self.bytes_max || at.elapsed() >= self.age_max)
+        {
+            self.entries.remove(&key);
+            self.order.pop_front();
+            self.bytes -= bytes;
+        }
+    }
+}

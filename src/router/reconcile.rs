@@ -1,0 +1,41 @@
+//! Sessions without an owner: the hosts that reach each other exchange their copies, so that a request sees what the one
+//! before it has written on another host.
+
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{NEIGHBOURS_MAX, Router};
+use crate::peers::NoAnswer;
+use crate::placement;
+use crate::record::{Copy, KeyBuf};
+use crate::wire::message::{Request, Response};
+
+impl Router {
+    /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
+    pub async fn reconcile(self: Arc<Self>, key: KeyBuf, deadline: Instant) {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let ours = self.store.state(key.as_key()).map(|state| Copy { key: key.clone(), state });
+        let mut asked = JoinSet::new();
+        for node_id in self.replicator.may_have(placement::slot(key.as_key().name)).into_iter().take(NEIGHBOURS_MAX) {
+            if let Some(copy) = &ours {
+                // To a silent member, too: a host that is paused reads it when it wakes.
+                let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
+            }
+            if self.peers.is_reachable(&node_id) {
+                let (peers, fetch) = (self.peers.clone(), Request::Fetch { keys: vec![key.clone()], older: false });
+                asked.spawn(async move { (peers.ask(&node_id, fetch, timeout).await, peers.index_of(&node_id)) });
+            }
+        }
+        while let Some(Ok(answer)) = asked.join_next().await {
+            match answer {
+                (Ok(Response::Page { copies, .. }), _) => {
+                    copies.iter().for_each(|copy| _ = self.replicator.take_session(copy))
+                }
+                (Err(NoAnswer::TimedOut), Some(index)) => self.peers.timed_out(index),
+                _ => {}
+            }
+        }
+    }
+}

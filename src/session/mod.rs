@@ -1,0 +1,225 @@
+//! PHP's sessions: a value, and a lock that a request holds while it has the session open. Both are of one slot.
+//!
+//! The steps are `async` so that the simulation can run them on its own clock. Under PHP each call of [`Calls`] blocks.
+
+mod lock;
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use crate::config::Config;
+use crate::error::{Refusal, SessionRefusal};
+use crate::record::{Body, Key, KeyBuf, SESSION_PREFIX, State};
+use crate::store::{Standing, Store};
+use lock::Lock;
+
+/// Longest id, as PHP's own handler for files has it.
+const ID_LEN_MAX: usize = 256;
+
+/// What a session needs of its host. The operations are those of scripts; times are milliseconds.
+#[allow(async_fn_in_trait, reason = "no future of it changes its thread")]
+pub trait Calls {
+    /// The host's store.
+    fn store(&self) -> &Store;
+    /// The host's settings.
+    fn config(&self) -> &Config;
+    /// Whether the last operation was answered without the owner.
+    fn degraded(&self) -> bool;
+    /// The value; `None`: no such key.
+    async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
+    /// Replaces the value.
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal>;
+    /// Replaces the value if it is the expected one; whether it was.
+    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal>;
+    /// Sets the expiry; whether the key is there.
+    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal>;
+    /// Deletes the key; whether it was there.
+    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal>;
+    /// Has the node exchange a session with the members that it can reach.
+    async fn reconcile(&self, key: &KeyBuf);
+    /// Waits.
+    async fn sleep(&self, ms: u64);
+
+    /// The host's coarse monotonic clock.
+    fn now_ms(&self) -> u64 {
+        self.store().clock().now_ms()
+    }
+}
+
+/// How a request opens its session.
+#[derive(Clone, Copy, Debug)]
+pub struct Opening {
+    /// How long the session lives from now on, in milliseconds.
+    pub ttl_ms: u64,
+    /// The request will not write it (`read_and_close`).
+    pub read_only: bool,
+    /// This request has made the id, so no host has the session.
+    pub is_new: bool,
+}
+
+/// A session of a request.
+#[derive(Debug)]
+pub struct Session {
+    key: KeyBuf,
+    lock: Lock,
+    /// What was last read or written; `None`: no such session.
+    data: Option<Bytes>,
+    /// When it was read, in coarse monotonic milliseconds.
+    read_ms: Option<u64>,
+}
+
+/// What a look for a session has found.
+enum Found {
+    /// This host's copy is the newest; `None`: the session was destroyed.
+    Here(Option<Bytes>),
+    /// It is there, and an ordinary read gets it.
+    There,
+    /// Its owner has no such session.
+    Absent,
+    /// No host that can be reached has it, and the owner is not among them.
+    Unknown,
+}
+
+impl Session {
+    /// The session of this id, which a client may have made up; not locked and not read.
+    pub fn new(namespace: &[u8], id: &[u8]) -> Result<Self, SessionRefusal> {
+        let may_be = |byte: &u8| byte.is_ascii_alphanumeric() || b",-".contains(byte);
+        if !(1..=ID_LEN_MAX).contains(&id.len()) || !id.iter().all(may_be) {
+            return Err(SessionRefusal::BadId);
+        }
+        let key = |end: &[u8]| KeyBuf::new(Key { namespace, name: &[SESSION_PREFIX, id, end].concat() });
+        Ok(Self { key: key(b"}"), lock: Lock::new(key(b"}:lock")), data: None, read_ms: None })
+    }
+
+    /// Whether it is the one of this id.
+    pub fn has_id(&self, id: &[u8]) -> bool {
+        self.key.as_key().name.strip_prefix(SESSION_PREFIX).and_then(|rest| rest.strip_suffix(b"}")) == Some(id)
+    }
+
+    /// What was read.
+    pub fn data(&self) -> &[u8] {
+        self.data.as_deref().unwrap_or_default()
+    }
+
+    /// Waits until no other request has the session open, locks it, and reads it. A session that is not there begins empty,
+    /// so that its id is valid at once. Without an owner there is no lock. Errors: the lock was not had in time, the data
+    /// cannot be reached, or the store refused.
+    pub async fn open(&mut self, host: &impl Calls, opening: Opening) -> Result<(), SessionRefusal> {
+        let Opening { ttl_ms, read_only, is_new } = opening;
+        let key = self.key.as_key();
+        if read_only {
+            self.lock.let_writer_finish(host, key).await;
+        } else {
+            self.lock.take(host).await?;
+        }
+        self.read_ms = Some(host.now_ms());
+        let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
+        let is_absent = matches!(found, Found::Absent | Found::Here(None));
+        self.data = self.read(host, found).await?;
+        // Where this fails, the write at the end of the request makes the session or says why it cannot.
+        if is_absent && (is_new || self.lock.is_held()) {
+            let _ = self.put(host, b"", ttl_ms).await;
+        } else if is_absent && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
+            self.data = Some(Bytes::new());
+        }
+        Ok(())
+    }
+
+    /// Whether there is such a session; `None`: only its owner could say no. If so, it lives for `ttl_ms` from now on.
+    pub async fn exists(&self, host: &impl Calls, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
+        Ok(match self.find(host, ttl_ms).await? {
+            Found::Here(Some(_)) | Found::There => Some(true),
+            Found::Here(None) | Found::Absent => Some(false),
+            Found::Unknown => None,
+        })
+    }
+
+    async fn find(&self, host: &impl Calls, ttl_ms: u64) -> Result<Found, Refusal> {
+        // The owner's answer renews this host's copy: the request before this one may have been another host's.
+        let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+        let (store, degraded) = (host.store(), host.degraded());
+        let after_fault = host.now_ms() < store.segment().annex().reconcile_until_ms.load(Ordering::Relaxed);
+        let reconciles = degraded || after_fault || self.lock.is_missed();
+        if reconciles {
+            host.reconcile(&self.key).await;
+        }
+        let has_newest =
+            self.awaits_replay(store) || degraded || reconciles && is_there && store.segment().table().copies_all();
+        Ok(match has_newest.then(|| store.state(self.key.as_key())).flatten() {
+            Some(State { body: Body::Bytes(bytes), .. }) => Found::Here(Some(bytes)),
+            Some(State { body: Body::Tombstone(_), .. }) => Found::Here(None),
+            state if is_there || state.is_some() => Found::There,
+            _ if degraded => Found::Unknown,
+            _ => Found::Absent,
+        })
+    }
+
+    async fn read(&self, host: &impl Calls, found: Found) -> Result<Option<Bytes>, SessionRefusal> {
+        match found {
+            Found::Here(data) => Ok(data),
+            Found::Absent => Ok(None),
+            Found::Unknown => Ok(host.get(self.key.as_key()).await?),
+            Found::There => loop {
+                match host.get(self.key.as_key()).await? {
+                    None if host.degraded() && lock::wait_for_owner(host).await => {}
+                    // An empty session would be written over the real one.
+                    None if host.degraded() => return Err(SessionRefusal::Unreachable),
+                    data => return Ok(data),
+                }
+            },
+        }
+    }
+
+    fn awaits_replay(&self, store: &Store) -> bool {
+        store.options().clustered && store.state_up_to(self.key.as_key(), 0).is_some_and(|state| state.awaits_replay())
+    }
+
+    /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store refused.
+    pub async fn write(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+        if let Some(read_ms) = self.read_ms
+            && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
+        {
+            // With the lock, if it is free, so that no write comes between the comparison and this one.
+            self.lock.try_take(host).await;
+            let current = self.read(host, self.find(host, ttl_ms).await?).await?;
+            if current.as_deref().unwrap_or_default() != self.data() {
+                return Err(SessionRefusal::LockLost);
+            }
+        }
+        Ok(self.put(host, data, ttl_ms).await?)
+    }
+
+    async fn put(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+        // The owner would count this write on top of an older version.
+        let is_ahead = self.awaits_replay(host.store());
+        if is_ahead {
+            host.store().set(self.key.as_key(), data, Some(ttl_ms), Standing::Degraded)?;
+        } else {
+            host.set(self.key.as_key(), data, ttl_ms).await?;
+        }
+        if is_ahead || host.degraded() || self.lock.is_missed() {
+            host.reconcile(&self.key).await;
+        }
+        self.data = Some(Bytes::copy_from_slice(data));
+        Ok(())
+    }
+
+    /// Ends the session.
+    pub async fn destroy(&self, host: &impl Calls) -> Result<(), Refusal> {
+        // The owner may not have it yet.
+        let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), Standing::Degraded)?;
+        host.del(self.key.as_key()).await?;
+        if is_ahead || host.degraded() {
+            host.reconcile(&self.key).await;
+        }
+        Ok(())
+    }
+
+    /// Lets the next request have it. A quorum that confirms the end of the lock has the write before it, too.
+    pub async fn close(mut self, host: &impl Calls) {
+        if !self.lock.release(host).await {
+            host.reconcile(&self.key).await;
+        }
+    }
+}

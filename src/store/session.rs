@@ -1,0 +1,141 @@
+//! What the store does differently for PHP sessions: their versions, and their rank when memory is full.
+//!
+//! Without an owner a visitor's requests write its session on several hosts, one after the other. By the rule for other
+//! keys the first of these writes would reach the owner, and the later ones would yield. So the stamp of a session's window
+//! is a *version*: 32 random bits that name the session's life, 24 that count its writes, and 8 random ones. Of two
+//! versions of one life the one with more writes wins, whatever their terms. A delete has the highest count.
+
+use std::sync::atomic::Ordering;
+
+use super::item::{Item, Kind};
+use super::layout::{Meta, SHARDS, Shape, unpair};
+use super::shard::Locked;
+use super::{Inner, Store};
+use crate::record::{Body, Diverged, Key, State, Window};
+
+/// The bits of a version below its life. All are set in that of a delete.
+pub(super) const DELETED: u64 = 0xffff_ffff;
+
+/// Used sessions are spared while they are fewer than so many of ten values. A new session needs the rest to live until its
+/// second request.
+const SPARED_OF_TEN: u64 = 9;
+
+/// Time between two warnings about evicted sessions, in milliseconds.
+const WARN_EVERY_MS: u64 = 60_000;
+
+/// The version of a write over the `live` entry. `stamp` is a new one of the clock.
+pub(super) fn next_version(live: Option<&Item>, stamp: u64, origin: u64) -> u64 {
+    let random = xxhash_rust::xxh3::xxh3_64_with_seed(&stamp.to_le_bytes(), origin);
+    let writes = match live {
+        Some(item) => (item.window.stamp >> 8) + 1,
+        // Hosts raise their clocks to the stamps that they receive, so a version must read as a time in the past.
+        None => (random % (stamp >> 32).max(1)) << 24,
+    };
+    // Never 0xff, so that no write looks like a delete.
+    (writes << 8) | ((random >> 32) % 0xff)
+}
+
+/// The writes of a state's life; `None`: it has expired, was evicted, or is a counter.
+fn writes(state: &State) -> Option<u64> {
+    let counts = match state.body {
+        Body::Bytes(_) | Body::Elsewhere { .. } => state.ttl_ms != Some(0),
+        Body::Tombstone(_) => state.window.stamp & DELETED == DELETED,
+        Body::Counter(_) => false,
+    };
+    counts.then_some((state.window.stamp & DELETED) >> 8)
+}
+
+fn is_same_life(a: Window, b: Window) -> bool {
+    a.stamp | DELETED == b.stamp | DELETED
+}
+
+fn changed_at(state: &State) -> u64 {
+    state.diverged.map_or(0, |diverged| diverged.at)
+}
+
+impl Locked<'_> {
+    /// Where the order of terms and stamps would keep the older version of a session, or a stub in place of its bytes: the
+    /// state to merge instead of `theirs`. It is the newer version as a change over the other, so that it is replayed.
+    /// `overrules`: `theirs` is about to replace the entry, whatever their order.
+    pub fn session_to_keep(
+        &self,
+        key: Key<'_>,
+        at: u32,
+        item: &Item,
+        theirs: &State,
+        overrules: bool,
+    ) -> Option<State> {
+        if !key.is_session() || !is_same_life(item.window, theirs.window) {
+            return None;
+        }
+        let now_ms = self.inner.clock.now_ms();
+        let ours = self.state_with(at, item, now_ms, false)?;
+        let order = |state: &State| (state.term, state.stamp, changed_at(state));
+        let replaces = overrules || order(theirs) > order(&ours);
+        let (first, second) = if replaces { (theirs, &ours) } else { (&ours, theirs) };
+        let stubs = [matches!(item.kind, Kind::Elsewhere(_)), matches!(theirs.body, Body::Elsewhere { .. })];
+        let (first_is_stub, second_is_stub) = (stubs[usize::from(replaces)], stubs[usize::from(!replaces)]);
+        let is_newer = writes(second)? > writes(first)?;
+        // Two clean states complete each other as all values do.
+        let completes = first_is_stub && first.has_same_bytes(second) && first.diverged.or(second.diverged).is_some();
+        if second_is_stub || !(is_newer || completes) {
+            return None;
+        }
+        let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };
+        let at = changed_at(first).max(changed_at(second)).saturating_add(1);
+        Some(if is_newer {
+            State {
+                term: first.term,
+                stamp: first.stamp,
+                diverged: Some(Diverged { at, amount: 0, sets: true }),
+                ..kept
+            }
+        } else {
+            State { body: kept.body, diverged: first.diverged.map(|change| Diverged { at, ..change }), ..first.clone() }
+        })
+    }
+
+    /// Whether `item`, which replaces the entry `at`, is a session that a second request has opened. The first request
+    /// finds it empty, and each later one gives it a new stamp.
+    pub fn is_used_session(&self, key: Key<'_>, at: u32, item: &Item) -> bool {
+        if item.kind.len().is_none() || !key.is_session() {
+            return false;
+        }
+        let (len, meta) = unpair(self.area.pair(at).load(Ordering::Relaxed));
+        let had_data = meta.has(Meta::LIVE) && len as u32 != 0;
+        self.has_flag(at, Shape::USED) || had_data && self.area.word(at, 5).load(Ordering::Relaxed) != item.stamp
+    }
+}
+
+impl Inner {
+    /// Keeps the number of used sessions whose bytes are here, when an entry was one `before` and is one `after`.
+    pub(super) fn count_used(&self, before: bool, after: bool) {
+        if before != after {
+            let change = |count: u64| count.checked_add_signed(if after { 1 } else { -1 });
+            let _ =
+                self.area.segment().annex().used_sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+        }
+    }
+
+    /// Whether eviction looks for other values before it takes used sessions.
+    pub(super) fn spares_used_sessions(&self) -> bool {
+        let used = self.area.segment().annex().used_sessions.load(Ordering::Relaxed);
+        let values = (0..SHARDS).map(|index| self.area.shard(index).live_bytes.load(Ordering::Relaxed));
+        used != 0 && used / SPARED_OF_TEN < values.fold(0, u64::saturating_add) / 10
+    }
+}
+
+impl Store {
+    /// Sessions that were evicted since this last gave any: those opened once, and those used again. Gives them to one
+    /// process of the host, at most once a minute.
+    pub fn evicted_sessions(&self) -> Option<[u64; 2]> {
+        let annex = self.segment().annex();
+        if annex.evicted_sessions.iter().all(|count| count.load(Ordering::Relaxed) == 0) {
+            return None;
+        }
+        let now_ms = self.clock().now_ms();
+        let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + WARN_EVERY_MS);
+        annex.next_warning_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()?;
+        Some(annex.evicted_sessions.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
+    }
+}
