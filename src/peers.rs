@@ -106,6 +106,7 @@ impl Peers {
     }
 
     /// The host's table.
+    #[inline]
     pub fn table(&self) -> &Table {
         self.segment.table()
     }

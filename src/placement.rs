@@ -141,6 +141,7 @@ impl Placement {
     }
 
     /// Index of the member that should own `slot`; `None` when there are no members.
+    #[inline]
     pub fn owner(&self, slot: u16) -> Option<u16> {
         self.owners.get(usize::from(slot)).copied()
     }

@@ -80,8 +80,7 @@ impl PeerHandler {
                 Answer::Now(Response::Done)
             }
             Request::LockWanted(key, value) => {
-                node.router.check_lock(&key, &value);
-                Answer::Now(Response::Done)
+                Answer::Now(if node.router.is_orphan(&key, &value) { Response::Voided } else { Response::Done })
             }
             Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
                 Answer::Now(Response::Error("not a request of a peer".to_string()))

@@ -14,7 +14,7 @@ use super::{Router, Target};
 use crate::placement;
 use crate::record::{Body, KeyBuf};
 use crate::segment::holder::{Holder, Process};
-use crate::wire::message::{Call, Op, Outcome, Reply, Request};
+use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
 
 /// Locks that are remembered of a process: its last ones. Each of its threads has one session open at a time.
 const LOCKS_MAX: usize = 4_096;
@@ -27,6 +27,9 @@ const ORPHANS_MAX: usize = 20_000;
 
 /// Time between two looks at a process that holds a lock.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// A host that is silent for so long, and for two deadlines of a call, loses a session lock that a request waits for.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Lock {
@@ -47,6 +50,8 @@ pub(super) struct Locks {
     taken: Mutex<BTreeMap<Process, Taken>>,
     /// No process holds these, but their owners may not know it yet.
     orphans: Mutex<BTreeSet<Lock>>,
+    /// Locks that a process of this host waits for, and whose holder is being asked.
+    wanted: Mutex<BTreeSet<Lock>>,
 }
 
 impl Locks {
@@ -102,7 +107,7 @@ impl Router {
     }
 
     /// After a conditional call: keeps track of the locks that it has taken and ended.
-    pub(super) fn note_lock(&self, call: &Call, reply: &Reply) {
+    pub(super) fn note_lock(self: &Arc<Self>, call: &Call, reply: &Reply) {
         if reply.degraded {
             return self.release_session_lock(call);
         }
@@ -112,7 +117,7 @@ impl Router {
         if done || call.key.as_key().is_session_lock() {
             self.locks.forget(&lock);
         }
-        if done { self.locks.remember(lock, ttl_ms) } else { self.ask_holder(&call.key) }
+        if done { self.locks.remember(lock, ttl_ms) } else { self.wait_for(&call.key, reply) }
     }
 
     /// A request takes a call on its session lock as failed, and goes on without that lock.
@@ -124,25 +129,46 @@ impl Router {
         }
     }
 
-    /// Tells the holder's node that a request waits for this lock. That node may be younger than the lock.
-    fn ask_holder(&self, key: &KeyBuf) {
-        let Some(Body::Bytes(value)) = self.store.state(key.as_key()).map(|state| state.body) else { return };
-        let (holder, view) = (Holder::parse(&value), self.peers.view());
-        match view.members.iter().find(|member| holder.is_some_and(|holder| holder.is_of(member.origin))) {
-            Some(member) if member.is_me => self.check_lock(key, &value),
-            Some(member) => _ = self.peers.send(&member.node_id, Request::LockWanted(key.clone(), value)),
-            None => {}
+    /// A process has found this lock taken: deletes it if its holder is gone.
+    fn wait_for(self: &Arc<Self>, key: &KeyBuf, reply: &Reply) {
+        let state = reply.state.clone().or_else(|| self.store.state(key.as_key()));
+        let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
+        let Some(holder) = Holder::parse(&value) else { return };
+        let (router, lock) = (self.clone(), Lock { key: key.clone(), value, process: holder.process });
+        if self.locks.wanted.lock().insert(lock.clone()) {
+            tokio::spawn(async move {
+                if router.holder_is_gone(holder, &lock).await {
+                    router.clone().let_go(lock.clone()).await;
+                }
+                router.locks.wanted.lock().remove(&lock);
+            });
         }
     }
 
-    /// A request waits for this lock: deletes it unless a process holds it. A session lock that this node does not know
-    /// goes in any case, since a session is not written over a newer one without its lock.
-    pub fn check_lock(&self, key: &KeyBuf, value: &[u8]) {
-        if let Some(lock) = self.own_lock(key, value).filter(|lock| !self.locks.is_taken(lock))
-            && (key.as_key().is_session_lock() || lock.process.is_gone())
-        {
-            self.locks.orphan(lock);
+    /// Asks the holder's node. Silence proves no death, so it ends only the lock of a session: a request that has lost that
+    /// lock does not write over a newer session.
+    async fn holder_is_gone(&self, holder: Holder, lock: &Lock) -> bool {
+        let view = self.peers.view();
+        let Some(member) = view.members.iter().find(|member| holder.is_of(member.origin)) else { return false };
+        if member.is_me {
+            return self.is_orphan(&lock.key, &lock.value);
         }
+        // Twice, since this node may be the one that has stood still.
+        for timeout in [SILENCE_MAX, 2 * self.patience] {
+            let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
+            match self.peers.ask(&member.node_id, wanted, timeout).await {
+                Ok(answer) => return answer == Response::Voided,
+                Err(_) => tokio::time::sleep_until(until).await,
+            }
+        }
+        lock.key.as_key().is_session_lock()
+    }
+
+    /// Whether this lock names a process of this host that does not hold it. A session lock from before this node's start
+    /// counts as such: the node before may have known that it has ended.
+    pub fn is_orphan(&self, key: &KeyBuf, value: &[u8]) -> bool {
+        let unknown = self.own_lock(key, value).filter(|lock| !self.locks.is_taken(lock));
+        unknown.is_some_and(|lock| key.as_key().is_session_lock() || lock.process.is_gone())
     }
 
     /// Deletes the locks that no process holds any more, where an owner can be reached.

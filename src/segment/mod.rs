@@ -182,6 +182,7 @@ impl Segment {
         Ok(())
     }
 
+    #[inline]
     fn header(&self) -> &Header {
         // SAFETY: `create` initialised the header; it is only changed through atomics and locks since.
         unsafe { self.base.cast::<Header>().as_ref() }

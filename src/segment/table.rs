@@ -55,6 +55,7 @@ impl Owner {
         }
     }
 
+    #[inline]
     fn decode(word: u16) -> Self {
         match word {
             NOBODY => Self::Nobody,

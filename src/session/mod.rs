@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
-use crate::record::{Body, Key, KeyBuf, SESSION_PREFIX, State};
+use crate::record::{Body, Key, KeyBuf, SESSION_PREFIX, State, Window};
 use crate::store::{Standing, Store};
 use lock::Lock;
 
@@ -65,6 +65,10 @@ pub struct Session {
     lock: Lock,
     /// What was last read or written; `None`: no such session.
     data: Option<Bytes>,
+    /// The version of that in this host's copy.
+    version: Option<Window>,
+    /// It was read without its owner.
+    degraded: bool,
     /// When it was read, in coarse monotonic milliseconds.
     read_ms: Option<u64>,
 }
@@ -89,7 +93,14 @@ impl Session {
             return Err(SessionRefusal::BadId);
         }
         let key = |end: &[u8]| KeyBuf::new(Key { namespace, name: &[SESSION_PREFIX, id, end].concat() });
-        Ok(Self { key: key(b"}"), lock: Lock::new(key(b"}:lock")), data: None, read_ms: None })
+        Ok(Self {
+            key: key(b"}"),
+            lock: Lock::new(key(b"}:lock")),
+            data: None,
+            degraded: false,
+            version: None,
+            read_ms: None,
+        })
     }
 
     /// Whether it is the one of this id.
@@ -115,7 +126,9 @@ impl Session {
         }
         self.read_ms = Some(host.now_ms());
         let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
+        self.degraded = !is_new && host.degraded();
         let is_absent = matches!(found, Found::Absent | Found::Here(None));
+        self.version = self.held_version(host.store());
         self.data = self.read(host, found).await?;
         // Where this fails, the write at the end of the request makes the session or says why it cannot.
         if is_absent && (is_new || self.lock.is_held()) {
@@ -171,6 +184,10 @@ impl Session {
         }
     }
 
+    fn held_version(&self, store: &Store) -> Option<Window> {
+        store.options().clustered.then(|| store.held(self.key.as_key())).flatten().map(|held| held.window)
+    }
+
     fn awaits_replay(&self, store: &Store) -> bool {
         store.options().clustered && store.state_up_to(self.key.as_key(), 0).is_some_and(|state| state.awaits_replay())
     }
@@ -186,22 +203,23 @@ impl Session {
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
+            self.version = self.held_version(host.store());
         }
         Ok(self.put(host, data, ttl_ms).await?)
     }
 
     async fn put(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
-        // The owner would count this write on top of an older version.
-        let is_ahead = self.awaits_replay(host.store());
-        if is_ahead {
-            host.store().set(self.key.as_key(), data, Some(ttl_ms), Standing::Degraded)?;
-        } else {
-            host.set(self.key.as_key(), data, ttl_ms).await?;
+        let (store, key) = (host.store(), self.key.as_key());
+        // The owner would count this write on top of its own version, which need not be the one that was read.
+        let in_doubt = self.lock.is_missed() || self.degraded || self.awaits_replay(store);
+        match self.version.filter(|_| in_doubt) {
+            Some(read) => store.write_session(key, read, data, ttl_ms)?,
+            None => host.set(key, data, ttl_ms).await?,
         }
-        if is_ahead || host.degraded() || self.lock.is_missed() {
+        (self.data, self.version) = (Some(Bytes::copy_from_slice(data)), self.held_version(store));
+        if in_doubt || host.degraded() {
             host.reconcile(&self.key).await;
         }
-        self.data = Some(Bytes::copy_from_slice(data));
         Ok(())
     }
 

@@ -165,11 +165,7 @@ impl Locked<'_> {
         value: &[u8],
         deadline: u64,
     ) -> Result<u32, Fail> {
-        let window = (change.key.is_session() && canonical_integer(value).is_none()).then(|| {
-            let live = found.as_ref().map(|(_, item)| item).filter(|item| item.is_live(self.inner.clock.now_ms()));
-            let origin = self.inner.origin();
-            Window { stamp: session::next_version(live, self.inner.hlc(), origin), origin }
-        });
+        let window = self.next_version(change.key, found.as_ref(), value);
         self.replace_in(change, found, value, deadline, window)
     }
 

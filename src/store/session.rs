@@ -10,8 +10,9 @@ use std::sync::atomic::Ordering;
 use super::item::{Item, Kind};
 use super::layout::{Meta, SHARDS, Shape, unpair};
 use super::shard::Locked;
-use super::{Inner, Store};
-use crate::record::{Body, Diverged, Key, State, Window};
+use super::{Inner, Standing, Store};
+use crate::error::Refusal;
+use crate::record::{Body, Diverged, Key, State, Window, canonical_integer};
 
 /// The bits of a version below its life. All are set in that of a delete.
 pub(super) const DELETED: u64 = 0xffff_ffff;
@@ -22,18 +23,6 @@ const SPARED_OF_TEN: u64 = 9;
 
 /// Time between two warnings about evicted sessions, in milliseconds.
 const WARN_EVERY_MS: u64 = 60_000;
-
-/// The version of a write over the `live` entry. `stamp` is a new one of the clock.
-pub(super) fn next_version(live: Option<&Item>, stamp: u64, origin: u64) -> u64 {
-    let random = xxhash_rust::xxh3::xxh3_64_with_seed(&stamp.to_le_bytes(), origin);
-    let writes = match live {
-        Some(item) => (item.window.stamp >> 8) + 1,
-        // Hosts raise their clocks to the stamps that they receive, so a version must read as a time in the past.
-        None => (random % (stamp >> 32).max(1)) << 24,
-    };
-    // Never 0xff, so that no write looks like a delete.
-    (writes << 8) | ((random >> 32) % 0xff)
-}
 
 /// The writes of a state's life; `None`: it has expired, was evicted, or is a counter.
 fn writes(state: &State) -> Option<u64> {
@@ -54,6 +43,20 @@ fn changed_at(state: &State) -> u64 {
 }
 
 impl Locked<'_> {
+    /// The version of `value` as a write over what was `found`; `None`: it is no session. The same bytes keep their version:
+    /// a write without an answer is made twice, by the owner and by the caller.
+    pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Window> {
+        if !key.is_session() || canonical_integer(value).is_some() {
+            return None;
+        }
+        Some(match found.filter(|(_, item)| item.is_live(self.inner.clock.now_ms())) {
+            Some((at, item)) if item.kind == Kind::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value => {
+                item.window
+            }
+            live => self.inner.version_after(live.map(|(_, item)| item.window)),
+        })
+    }
+
     /// Where the order of terms and stamps would keep the older version of a session, or a stub in place of its bytes: the
     /// state to merge instead of `theirs`. It is the newer version as a change over the other, so that it is replayed.
     /// `overrules`: `theirs` is about to replace the entry, whatever their order.
@@ -108,6 +111,19 @@ impl Locked<'_> {
 }
 
 impl Inner {
+    /// The version of a write over the version `over`; `None`: of a new life.
+    fn version_after(&self, over: Option<Window>) -> Window {
+        let (now, origin) = (self.hlc(), self.origin());
+        let random = xxhash_rust::xxh3::xxh3_64_with_seed(&now.to_le_bytes(), origin);
+        let writes = match over {
+            Some(over) => (over.stamp >> 8) + 1,
+            // Hosts raise their clocks to the stamps that they receive, so a version must read as a time in the past.
+            None => (random % (now >> 32).max(1)) << 24,
+        };
+        // Never 0xff, so that no write looks like a delete.
+        Window { stamp: (writes << 8) | ((random >> 32) % 0xff), origin }
+    }
+
     /// Keeps the number of used sessions whose bytes are here, when an entry was one `before` and is one `after`.
     pub(super) fn count_used(&self, before: bool, after: bool) {
         if before != after {
@@ -126,6 +142,22 @@ impl Inner {
 }
 
 impl Store {
+    /// Writes a session without its owner, as the version after the one that the request has `read`. A version with more
+    /// writes that has arrived since then stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn write_session(&self, key: Key<'_>, read: Window, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+        let change = self.change(key, Standing::Degraded);
+        self.run(change.hash, |locked| {
+            let (found, now_ms) = locked.open(&change);
+            let version = self.inner.version_after(Some(read));
+            let wins = |held: Window| !is_same_life(held, read) || held.stamp >> 8 > version.stamp >> 8;
+            if found.as_ref().is_some_and(|(_, item)| wins(item.window)) {
+                locked.unclaim();
+                return Ok(());
+            }
+            locked.replace_in(&change, found, value, self.inner.deadline(now_ms, Some(ttl_ms)), Some(version)).map(drop)
+        })
+    }
+
     /// Sessions that were evicted since this last gave any: those opened once, and those used again. Gives them to one
     /// process of the host, at most once a minute.
     pub fn evicted_sessions(&self) -> Option<[u64; 2]> {

@@ -258,7 +258,8 @@ pub enum Request {
     Receipt(Receipt),
     /// The caller of this conditional call got `false`: the receiver undoes the call in its copy.
     Undo(RequestId, Call),
-    /// A request waits for this lock, whose value names a process of the receiver's host.
+    /// A request waits for this lock, whose value names a process of the receiver's host. Answered with Voided if that
+    /// process does not hold it any more.
     LockWanted(KeyBuf, Bytes),
     /// From a PHP process, in the mailbox: it has stopped waiting for this request to its node.
     Abandon(RequestId),

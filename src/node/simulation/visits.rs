@@ -17,11 +17,7 @@ pub fn check(run: &Run, verdict: &mut Verdict) {
 }
 
 fn waits(run: &Run, visitor: &Visitor) -> Option<String> {
-    // A host that has died with the session open keeps its lock until the others miss it.
-    let died = |visit: &&Visit| visit.done.is_none();
-    let missed = visitor.visits.iter().filter(died).map(|visit| visit.at + 2 * WAIT_MAX_MS).max().unwrap_or(0);
-    let since = run.plan.heal.max(missed);
-    let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > visit.at.max(since) + WAIT_MAX_MS);
+    let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > visit.at.max(run.plan.heal) + WAIT_MAX_MS);
     visitor.visits.iter().find(is_late).map(|visit| format!("waited too long: {visit:?}"))
 }
 
