@@ -15,7 +15,7 @@
 //     $lock->release();
 //
 // It is given by the host that owns the key when a quorum of the hosts knows of it, or not at all: a host that is cut off
-// from the others takes none. It ends by itself after its TTL, so a process that dies does not keep it for ever. As with every lock that ends by itself, a
+// from the others takes none. It ends with its process, and after its TTL if the whole host dies. As with every such lock, a
 // process that stalls for longer than the TTL may still believe to hold it: extend it before each step that must not
 // happen twice, and give what you write elsewhere a condition of its own where you can.
 //
@@ -34,7 +34,7 @@ final class KvLock
     /** The lock, for so many seconds; null: another process holds it, or nobody can say who does. */
     public static function take(string $key, int|float $ttl): ?self
     {
-        $token = bin2hex(random_bytes(16));
+        $token = ephpm_kv_lock_token();
         return ephpm_kv_setnx($key, $token, $ttl) ? new self($key, $token) : null;
     }
 

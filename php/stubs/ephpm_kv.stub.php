@@ -126,8 +126,8 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool {}
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB); an integer as with {@see ephpm_kv_set()}
  * @param int|float $ttl seconds; 0: no deadline
  * @return bool true if it was stored; false if the key exists, on a refusal (memory full), and, without a warning, when no
- *     owner answered in time: {@see ephpm_kv_degraded()} tells the last case. After a timeout the value may have been
- *     stored all the same, so give a lock a TTL.
+ *     owner answered in time: {@see ephpm_kv_degraded()} tells the last case. What such a call has stored all the same is undone
+ *     within a second of an owner being reachable, unless a later write has built on it or the calling host dies first.
  * @throws ValueError if the key is empty or too long, the value is too long, or the TTL is negative or not in range
  */
 function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0): bool {}
@@ -140,7 +140,7 @@ function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0): bool {}
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes
  * @return int|false the new length in bytes; false on a refusal (the result is longer than `ephpm_kv.value_max`, memory
- *     full, no owner answered in time). After a timeout it may have been added all the same.
+ *     full, no owner answered in time). After a timeout it is undone, as with {@see ephpm_kv_setnx()}.
  * @throws ValueError if the key is empty or too long, or the value is too long
  */
 function ephpm_kv_append(string $key, string $value): int|false {}
@@ -157,6 +157,15 @@ function ephpm_kv_append(string $key, string $value): int|false {}
  * @throws ValueError if the key is empty or too long, a value is too long, or the TTL is negative or not in range
  */
 function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0): bool {}
+
+/**
+ * A new value for a lock that ends with this process. A key that {@see ephpm_kv_setnx()} or {@see ephpm_kv_cas()} sets to it
+ * is free for the next `ephpm_kv_setnx()` of a token when this process has ended. When its whole host dies, only the TTL
+ * ends the lock: no other host can tell that from a cut link.
+ *
+ * @return string unique, and without a space; a space and any text may be added to it
+ */
+function ephpm_kv_lock_token(): string {}
 
 /**
  * Whether a key exists.
@@ -241,6 +250,16 @@ function ephpm_kv_info(): array {}
  * @return string Prometheus text exposition, version 0.0.4
  */
 function ephpm_kv_metrics(): string {}
+
+/**
+ * Removes dead hosts from the voters, so that the others have a quorum again. For an operator who knows that they are dead:
+ * hosts that are only cut off go on as a second cluster. Call it on one surviving member.
+ *
+ * @param array<string> $node_ids as `reason` and `members` of {@see ephpm_kv_info()} name them
+ * @return bool false, with a warning and nothing changed, if one of them is alive or no voter, or this host is no member
+ * @throws ValueError unless it is given 1 to 256 strings of 1 to 64 bytes
+ */
+function ephpm_kv_forget(array $node_ids): bool {}
 
 /**
  * Decides whether one more hit is within a limit and counts it if it is, in one atomic step at the key's owner: all hosts

@@ -82,6 +82,30 @@ final class LaravelStoreTest extends TestCase
         $this->cache->lock('report')->forceRelease();
     }
 
+    public function testALockAroundACallbackKeepsItsOwner(): void
+    {
+        $lock = $this->cache->lock('export', 10);
+        $this->assertSame([false, true], $lock->block(1, fn() => [
+            $this->cache->lock('export', 10)->release(),
+            $this->cache->restoreLock('export', $lock->owner())->release(),
+        ]));
+    }
+
+    public function testOnlyALockAroundACallbackEndsWithItsProcess(): void
+    {
+        if (!extension_loaded('ephpm_kv')) {
+            $this->markTestSkipped('the polyfill shares nothing with another process');
+        }
+        $child = pcntl_fork();
+        if ($child === 0) {
+            $this->cache->lock('for a job', 60)->get();
+            $this->cache->lock('around', 60)->get(fn() => exec('kill -9 ' . getmypid()));
+        }
+        pcntl_waitpid($child, $status);
+        $this->assertSame('free', $this->cache->lock('around', 60)->get(fn() => 'free'));
+        $this->assertFalse($this->cache->lock('for a job', 60)->get(fn() => 'free'));
+    }
+
     public function testTheRateLimiterIsOurs(): void
     {
         $limiter = $this->app->make(\Illuminate\Cache\RateLimiter::class);

@@ -191,3 +191,6 @@ impl Election {
 fn find<'a, 'b>(all: &'a [Elector<'b>], node_id: &str) -> Option<&'a Elector<'b>> {
     all.iter().find(|elector| elector.node_id == node_id)
 }
+
+#[cfg(test)]
+mod tests;

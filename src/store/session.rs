@@ -171,3 +171,59 @@ impl Store {
         Some(annex.evicted_sessions.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Clock;
+    use crate::record::{Copy, KeyBuf};
+    use crate::segment::Segment;
+    use crate::store::StoreOptions;
+
+    const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
+    const OLD: Standing = Standing::Owner { term: 1 };
+    const NEW: Standing = Standing::Owner { term: 2 };
+
+    fn host() -> Store {
+        Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
+    }
+
+    fn copy(store: &Store) -> Copy {
+        Copy { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap() }
+    }
+
+    fn write(store: &Store, standing: Standing, values: &[&str]) {
+        values.iter().for_each(|value| store.set(KEY, value.as_bytes(), None, standing).unwrap());
+    }
+
+    /// What the new owner has in the end, after two writes of its own and what a host that was cut off has done.
+    fn after_a_split(knew_it: bool, cut_off: impl Fn(&Store)) -> Body {
+        let (owner, other) = (host(), host());
+        write(&owner, OLD, &["login"]);
+        if knew_it {
+            other.apply_copy(&copy(&owner), true);
+        }
+        write(&owner, NEW, &["a", "owner's"]);
+        cut_off(&other);
+        other.apply_copy(&copy(&owner), true);
+        owner.replay(&copy(&other), 2);
+        other.apply_copy(&copy(&owner), true);
+        assert_eq!(copy(&owner).state, copy(&other).state);
+        copy(&owner).state.body
+    }
+
+    #[test]
+    fn the_version_with_more_writes_wins_and_a_logout_wins_over_any() {
+        for standing in [OLD, Standing::Degraded] {
+            assert_eq!(after_a_split(true, |store| write(store, standing, &["x", "y", "z"])), Body::Bytes("z".into()));
+            assert_eq!(after_a_split(true, |store| write(store, standing, &["x"])), Body::Bytes("owner's".into()));
+            assert_eq!(after_a_split(true, |store| assert_eq!(store.del(KEY, standing), Ok(true))), Body::Tombstone(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn a_host_that_never_had_the_session_does_not_replace_it() {
+        let blind = |store: &Store| write(store, Standing::Degraded, &["v", "w", "x", "y", "z"]);
+        assert_eq!(after_a_split(false, blind), Body::Bytes("owner's".into()));
+    }
+}

@@ -35,3 +35,6 @@ mod support;
 mod timeout_safety;
 mod together;
 mod values;
+mod voters;
+mod undo;
+mod first_calls;

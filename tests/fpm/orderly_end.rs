@@ -64,3 +64,13 @@ fn the_first_process_of_a_container_gets_sigterm() {
     plans[0].container = Some("mount -t tmpfs -o size=64m tmpfs /dev/shm && exec \"$@\"".into());
     leaves_in_order(&plans, |host| host.signal(libc::SIGTERM));
 }
+
+#[test]
+fn the_master_waits_for_a_node_that_has_not_joined_yet() {
+    // Its count has no owner, so the node looks for one before it leaves.
+    let mut host = Fpm::start(&plans(2).remove(0).set("join_wait_ms", "0").set("log_level", "info"));
+    assert_eq!(host.client(0).incr("early"), (1, true));
+    host.signal(libc::SIGTERM);
+    host.wait();
+    assert!(host.log().contains("left the cluster"), "{}", host.log());
+}

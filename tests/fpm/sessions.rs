@@ -103,12 +103,7 @@ fn a_session_that_is_open_too_long_is_neither_kept_from_others_nor_overwritten()
     let (_hosts, clients) = three_hosts(&["ephpm_kv.session_lock_ttl=2", "ephpm_kv.session_lock_wait=1"]);
     let (id, ..) = said(&clients[0], visit(""));
     std::thread::scope(|scope| {
-        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 4)));
-        poll("it is open", Duration::from_secs(5), || {
-            let lock = clients[0].body(Request::ask("get").arg("keys", format!("session:{{{id}}}:lock")));
-            if lock == "0" { Err(lock) } else { Ok(()) }
-        });
-        let begun = Instant::now();
+        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 4))); wait_until_open(&clients[0], &id); let begun = Instant::now();
         let refused = clients[1].body(visit(&id));
         assert!(refused.starts_with("refused") && begun.elapsed() >= Duration::from_secs(1), "{refused}");
         poll("its lock has ended", Duration::from_secs(10), || {
@@ -129,4 +124,56 @@ fn a_session_that_is_open_too_long_is_neither_kept_from_others_nor_overwritten()
         if body.starts_with("refused") { Err(body) } else { Ok(()) }
     });
     assert_eq!(said(&clients[0], visit(&id)).1, 5);
+}
+
+fn wait_until_open(client: &Client, id: &str) {
+    poll("it is open", Duration::from_secs(5), || {
+        let lock = client.body(Request::ask("get").arg("keys", format!("session:{{{id}}}:lock")));
+        if lock == "0" { Err(lock) } else { Ok(()) }
+    });
+}
+
+fn signal_all(host: &Fpm, signal: i32) {
+    [vec![host.master()], host.workers(), host.nodes()].concat().into_iter().for_each(|pid| proc::signal(pid, signal));
+}
+
+#[test]
+fn each_request_sees_the_one_before_while_an_owner_dies_and_restarts() {
+    let (mut hosts, clients) = three_hosts(&["ephpm_kv.join_wait_ms=10000"]);
+    let ids: Vec<String> = (0..12).map(|_| said(&clients[0], visit("")).0).collect();
+    let mut visits = 1;
+    let mut all_visit = |client: &Client| {
+        visits += 1;
+        for id in &ids {
+            let (same, seen, written, _) = said(client, visit(id));
+            assert_eq!((&same, seen, written), (id, visits, true), "{}", client.name);
+        }
+    };
+    signal_all(&hosts[2], libc::SIGKILL);
+    hosts[2].wait();
+    let killed = Instant::now();
+    // The takeover falls into this time.
+    while killed.elapsed() < Duration::from_secs(4) {
+        clients[..2].iter().for_each(&mut all_visit);
+    }
+    let again = Fpm::start(&hosts[2].plan);
+    all_visit(&again.client(0));
+}
+
+#[test]
+fn a_host_that_stands_still_loses_its_lock_and_overwrites_nothing() {
+    let (hosts, clients) = three_hosts_with(&[], "200");
+    let (id, ..) = said(&clients[0], visit(""));
+    std::thread::scope(|scope| {
+        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 2)));
+        wait_until_open(&clients[1], &id);
+        signal_all(&hosts[0], libc::SIGSTOP);
+        let seen = [1, 2].map(|host| clients[host].send(visit(&id)).is_ok());
+        signal_all(&hosts[0], libc::SIGCONT);
+        assert_eq!(seen, [true; 2]);
+        let (_, visits, ..) = long.join().expect("an answer");
+        ready(&clients, 3);
+        // The pause may have begun before the long request had read its session.
+        assert_eq!(said(&clients[1], visit(&id).arg("count", 0)).1, visits.max(3));
+    });
 }

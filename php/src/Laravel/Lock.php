@@ -4,18 +4,40 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
-/** A lock that one process of the whole cluster holds. Where no owner of the key can be reached, nobody gets it. */
+/**
+ * A lock that one process of the whole cluster holds. Where no owner of the key can be reached, no process gets it.
+ *
+ * A lock around a callback ends with its process. Any other outlives it, since Laravel hands such locks to queued jobs.
+ */
 final class Lock extends \Illuminate\Cache\Lock
 {
+    /** What the value has before the owner, while a callback is to run under the lock. */
+    private string $token = '';
+
+    public function get($callback = null)
+    {
+        return $this->around($callback, fn() => parent::get($callback));
+    }
+
+    public function block($seconds, $callback = null)
+    {
+        return $this->around($callback, fn() => parent::block($seconds, $callback));
+    }
+
     public function acquire()
     {
-        return @ephpm_kv_setnx($this->name, $this->owner, max(0, $this->seconds));
+        return @ephpm_kv_setnx($this->name, $this->token . $this->owner, max(0, $this->seconds));
     }
 
     /** Only its owner can. */
     public function release()
     {
-        return @ephpm_kv_cas($this->name, $this->owner, null);
+        if (@ephpm_kv_cas($this->name, $this->token . $this->owner, null)) {
+            return true;
+        }
+        // A restored lock does not know the token.
+        $value = @ephpm_kv_get($this->name);
+        return $value !== null && self::ownerIn($value) === $this->owner && @ephpm_kv_cas($this->name, $value, null);
     }
 
     public function forceRelease()
@@ -25,6 +47,25 @@ final class Lock extends \Illuminate\Cache\Lock
 
     protected function getCurrentOwner()
     {
-        return @ephpm_kv_get($this->name) ?? '';
+        return self::ownerIn(@ephpm_kv_get($this->name) ?? '');
+    }
+
+    private function around(mixed $callback, \Closure $run): mixed
+    {
+        $before = $this->token;
+        // The library may be newer than the extension.
+        if (is_callable($callback) && function_exists('ephpm_kv_lock_token')) {
+            $this->token = ephpm_kv_lock_token() . ' owner=';
+        }
+        try {
+            return $run();
+        } finally {
+            $this->token = $before;
+        }
+    }
+
+    private static function ownerIn(string $value): string
+    {
+        return (string)preg_replace('/^h(older|eld):\S+ owner=/', '', $value);
     }
 }

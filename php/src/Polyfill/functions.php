@@ -145,6 +145,24 @@ function ephpm_kv_metrics(): string
     return Host::here()->metrics();
 }
 
+function ephpm_kv_lock_token(): string
+{
+    new Call(__FUNCTION__, func_num_args(), []);
+    return 'held:' . bin2hex(random_bytes(8));
+}
+
+function ephpm_kv_forget(array $node_ids): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $isWrong = static fn(mixed $id): bool => !is_string($id) || $id === '' || strlen($id) > 64;
+    if ($node_ids === [] || count($node_ids) > 256 || array_filter($node_ids, $isWrong) !== []) {
+        $call->fail('node_ids', 'must contain 1 to 256 strings of 1 to 64 bytes');
+    }
+    $why = Host::here()->enabled ? 'no cluster is configured' : 'ephpm_kv is disabled';
+    trigger_error("ephpm_kv_forget(): no host is forgotten: $why", E_USER_WARNING);
+    return false;
+}
+
 function ephpm_ratelimit(string $key, int $limit, int|float $window, int $cost = 1, string $policy = "fixed"): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());

@@ -113,6 +113,18 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u32>(), vec(any::<(u16, u64)>(), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
+        any::<([u64; 8], Option<u64>)>().prop_map(|(n, ttl_ms)| {
+            let write = |n: &[u64]| WriteId { window: Window { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
+            let request = RequestId { stream: n[0], id: n[1] };
+            Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms })
+        }),
+        (any::<(u64, u64)>(), arb_key(), any::<Vec<u8>>()).prop_map(|((stream, id), key, value)| {
+            Request::Undo(RequestId { stream, id }, Call { key, op: Op::Append { value: value.into() } })
+        }),
+        (arb_key(), any::<Vec<u8>>()).prop_map(|(key, value)| Request::LockWanted(key, value.into())),
+        any::<(u64, u64)>().prop_map(|(stream, id)| Request::Abandon(RequestId { stream, id })),
+        arb_key().prop_map(Request::Reconcile),
+        vec("[a-z:0-9]{1,20}", 0..4).prop_map(Request::Forget),
     ]
 }
 

@@ -1,0 +1,55 @@
+use std::collections::BTreeMap;
+
+use super::*;
+
+const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+/// Nodes hear each other late and lose sight of each other at random, so that ballots compete.
+#[test]
+fn one_set_for_each_number_and_no_two_quorums_apart() {
+    let mut changes = 0;
+    for seed in 0..60_u64 {
+        let mut count = 0_u64;
+        let mut below = |limit: usize| {
+            count += 1;
+            xxhash_rust::xxh3::xxh3_64_with_seed(&count.to_le_bytes(), seed) as usize % limit
+        };
+        let first = Vote::new(1, NAMES[..3].iter().map(|name| name.to_string()).collect());
+        let mut nodes = NAMES.map(|_| Election { vote: first.clone(), ..Election::default() });
+        let mut heard = NAMES.map(|_| NAMES.map(|_| first.clone()));
+        let (mut sees, mut chosen) = ([[true; 6]; 6], BTreeMap::new());
+        for step in 0..3_000 {
+            if step % 250 == 0 {
+                let sides = NAMES.map(|_| below(3) == 0);
+                sees = sides.map(|mine| sides.map(|theirs| (mine == theirs) != (below(8) == 0)));
+            }
+            let (me, from) = (below(6), below(6));
+            if sees[me][from] {
+                heard[me][from] = Vote::parse(&nodes[from].vote.to_string()).expect("its own text");
+            }
+            let elector = |at: usize| Elector { node_id: NAMES[at], phase: Phase::Ready, present: sees[me][at], vote: &heard[me][at] };
+            let others: Vec<Elector<'_>> = (0..6).filter(|at| *at != me).map(elector).collect();
+            let (now_ms, before) = (step * 100, nodes[me].vote.clone());
+            let facts = Facts { node_id: NAMES[me], phase: Phase::Ready, in_sync_ms: Some(now_ms), is_calm: &|| true, now_ms };
+            nodes[me].follow(Some(NAMES[me]), &others, BTreeSet::new());
+            nodes[me].take_part(facts, &others);
+            let Vote { number, voters, .. } = &nodes[me].vote;
+            assert_eq!(chosen.entry(*number).or_insert_with(|| voters.clone()), voters, "seed {seed}, set {number}");
+            if nodes[me].vote != before {
+                let has_quorum = |side: u8| (0..6).any(|at| side & 1 << at != 0 && is_quorum_for(&nodes, at, side));
+                assert!(!(1..32).any(|side| has_quorum(side) && has_quorum(!side)), "seed {seed}: {nodes:#?}");
+            }
+        }
+        for (number, voters) in &chosen {
+            assert!(chosen.get(&(number + 1)).is_none_or(|next| (voters ^ next).len() == 1), "seed {seed}");
+        }
+        changes += chosen.len();
+    }
+    assert!(changes > 300, "only {changes} sets were chosen");
+}
+
+/// Whether the nodes of `side` (a bit each) that vouch for node `at` are a quorum to it.
+fn is_quorum_for(nodes: &[Election], at: usize, side: u8) -> bool {
+    let vouches = |other: usize| side & 1 << other != 0 && (other == at || !nodes[other].is_outdated(&nodes[at].vote));
+    nodes[at].voters(|_| true).is_quorum(|node_id| NAMES.iter().position(|name| *name == node_id).is_some_and(vouches))
+}

@@ -1,0 +1,87 @@
+//! Which hosts count for a quorum: new names replace dead ones, a minority waits for an operator, and two hosts choose.
+
+use std::time::{Duration, Instant};
+
+use crate::support::cluster::{Cluster, settings};
+use crate::support::host::{Host, Spec};
+use crate::support::{now_ns, number, poll, ports};
+
+/// How many of 30 new locks this host gets.
+fn locks(host: &mut Host) -> String {
+    let id = now_ns();
+    host.run(&format!("$n = 0; for ($i = 0; $i < 30; $i++) $n += ephpm_kv_setnx(\"{id}:$i\", 'x', 60); echo $n;"))
+}
+
+fn wait_whole(hosts: &mut [Host], limit: Duration) {
+    poll("every host gets its locks", limit, || {
+        let said: Vec<_> = hosts.iter_mut().map(|host| (locks(host), host.info().reason)).collect();
+        if said.iter().all(|(locks, reason)| locks == "30" && reason.is_empty()) { Ok(()) } else { Err(format!("{said:?}")) }
+    });
+}
+
+fn forget(host: &mut Host, node_ids: &str) -> String {
+    host.run(&format!("var_export(ephpm_kv_forget([{node_ids}]));"))
+}
+
+#[test]
+fn hosts_with_new_names_replace_dead_ones() {
+    let mut cluster = Cluster::new(3);
+    for round in 0..number("EPHPM_KV_TEST_ROUNDS", 4) {
+        let dead = cluster.hosts.remove(0).kill();
+        let join: Vec<String> = cluster.hosts.iter().map(|host| format!("127.0.0.1:{}", host.spec.port)).collect();
+        let (name, port) = (format!("pod{round}"), ports::free_ports(1)[0]);
+        cluster.hosts.push(Host::start(&Spec { ini: settings(port, &name, &join.join(",")), name, port, ..dead }));
+        wait_whole(&mut cluster.hosts, Duration::from_secs(10));
+    }
+    cluster.quit();
+}
+
+#[test]
+fn a_minority_goes_on_only_when_an_operator_forgets_the_dead() {
+    let remember = Duration::from_secs(3);
+    let mut cluster = Cluster::with(3, |spec| {
+        spec.env.insert("EPHPM_KV_TEST_REMEMBER_MS".into(), remember.as_millis().to_string());
+    });
+    let dead = Host::kill_all(cluster.hosts.split_off(1));
+    let (host, killed) = (&mut cluster.hosts[0], Instant::now());
+    poll("the dead are no longer remembered", Duration::from_secs(20), || {
+        assert_eq!(locks(host), "0");
+        if killed.elapsed() > 2 * remember { Ok(()) } else { Err("not yet".into()) }
+    });
+    assert!(host.info().reason.ends_with("missing: host1, host2)"), "{:?}", host.info());
+    for (wrong, why) in [("'host1', 'host0'", "\"host0\" is alive"), ("'host1', 'hots2'", "\"hots2\" is not a voter")] {
+        let said = forget(host, wrong);
+        assert!(said.contains(why) && said.ends_with("false"), "{said}");
+    }
+    assert_eq!(forget(host, "'host1', 'host2'"), "true");
+    wait_whole(&mut cluster.hosts, Duration::from_secs(5));
+    cluster.hosts.extend(dead.iter().map(Host::start));
+    wait_whole(&mut cluster.hosts, Duration::from_secs(10));
+    cluster.quit();
+}
+
+#[test]
+fn with_failover_either_of_two_hosts_may_die() {
+    let mut cluster = Cluster::with(2, |spec| _ = spec.ini.insert("two_host_failover".into(), "1".into()));
+    for round in 0..2 {
+        let take = format!("$n = 0; for ($i = 0; $i < 20; $i++) $n += ephpm_kv_setnx(\"job{round}:$i\", 'x'); echo $n;");
+        assert_eq!(cluster.hosts[0].run(&take), "20");
+        let dead = cluster.hosts.remove(0).kill();
+        wait_whole(&mut cluster.hosts, Duration::from_secs(5));
+        assert_eq!(cluster.hosts[0].run(&take), "0", "the survivor knows the locks of the dead host");
+        cluster.hosts.push(Host::start(&dead));
+        cluster.wait_ready();
+    }
+    let dead = Host::kill_all(std::mem::take(&mut cluster.hosts));
+    wait_whole(&mut [Host::start(&dead[1])], Duration::from_secs(5));
+}
+
+#[test]
+fn the_last_host_is_whole_after_the_others_have_left() {
+    let mut cluster = Cluster::new(4);
+    for host in cluster.hosts.drain(..3) {
+        assert!(host.quit().success());
+    }
+    wait_whole(&mut cluster.hosts, Duration::from_secs(10));
+    cluster.quit();
+}
