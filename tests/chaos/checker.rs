@@ -10,13 +10,13 @@ use std::time::Duration;
 use crate::plan::Fault;
 use crate::record::Event;
 use crate::run::Run;
-use crate::{order, totals, values};
+use crate::{order, sessions, totals, values};
 
 /// After a fault is healed all promises must hold within this time.
 pub const SETTLE: Duration = Duration::from_secs(5);
 
 /// A thread that does nothing and wakes so late: nodes may have been thought dead.
-const STARVED: Duration = Duration::from_millis(400);
+pub const STARVED: Duration = Duration::from_millis(400);
 
 /// Examples of one violation that are told.
 const TOLD_MAX: usize = 8;
@@ -137,6 +137,7 @@ pub fn judge(run: &Run) -> Verdict {
     ];
     findings.extend(values::values(run, &troubles));
     findings.push(order::remaining_time(run));
+    findings.extend(sessions::sessions(run));
     Verdict { findings }
 }
 

@@ -16,6 +16,9 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 /// `ephpm_kv.timeout_ms` of all hosts.
 pub const TIMEOUT: Duration = Duration::from_millis(50);
 
+/// How long a new host's first call may take: the default of `ephpm_kv.join_wait_ms`, and a second for a busy machine.
+const FIRST_CALL_LIMIT: Duration = Duration::from_secs(3);
+
 /// TTL of the counters made with one, ms.
 pub const TTL_MS: u64 = 700;
 
@@ -47,6 +50,8 @@ struct Slot {
     host: Option<Host>,
     /// Processes that call the module.
     load: Vec<i32>,
+    /// The process that serves visitors.
+    visitors: Option<i32>,
     /// Started so often: keeps the random streams of its lives apart.
     lives: u64,
     /// Sum of `ephpm_kv_lost_total` by reason over the segments that are gone.
@@ -102,15 +107,17 @@ impl Fleet {
         *self.until.lock().unwrap_or_else(PoisonError::into_inner) = ns;
     }
 
-    /// Starts a host's processes and its node.
-    pub fn start(&self, number: usize) {
+    /// Starts a host's processes and its node. The first call waits for the cluster; the error says that it took too long.
+    pub fn start(&self, number: usize) -> Result<(), String> {
         let namespace = self.net.namespace(number);
         let mut slot = self.slot(number);
         let mut host = Host::start_with(&slot.spec, |command| namespace.enter(command));
-        host.call("ephpm_kv_get", &[Value::text("warm")]);
+        let took = host.call("ephpm_kv_get", &[Value::text("warm")]).elapsed;
         slot.host = Some(host);
         slot.lives += 1;
         slot.load.clear();
+        slot.visitors = None;
+        if took <= FIRST_CALL_LIMIT { Ok(()) } else { Err(format!("host{number}: its first call took {took:?}")) }
     }
 
     /// Starts (more) processes that call, so that there are as many as there should be.
@@ -120,13 +127,13 @@ impl Fleet {
         let mut slot = self.slot(number);
         slot.load.retain(|pid| is_running(*pid) && namespace.holds(*pid));
         let missing = self.processes.saturating_sub(slot.load.len());
-        if missing == 0 || now_ns() >= until {
+        slot.visitors = slot.visitors.filter(|pid| is_running(*pid) && namespace.holds(*pid));
+        if (missing == 0 && slot.visitors.is_some()) || now_ns() >= until {
             return;
         }
         slot.lives += 1;
         let first = number as u64 * 100_000 + slot.lives * 100;
         let fields = [
-            format!("procs={missing}"),
             format!("seed={}", self.seed),
             format!("first={first}"),
             format!("kinds={}", self.kinds),
@@ -137,21 +144,28 @@ impl Fleet {
             "large=3000".into(),
             format!("ttl={}", TTL_MS as f64 / 1e3),
         ];
-        let mut command = vec!["mixed"];
-        command.extend(fields.iter().map(String::as_str));
-        let Some(host) = slot.host.as_mut() else { return };
-        let answer = host.ask(&command);
-        let pids: Vec<i32> = answer[0].split(',').filter_map(|pid| pid.parse().ok()).collect();
-        let fresh = pids[pids.len() - missing..].to_vec();
-        slot.load.extend(fresh);
+        let Slot { host: Some(host), load, visitors, .. } = &mut *slot else { return };
+        let mut fork = |kind: &str, count: usize| {
+            let procs = format!("procs={count}");
+            let mut command = vec![kind, &procs];
+            command.extend(fields.iter().map(String::as_str));
+            let answer = host.ask(&command);
+            let pids: Vec<i32> = answer[0].split(',').filter_map(|pid| pid.parse().ok()).collect();
+            pids[pids.len() - count..].to_vec()
+        };
+        load.extend(fork("mixed", missing));
+        visitors.get_or_insert_with(|| fork("visitors", 1)[0]);
     }
 
-    /// SIGKILL to one of a host's load processes; another takes its place.
+    /// SIGKILL to one of a host's load processes and to the one that serves visitors; others take their places.
     pub fn kill_worker(&self, number: usize, which: u64) -> Option<i32> {
         let pid = {
             let mut slot = self.slot(number);
             if slot.load.is_empty() {
                 return None;
+            }
+            if let Some(pid) = slot.visitors.take() {
+                self.net.namespace(number).signal(pid, libc::SIGKILL);
             }
             let index = which as usize % slot.load.len();
             slot.load.swap_remove(index)
@@ -191,7 +205,7 @@ impl Fleet {
     pub fn end(&self, number: usize) -> Result<(), String> {
         let namespace = self.net.namespace(number);
         let mut slot = self.slot(number);
-        for pid in std::mem::take(&mut slot.load) {
+        for pid in std::mem::take(&mut slot.load).into_iter().chain(slot.visitors.take()) {
             namespace.signal(pid, libc::SIGUSR1);
         }
         if let Some(host) = slot.host.as_mut() {
@@ -329,7 +343,7 @@ impl Slot {
             env.extend(set.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
         let spec = Spec { name, port: net::PORT, ini, env, dir: dir.to_owned() };
-        Self { spec, host: None, load: Vec::new(), lives: 0, lost: BTreeMap::new(), former: Vec::new() }
+        Self { spec, host: None, load: Vec::new(), visitors: None, lives: 0, lost: BTreeMap::new(), former: Vec::new() }
     }
 
     /// Adds what this life has lost. Called once, at its end.

@@ -13,9 +13,11 @@ mod plan;
 mod record;
 mod report;
 mod run;
+mod sessions;
 mod timeline;
 mod totals;
 mod values;
+mod visits;
 
 #[path = "../cluster/support/mod.rs"]
 #[allow(dead_code, reason = "shared with the cluster tests, which use the rest of it")]
@@ -28,7 +30,7 @@ use plan::{Menu, Plan};
 use support::{now_ns, number};
 
 /// Kinds of calls and their weights.
-const KINDS: &str = "count:40,ttl:13,reset:11,own:26,lock:4,version:3,list:3";
+const KINDS: &str = "count:40,ttl:13,reset:11,own:26,lock:4,version:3,list:3,once:2";
 
 /// Where reports and pictures go.
 fn target() -> PathBuf {
@@ -107,6 +109,12 @@ fn a_planted_resurrected_delete_is_found() {
 #[ignore = "planted faults; make chaos"]
 fn a_planted_increment_that_slips_past_a_freeze_is_found() {
     caught("slip:1", Menu::Rolling, &["sums", "one order"]);
+}
+
+#[test]
+#[ignore = "planted faults; make chaos"]
+fn a_planted_session_lock_that_stays_is_found() {
+    caught("lock-kept:100", Menu::Nothing, &["session waits"]);
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub enum Cut {
 /// One thing that goes wrong, or changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL to one PHP process of a host that calls the module.
+    /// SIGKILL to one PHP process of a host that calls the module, and to the one that serves its visitors.
     KillWorker(usize),
     /// SIGKILL to a host's node, which is a process of its own.
     KillNode(usize),

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::support::checker::Call;
 use crate::support::host::unescape;
+use crate::visits::{self, Visit};
 
 /// What a call returned.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -72,6 +73,8 @@ pub struct Record {
     pub events: Vec<Event>,
     /// Calls that may or may not have been applied.
     pub open: Vec<Open>,
+    /// Requests of visitors by their start.
+    pub visits: Vec<Visit>,
     /// Processes that logged.
     pub processes: usize,
 }
@@ -132,13 +135,18 @@ impl Record {
         let mut record = Self::default();
         for entry in std::fs::read_dir(dir).expect("the directory").flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let Some(host) = name.strip_prefix("mixed-host").and_then(|rest| rest.split('-').next()?.parse().ok())
-            else {
+            let Some((kind @ ("mixed" | "visits"), rest)) = name.split_once("-host") else {
                 continue;
             };
             let bytes = std::fs::read(entry.path()).expect("a log");
-            record.read_log(host, &String::from_utf8_lossy(&bytes));
+            let log = String::from_utf8_lossy(&bytes);
+            let host = rest.split('-').next().and_then(|host| host.parse().ok()).expect("a host's number");
+            match kind {
+                "mixed" => record.read_log(host, &log),
+                _ => record.visits.extend(visits::parse(host, &log)),
+            }
         }
+        record.visits.sort_by_key(|visit| visit.start);
         record.events.sort_by_key(|event| (event.start, event.pid));
         record
     }

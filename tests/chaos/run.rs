@@ -101,7 +101,13 @@ pub fn run(plan: &Plan, dir: &Path, kinds: &str, plant: Option<&str>) -> Result<
     let net = Net::new(plan.hosts + 1, plan.seed)?;
     let fleet = Fleet::new(plan, net, dir, kinds, plant);
     let stage = Stage { fleet: &fleet, plan, moving: Mutex::default(), problems: Mutex::default() };
-    (0..plan.hosts).for_each(|host| fleet.start(host));
+    // All at once: the first call of each waits for the others.
+    std::thread::scope(|scope| {
+        for host in 0..plan.hosts {
+            let stage = &stage;
+            scope.spawn(move || stage.check(stage.fleet.start(host)));
+        }
+    });
     stage.await_ready()?;
 
     let control = Control::start();
@@ -256,7 +262,7 @@ impl Stage<'_> {
     }
 
     fn start(&self, host: usize, span: &mut Span) {
-        self.fleet.start(host);
+        self.check(self.fleet.start(host));
         self.fleet.start_load(host);
         span.moments.push((now_ns(), format!("started host{host}")));
     }

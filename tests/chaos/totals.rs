@@ -9,7 +9,7 @@ use crate::run::{Run, Span};
 
 /// What an owner may have acknowledged and not yet replicated when it is killed: an interval and a round trip, on a
 /// busy machine.
-const LAG_NS: u64 = 300_000_000;
+pub const LAG_NS: u64 = 300_000_000;
 
 /// How long a node asks what became of a call; and how long a host that was in trouble may take to be whole again.
 const RECOVERY_NS: u64 = 10_000_000_000;

@@ -2,11 +2,11 @@
 
 use crate::checker::{Finding, SETTLE, Troubles, line};
 use crate::record::{Event, Out};
-use crate::run::Run;
+use crate::run::{Run, Span};
 
 /// Everything about keys that hold no counters.
 pub fn values(run: &Run, troubles: &Troubles) -> Vec<Finding> {
-    vec![own_values(run, troubles), locks(run), versions(run), lists(run)]
+    vec![own_values(run, troubles), locks(run), versions(run), lists(run), refusals(run, troubles)]
 }
 
 /// So long after a write everybody has it, on a busy machine.
@@ -231,6 +231,37 @@ fn lists(run: &Run) -> Finding {
         finding.check(words.is_empty(), || format!("{key} holds what nobody appended: {words:?}"));
         finding.notes.push(format!("{key}: {} bytes", held.len()));
     }
+    finding
+}
+
+/// A `setnx` or `append` that answered `false` leaves nothing. These keys get one call, so no change builds on it.
+fn refusals(run: &Run, troubles: &Troubles) -> Finding {
+    let mut finding = Finding::new(7, "no means no");
+    let (mut refused, mut excused) = (0, 0);
+    let calm = troubles.stretches(run);
+    for event in run.record.events.iter().filter(|event| event.key.starts_with("o:")) {
+        let Some((held, _)) = run.held.finals.get(&event.key) else { continue };
+        if event.out != Out::Bool(false) {
+            finding.check(held == "sonce", || format!("confirmed, but it holds {held}: {}", line(run, event)));
+            continue;
+        }
+        refused += 1;
+        // The change is undone in the first calm second at the latest. A later kill excuses nothing.
+        let undone = calm.iter().find_map(|(from, to)| Some(event.end.max(*from) + SLACK_NS).filter(|at| at <= to));
+        let involved = |host: &usize| *host == event.host || event.owner == format!("host{host}");
+        let killed = |span: &Span| {
+            let meanwhile = event.start <= span.to && undone.is_none_or(|undone| span.from <= undone);
+            span.fault.may_lose() && meanwhile && span.fault.hosts().iter().any(involved)
+        };
+        if held != "n" && run.spans.iter().any(killed) {
+            excused += 1;
+        } else {
+            finding.check(held == "n", || format!("refused, but it holds {held}: {}", line(run, event)));
+        }
+    }
+    finding
+        .notes
+        .push(format!("{refused} answered false; {excused} of them stayed, excused by a killed caller or owner"));
     finding
 }
 

@@ -8,6 +8,7 @@
 //   s:N            locks: setnx with a TTL, released by the holder with cas
 //   x:N            versions: read, then cas to the next
 //   a:N            lists: each process appends words of its own
+//   o:HOST.PID.N   keys that get one setnx or append, and no other call
 
 declare(strict_types=1);
 
@@ -74,6 +75,8 @@ function drawn(string $kind, array $option, string $host, int $pid, int $number,
             return ['setnx', $any('s', 4), "$host.$pid.$number", 2.0];
         case 'version':
             return ['cas', $any('x', 4), '', 0.0];
+        case 'once':
+            return [$chance < 50 ? 'setnx' : 'append', "o:$host.$pid.$number", 'once', 0.0];
         case 'list':
             return ['append', $any('a', 4), "$host.$pid.$number;", 0.0];
     }

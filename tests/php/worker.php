@@ -11,6 +11,7 @@
 //   clock                  hrtime
 //   load NAME=VALUE...     forks children that call until told to end (see load()); answers their pids
 //   mixed NAME=VALUE...    the same with calls of every kind (see mixed.php)
+//   visitors NAME=VALUE... the same with sessions (see visitors.php)
 //   dump KEY...            "value pttl" of each percent-encoded key, in one answer (see shown() in mixed.php)
 //   wait                   waits for the children: "pid:status" each
 //   rss                    resident KiB, threads, descriptors of this process and each child
@@ -19,6 +20,7 @@
 declare(strict_types=1);
 
 require __DIR__ . '/mixed.php';
+require __DIR__ . '/visitors.php';
 
 // Nothing may outlive the test, even if the runner was killed: default action of SIGALRM is the end.
 const LIMIT_SECONDS = 7200;
@@ -248,7 +250,7 @@ function answer(array $fields, string $host, array &$children): array
             return array_map($held, array_map('rawurldecode', $fields));
         case 'load':
         case 'mixed':
-            $life = $command === 'mixed' ? 'mixed' : 'load';
+        case 'visitors':
             $option = [];
             foreach ($fields as $field) {
                 [$name, $value] = explode('=', $field, 2);
@@ -257,7 +259,7 @@ function answer(array $fields, string $host, array &$children): array
             for ($number = 0; $number < (int)$option['procs']; $number++) {
                 $pid = pcntl_fork();
                 if ($pid === 0) {
-                    $life($option, $host, (int)($option['first'] ?? 0) + $number);
+                    $command($option, $host, (int)($option['first'] ?? 0) + $number);
                     exit(0);
                 }
                 $children[] = $pid;
