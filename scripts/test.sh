@@ -2,6 +2,7 @@
 # Runs tests and ends with one line "N passed, N failed". Usage: test.sh all|check|module|simulation|chaos|soak
 # Fails when a test failed, when something did not even run, or when nothing was tested.
 #   target/testing-modules/ephpm_kv.so   what the Rust tests load: the module with its checks, and with faults to plant
+#   target/released/ephpm_kv.so          the released module, for a cluster of two versions
 #   target/tests/NAME.log                what ran beside the Rust tests has printed
 set -uo pipefail
 cd -P "$(dirname "$0")/.."
@@ -79,6 +80,12 @@ finish() {
 case "${1:-all}" in
 all)
     build
+    scripts/released.sh
+    case $? in
+    0) without=() ;;
+    75) without=(-E 'not (binary(cluster) & test(/^released::/))') ;;
+    *) exit 1 ;;
+    esac
     # With other PHPs. They are built with what the tests leave of the processors.
     others=(84 85 zts)
     beside modules nice -n 19 sh -c 'for name; do scripts/php-$name.sh; done' sh "${others[@]}"
@@ -88,7 +95,7 @@ all)
         export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"
         own=(--profile alone)
     fi
-    rust tests --lib --tests "${own[@]}"
+    rust tests --lib --tests "${own[@]}" "${without[@]}"
     wait "${running[modules]}"
     names=()
     for name in "${others[@]}"; do
@@ -100,6 +107,7 @@ all)
     for name in phpt library "${names[@]}"; do
         finish "$name"
     done
+    ((${#without[@]} == 0)) || echo 'released: the history does not have the release, so its test was left out' >&2
     ;;
 check)
     beside phpt scripts/phpt.sh

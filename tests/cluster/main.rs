@@ -24,6 +24,7 @@ mod owner_killed;
 mod planted_faults;
 mod processes;
 mod ratelimit;
+mod released;
 mod remote_calls;
 
 mod rolling_upgrade;

@@ -14,6 +14,9 @@ use super::poll;
 /// How long one command to a host may take, unless the caller knows better.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
+/// Names the module to load. In [`Spec::env`] it does so for one host.
+pub const MODULE_VARIABLE: &str = "EPHPM_KV_TEST_MODULE";
+
 /// What a host is started with; starting it twice is a restart under the same node id.
 #[derive(Clone, Debug)]
 pub struct Spec {
@@ -95,7 +98,7 @@ pub struct Host {
 
 /// The module built for tests, as an absolute path.
 pub fn module() -> PathBuf {
-    let path = match std::env::var_os("EPHPM_KV_TEST_MODULE") {
+    let path = match std::env::var_os(MODULE_VARIABLE) {
         Some(path) => PathBuf::from(path),
         None => root().join("target/testing-modules/ephpm_kv.so"),
     };
@@ -112,7 +115,8 @@ pub fn root() -> PathBuf {
 pub fn php(spec: &Spec) -> Command {
     let mut command = Command::new(std::env::var("PHP").unwrap_or_else(|_| "php".into()));
     command.arg("-n").args(["-d", "display_errors=stderr", "-d", "error_reporting=-1", "-d", "html_errors=0"]);
-    command.arg("-d").arg(format!("extension={}", module().display()));
+    let module = spec.env.get(MODULE_VARIABLE).map_or_else(module, PathBuf::from);
+    command.arg("-d").arg(format!("extension={}", module.display()));
     for (name, value) in &spec.ini {
         command.arg("-d").arg(format!("ephpm_kv.{name}=\"{value}\""));
     }

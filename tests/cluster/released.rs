@@ -1,0 +1,134 @@
+//! A host with the released module and hosts with today's are one cluster. `scripts/released.sh` builds that module.
+
+use std::time::Duration;
+
+use crate::support::cluster::Cluster;
+use crate::support::host::{Host, MODULE_VARIABLE, root};
+use crate::support::{now_ns, poll};
+
+const LIMIT: Duration = Duration::from_secs(15);
+
+/// A session, a counter and a lock of one slot. Each request adds one to the session and to the counter.
+struct Visitor {
+    id: String,
+    requests: i64,
+}
+
+impl Visitor {
+    /// Logs in on `host`, with a session that `owner` owns.
+    fn new(host: &mut Host, owner: &str) -> Self {
+        let id = poll(&format!("a session of {owner}"), LIMIT, || {
+            let id = host.run(
+                "session_id(''); session_start(); $_SESSION = ['n' => 0]; session_write_close(); echo session_id();",
+            );
+            if host.owner(&format!("session:{{{id}}}")) == owner { Ok(id) } else { Err(id) }
+        });
+        Self { id, requests: 0 }
+    }
+
+    /// Opens the session and leaves it open.
+    fn open(&mut self, host: &mut Host) {
+        self.requests += 1;
+        let Self { id, requests } = self;
+        let seen = host.run(&format!("session_id('{id}'); session_start(); echo session_id(), ' ', ++$_SESSION['n'];"));
+        assert_eq!(seen, format!("{id} {requests}"), "the session on {}", host.spec.name);
+        assert_eq!(host.incr(&format!("count:{{{id}}}"), 1), (*requests, false), "the count on {}", host.spec.name);
+    }
+
+    /// A request on `waiter` waits for one on `holder`, and sees what that wrote.
+    fn contend(&mut self, holder: &mut Host, waiter: &mut Host) {
+        self.open(holder);
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| {
+                self.open(waiter);
+                now_ns()
+            });
+            // The page's work. It lasts longer than the lock of a killed worker would.
+            let closing = holder.run("usleep(150_000); echo hrtime(true); session_write_close();");
+            assert!(waiting.join().expect("the waiting request") > closing.parse().expect(&closing));
+        });
+        assert_eq!(waiter.run("session_write_close();"), "");
+
+        let key = format!("job:{{{}}}", self.id);
+        let take = format!("echo json_encode([ephpm_kv_setnx('{key}', 'mine', 60), ephpm_kv_degraded()]);");
+        assert_eq!(holder.run(&take), "[true,false]", "setnx on {}", holder.spec.name);
+        assert_eq!(waiter.run(&take), "[false,false]", "setnx on {}", waiter.spec.name);
+        assert_eq!(holder.run(&format!("echo json_encode(ephpm_kv_cas('{key}', 'mine', null));")), "true");
+    }
+}
+
+/// Waits until the hosts agree on the visitors' owners and reach them.
+fn wait_whole(cluster: &mut Cluster, visitors: &[Visitor]) {
+    cluster.wait_ready();
+    for Visitor { id, .. } in visitors {
+        let key = format!("probe:{{{id}}}");
+        let probe = format!("ephpm_kv_append('{key}', '.'); echo (int)ephpm_kv_degraded(), ephpm_kv_owner('{key}');");
+        poll("all hosts reach one owner", LIMIT, || {
+            let seen: Vec<String> = cluster.hosts.iter_mut().map(|host| host.run(&probe)).collect();
+            if seen.iter().all(|one| one.starts_with('0') && *one == seen[0]) {
+                Ok(())
+            } else {
+                Err(format!("{seen:?}"))
+            }
+        });
+    }
+}
+
+/// Every visitor moves between the first two hosts, both ways.
+fn visit(stage: &str, cluster: &mut Cluster, visitors: &mut [Visitor]) {
+    println!("{stage}");
+    wait_whole(cluster, visitors);
+    let [one, other, ..] = &mut cluster.hosts[..] else { panic!("two hosts") };
+    for visitor in visitors.iter_mut() {
+        visitor.contend(one, other);
+        visitor.contend(other, one);
+    }
+    // A killed host takes with it what it has not replicated.
+    for Visitor { id, requests } in visitors {
+        cluster.wait_value(&format!("count:{{{id}}}"), *requests, LIMIT);
+        for host in &mut cluster.hosts {
+            poll("every host has the closed session", LIMIT, || {
+                let held =
+                    host.run(&format!("echo ephpm_kv_get('session:{{{id}}}'), ephpm_kv_get('session:{{{id}}}:lock');"));
+                if held.ends_with(&format!("n|i:{requests};")) { Ok(()) } else { Err(held) }
+            });
+        }
+    }
+}
+
+/// Sets up sessions, and checks which module the host runs: only today's is built for tests.
+fn prepare(host: &mut Host, released: bool) {
+    let found = host.run("use_sessions(); echo json_encode(!function_exists('ephpm_kv_test_window'));");
+    assert_eq!(found, released.to_string(), "whether {} runs the released module", host.spec.name);
+}
+
+#[test]
+fn sessions_locks_and_counts_work_with_a_released_host() {
+    let module = root().join("target/released/ephpm_kv.so");
+    assert!(module.exists(), "{} is missing: run scripts/released.sh first", module.display());
+    let mut cluster = Cluster::with(3, |spec| {
+        if spec.name == "host0" {
+            spec.env.insert(MODULE_VARIABLE.into(), module.display().to_string());
+        }
+    });
+    cluster.hosts.iter_mut().enumerate().for_each(|(index, host)| prepare(host, index == 0));
+    let logins = [(0, "host0"), (1, "host0"), (0, "host1"), (1, "host2")];
+    let mut visitors = logins.map(|(host, owner)| Visitor::new(&mut cluster.hosts[host], owner));
+    visit("one released host and two of today", &mut cluster, &mut visitors);
+
+    let killed = cluster.hosts.remove(2).kill();
+    visit("after a kill, the quorum needs both versions", &mut cluster, &mut visitors);
+
+    cluster.hosts.insert(1, Host::start(&killed));
+    prepare(&mut cluster.hosts[1], false);
+    visit("the killed host is back", &mut cluster, &mut visitors);
+
+    let released = cluster.hosts.remove(0);
+    let mut upgraded = released.spec.clone();
+    assert!(released.quit().success());
+    upgraded.env.remove(MODULE_VARIABLE);
+    cluster.hosts.insert(0, Host::start(&upgraded));
+    prepare(&mut cluster.hosts[0], false);
+    visit("the released host is upgraded", &mut cluster, &mut visitors);
+    cluster.quit();
+}
