@@ -2,7 +2,6 @@
 Sessions in use outlive those of crawlers, new visitors still get in, and the log says what was evicted
 --EXTENSIONS--
 ephpm_kv
-pcntl
 --INI--
 session.save_handler=ephpm_kv
 session.use_strict_mode=1

@@ -2,7 +2,6 @@
 A new session id is valid from its first read on, and can be made without a cluster in reach
 --EXTENSIONS--
 ephpm_kv
-pcntl
 --INI--
 session.save_handler=ephpm_kv
 session.use_strict_mode=1

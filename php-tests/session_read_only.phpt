@@ -2,7 +2,6 @@
 read_and_close reads a session that another request has open, also through a wrapping handler
 --EXTENSIONS--
 ephpm_kv
-pcntl
 --INI--
 session.save_handler=ephpm_kv
 session.use_strict_mode=1

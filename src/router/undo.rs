@@ -144,7 +144,7 @@ impl Router {
         let left_ms = receipt.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(received.elapsed().as_millis() as u64));
         let (from, to, ttl_ms) = match &call.op {
             Op::SetNx { value, .. } => (Some(value.clone()), None, None),
-            // The holder before is gone, or has given its lock up.
+            // The holder before is gone.
             Op::Cas { new, .. } if key.is_session_lock() => (new.clone(), None, None),
             Op::Cas { expected, new, .. } => (new.clone(), expected.clone().filter(|_| left_ms != Some(0)), left_ms),
             Op::Append { value } => {

@@ -81,9 +81,7 @@ impl Lock {
 
     /// Takes a lock that was missed or lost, if it is free now.
     pub async fn try_take(&mut self, host: &impl Calls) {
-        if self.is_missed() {
-            let _ = self.attempt(host).await;
-        }
+        while self.is_missed() && self.attempt(host).await == Err(Refusal::NoOwner) && wait_for_owner(host).await {}
     }
 
     /// Takes the lock if it is free, or over from a holder that is gone, in one step; whether it did.
@@ -113,14 +111,20 @@ impl Lock {
             State::Unused => false,
             State::Missed => host.now_ms() >= read_ms + SAFE_MS,
             State::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS => false,
-            State::Held { value, .. } => {
-                let is_ours = host.cas(self.key.as_key(), Some(value), Some(value), ttl_ms(host)).await == Ok(true);
-                if !is_ours {
-                    self.leave_to_node(host, value.clone());
-                    self.unanswered.push(value.clone());
-                    self.state = State::Missed;
+            State::Held { value, since_ms } => {
+                // This changes nothing, and the owner's answer renews this host's copy.
+                while host.cas(self.key.as_key(), None, None, ttl_ms(host)).await.is_err() {
+                    if !wait_for_owner(host).await {
+                        return true;
+                    }
                 }
-                !is_ours
+                let is_ours = host.get(self.key.as_key()).await.is_ok_and(|held| held.as_ref() == Some(value));
+                if is_ours {
+                    return host.now_ms() + SAFE_MS >= since_ms + ttl_ms(host);
+                }
+                self.leave_to_node(host, value.clone());
+                self.state = State::Missed;
+                true
             }
         }
     }

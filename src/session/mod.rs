@@ -203,17 +203,18 @@ impl Session {
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
-            self.version = self.held_version(host.store());
+            (self.version, self.degraded) = (self.held_version(host.store()), host.degraded());
         }
-        Ok(self.put(host, data, ttl_ms).await?)
+        self.put(host, data, ttl_ms).await
     }
 
-    async fn put(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+    async fn put(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         let (store, key) = (host.store(), self.key.as_key());
         // The owner would count this write on top of its own version, which need not be the one that was read.
         let in_doubt = self.lock.is_missed() || self.degraded || self.awaits_replay(store);
         match self.version.filter(|_| in_doubt) {
-            Some(read) => store.write_session(key, read, data, ttl_ms)?,
+            Some(read) if store.write_session(key, read, data, ttl_ms)? => {}
+            Some(_) => return Err(SessionRefusal::LockLost),
             None => host.set(key, data, ttl_ms).await?,
         }
         (self.data, self.version) = (Some(Bytes::copy_from_slice(data)), self.held_version(store));

@@ -142,19 +142,27 @@ impl Inner {
 }
 
 impl Store {
-    /// Writes a session without its owner, as the version after the one that the request has `read`. A version with more
-    /// writes that has arrived since then stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
-    pub fn write_session(&self, key: Key<'_>, read: Window, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+    /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version with
+    /// more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn write_session(&self, key: Key<'_>, read: Window, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
         let change = self.change(key, Standing::Degraded);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             let version = self.inner.version_after(Some(read));
-            let wins = |held: Window| !is_same_life(held, read) || held.stamp >> 8 > version.stamp >> 8;
-            if found.as_ref().is_some_and(|(_, item)| wins(item.window)) {
+            let wins = |held: &Item| {
+                if is_same_life(held.window, read) {
+                    held.window.stamp >> 8 > version.stamp >> 8
+                } else {
+                    held.is_live(now_ms)
+                }
+            };
+            if found.as_ref().is_some_and(|(_, held)| wins(held)) {
                 locked.unclaim();
-                return Ok(());
+                return Ok(false);
             }
-            locked.replace_in(&change, found, value, self.inner.deadline(now_ms, Some(ttl_ms)), Some(version)).map(drop)
+            locked
+                .replace_in(&change, found, value, self.inner.deadline(now_ms, Some(ttl_ms)), Some(version))
+                .map(|_| true)
         })
     }
 
@@ -217,7 +225,10 @@ mod tests {
         for standing in [OLD, Standing::Degraded] {
             assert_eq!(after_a_split(true, |store| write(store, standing, &["x", "y", "z"])), Body::Bytes("z".into()));
             assert_eq!(after_a_split(true, |store| write(store, standing, &["x"])), Body::Bytes("owner's".into()));
-            assert_eq!(after_a_split(true, |store| assert_eq!(store.del(KEY, standing), Ok(true))), Body::Tombstone(Vec::new()));
+            assert_eq!(
+                after_a_split(true, |store| assert_eq!(store.del(KEY, standing), Ok(true))),
+                Body::Tombstone(Vec::new())
+            );
         }
     }
 

@@ -112,6 +112,7 @@ fn a_seed_that_does_not_resolve_leaves_the_host_alone_flagged_and_told() {
     let dir = TempDir::new().expect("a directory");
     let mut spec = specs(1, dir.path()).remove(0);
     spec.ini.insert("join".into(), "no-such-host.invalid:7400".into());
+    spec.ini.insert("join_wait_ms".into(), "0".into());
     let mut host = Host::start(&spec);
     for expected in 1..=20 {
         let answer = host.call("ephpm_kv_incr", &[Value::text("alone")]);

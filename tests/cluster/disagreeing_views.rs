@@ -22,6 +22,7 @@ fn relayed() -> (Cluster, Vec<Relay>) {
         spec.ini.insert("advertise".into(), format!("127.0.0.1:{port}"));
         spec.ini.insert("join".into(), join.join(","));
         spec.ini.insert("timeout_ms".into(), "50".into());
+        spec.ini.insert("join_wait_ms".into(), "0".into());
     });
     (cluster, relays)
 }

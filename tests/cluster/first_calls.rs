@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::support::cluster::{Cluster, specs};
 use crate::support::host::{Host, Value, php};
 
-const COUNT: &str = "$n = 0; for ($i = 0; $i < 60; $i++) { ephpm_kv_incr(\"k$i\"); $n += ephpm_kv_degraded(); } echo $n;";
+const COUNT: &str =
+    "$n = 0; for ($i = 0; $i < 60; $i++) { ephpm_kv_incr(\"k$i\"); $n += ephpm_kv_degraded(); } echo $n;";
 
 #[test]
 fn hosts_that_start_together_answer_no_call_degraded() {

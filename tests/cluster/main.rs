@@ -27,6 +27,7 @@ mod ratelimit;
 mod released;
 mod remote_calls;
 
+mod first_calls;
 mod rolling_upgrade;
 mod sealed;
 mod settings;
@@ -35,7 +36,6 @@ mod strangers;
 mod support;
 mod timeout_safety;
 mod together;
+mod undo;
 mod values;
 mod voters;
-mod undo;
-mod first_calls;

@@ -8,7 +8,11 @@ use crate::support::poll;
 #[test]
 fn what_an_owner_applies_after_the_timeout_is_undone() {
     // The owner takes a call that is as late as this one will be.
-    let mut cluster = Cluster::with(3, |spec| if spec.name == "host0" { spec.ini.insert("timeout_ms".into(), "100".into()); });
+    let mut cluster = Cluster::with(3, |spec| {
+        if spec.name == "host0" {
+            spec.ini.insert("timeout_ms".into(), "100".into());
+        }
+    });
     let keys = cluster.keys_owned_by("host1", "late", 4);
     let cases = [
         ("ephpm_kv_setnx($k, '1', 60)", "null"),
@@ -24,7 +28,9 @@ fn what_an_owner_applies_after_the_timeout_is_undone() {
         assert!(said.ends_with("false"), "{said}");
         // This follows the late call on its connection.
         let answered = format!("ephpm_kv_cas('{key}', 'never', 'x'); var_export(ephpm_kv_degraded());");
-        poll("the owner answers", Duration::from_secs(5), || Some(cluster.hosts[0].run(&answered)).filter(|said| said != "false").map_or(Ok(()), Err));
+        poll("the owner answers", Duration::from_secs(5), || {
+            Some(cluster.hosts[0].run(&answered)).filter(|said| said != "false").map_or(Ok(()), Err)
+        });
         let look = format!("var_export(ephpm_kv_get('{key}') === {before} && ephpm_kv_ttl('{key}') !== -1);");
         poll(call, Duration::from_secs(2), || {
             let said: Vec<String> = cluster.hosts.iter_mut().map(|host| host.run(&look)).collect();

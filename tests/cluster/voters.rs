@@ -15,7 +15,11 @@ fn locks(host: &mut Host) -> String {
 fn wait_whole(hosts: &mut [Host], limit: Duration) {
     poll("every host gets its locks", limit, || {
         let said: Vec<_> = hosts.iter_mut().map(|host| (locks(host), host.info().reason)).collect();
-        if said.iter().all(|(locks, reason)| locks == "30" && reason.is_empty()) { Ok(()) } else { Err(format!("{said:?}")) }
+        if said.iter().all(|(locks, reason)| locks == "30" && reason.is_empty()) {
+            Ok(())
+        } else {
+            Err(format!("{said:?}"))
+        }
     });
 }
 
@@ -64,7 +68,8 @@ fn a_minority_goes_on_only_when_an_operator_forgets_the_dead() {
 fn with_failover_either_of_two_hosts_may_die() {
     let mut cluster = Cluster::with(2, |spec| _ = spec.ini.insert("two_host_failover".into(), "1".into()));
     for round in 0..2 {
-        let take = format!("$n = 0; for ($i = 0; $i < 20; $i++) $n += ephpm_kv_setnx(\"job{round}:$i\", 'x'); echo $n;");
+        let take =
+            format!("$n = 0; for ($i = 0; $i < 20; $i++) $n += ephpm_kv_setnx(\"job{round}:$i\", 'x'); echo $n;");
         assert_eq!(cluster.hosts[0].run(&take), "20");
         let dead = cluster.hosts.remove(0).kill();
         wait_whole(&mut cluster.hosts, Duration::from_secs(5));

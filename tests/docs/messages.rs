@@ -113,7 +113,7 @@ fn messages() -> Vec<Message> {
             }
         }
         // Why the node is in the state it is in: logged as it is.
-        let publish = text.split_once("\nfn publish(").filter(|_| name == "node/timers.rs");
+        let publish = text.split_once(" fn publish(").filter(|_| name == "node/status.rs");
         if let Some((_, body)) = publish.and_then(|(_, function)| function.split_once(" {\n")) {
             for (_, reason) in literals(body).into_iter().filter(|(_, reason)| reason.len() >= TELLING) {
                 messages.push(Message { place: format!("src/{name}: publish"), constants: constants(&reason) });

@@ -103,7 +103,9 @@ fn a_session_that_is_open_too_long_is_neither_kept_from_others_nor_overwritten()
     let (_hosts, clients) = three_hosts(&["ephpm_kv.session_lock_ttl=2", "ephpm_kv.session_lock_wait=1"]);
     let (id, ..) = said(&clients[0], visit(""));
     std::thread::scope(|scope| {
-        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 4))); wait_until_open(&clients[0], &id); let begun = Instant::now();
+        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 4)));
+        wait_until_open(&clients[0], &id);
+        let begun = Instant::now();
         let refused = clients[1].body(visit(&id));
         assert!(refused.starts_with("refused") && begun.elapsed() >= Duration::from_secs(1), "{refused}");
         poll("its lock has ended", Duration::from_secs(10), || {

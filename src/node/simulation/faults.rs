@@ -163,6 +163,24 @@ impl Plan {
         plan
     }
 
+    /// Splits follow each other, each long enough for its larger side to remove voters, while new hosts join at any moment.
+    pub fn of_changing_voters(random: &mut Random) -> Self {
+        let (hosts, begin) = (random.between(2, 5) as usize, FOUNDED_MS + 700);
+        let mut plan = Self::between(hosts, begin, begin, random);
+        plan.places += 2;
+        for _ in 0..3 {
+            let sides: Vec<bool> = (0..plan.places).map(|_| random.chance(35)).collect();
+            let (from, to) = (plan.heal, plan.heal + random.between(2_300, 4_000));
+            plan.cut_between(|a, b| sides[a] != sides[b], (true, true), from, to);
+            plan.heal = to;
+        }
+        for place in hosts..plan.places {
+            plan.faults.push((random.between(begin - 500, plan.heal), Fault::Start(place)));
+        }
+        plan.faults.sort_by_key(|(at, _)| *at);
+        plan
+    }
+
     /// One host is reached by gossip alone, and so keeps old copies; then another stops for long enough that its slots are
     /// taken over, some of them by the former.
     pub fn of_old_copies(random: &mut Random) -> Self {

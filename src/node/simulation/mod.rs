@@ -156,6 +156,11 @@ fn what_a_leaver_applied_that_nobody_heard_is_not_counted_twice() {
     all_hold(Plan::of_a_leaver_unheard);
 }
 
+#[test]
+fn a_lock_has_one_winner_while_splits_change_the_voters() {
+    all_hold(Plan::of_changing_voters);
+}
+
 /// What nodes log is not compared: `tracing` remembers for all threads whether anybody listens to a line, and while other
 /// tests run may hold that nobody does.
 fn without_logs(story: &str) -> impl Iterator<Item = &str> {

@@ -10,7 +10,7 @@ use crate::record::{Body, Copy, Diverged, Share, State, Window};
 
 const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
 /// Besides these.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::STANDING..=kind::OFFER;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::STANDING..=kind::FORGET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {

@@ -73,8 +73,8 @@ impl Cluster {
     pub fn wait_ready(&mut self) {
         let count = self.hosts.len() as u64;
         for host in &mut self.hosts {
-            // A call starts each node before any is waited for.
-            host.call("ephpm_kv_get", &[super::host::Value::text("warm")]);
+            // This starts each node, and does not wait for the others.
+            host.info();
         }
         for host in &mut self.hosts {
             host.wait_ready(count);
