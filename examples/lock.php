@@ -15,7 +15,8 @@
 //     $lock->release();
 //
 // It is given by the host that owns the key when a quorum of the hosts knows of it, or not at all: a host that is cut off
-// from the others takes none. It ends with its process, and after its TTL if the whole host dies. As with every such lock, a
+// from the others takes none. It ends after its TTL, or with the process that took it: take it after a fork.
+// As with every lock that ends by itself, a
 // process that stalls for longer than the TTL may still believe to hold it: extend it before each step that must not
 // happen twice, and give what you write elsewhere a condition of its own where you can.
 //

@@ -37,6 +37,6 @@ echo count($built), " functions\n", describe("ephpm_kv_incr_multi", "multi"), "\
 --EXPECT--
 not in the extension: 
 not in the stub: 
-24 functions
+26 functions
 multi(array $deltas, int|float|null $ttl = NULL): array [1]
 incr(string $key, int $by = 1): int|false [1]

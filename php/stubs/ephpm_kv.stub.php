@@ -160,8 +160,9 @@ function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $t
 
 /**
  * A new value for a lock that ends with this process. A key that {@see ephpm_kv_setnx()} or {@see ephpm_kv_cas()} sets to it
- * is free for the next `ephpm_kv_setnx()` of a token when this process has ended. When its whole host dies, only the TTL
- * ends the lock: no other host can tell that from a cut link.
+ * is free for the next `ephpm_kv_setnx()` of a token when this process has ended. A php-fpm worker outlives its request, and a
+ * forked child does not keep the lock of its parent. When the node is killed together with the process, only the TTL ends the
+ * lock: no other host can tell that from a cut link.
  *
  * @return string unique, and without a space; a space and any text may be added to it
  */

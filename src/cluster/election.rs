@@ -13,8 +13,8 @@ use super::quorum::Voters;
 use super::sighting::Phase;
 use super::vote::{Ballot, Vote};
 
-/// Deaths alone leave this many voters. Fewer would survive no further death, and the dead host would not count when it
-/// returns.
+/// While the dead are remembered, deaths alone leave this many voters. Fewer would survive no further death, and a dead host
+/// would not count when it returns.
 const VOTERS_KEPT: usize = 3;
 
 /// What a quorum has confirmed reaches the other members within this time, in milliseconds.
@@ -39,6 +39,8 @@ pub(super) struct Facts<'a> {
     pub in_sync_ms: Option<u64>,
     /// Whether no takeover is due or under way.
     pub is_calm: &'a dyn Fn() -> bool,
+    /// It has run for as long as members are remembered: a voter that it does not know has been dead for that long.
+    pub knows_the_dead: bool,
     pub now_ms: u64,
 }
 
@@ -181,7 +183,9 @@ impl Election {
         let joiner = first(&|it| it.present && it.phase == Phase::Ready && !voters.contains(it.node_id));
         let leaver = first(&|it| it.phase.leaves() && voters.contains(it.node_id));
         let is_dead = |voter: &&String| find(all, voter).is_none_or(|it| !it.present && !it.phase.leaves());
-        let must_go = voters.len() > VOTERS_KEPT || joiner.or(leaver).is_some();
+        let kept = if self.failover { 2 } else { VOTERS_KEPT };
+        let is_forgotten = me.knows_the_dead && voters.iter().any(|voter| find(all, voter).is_none());
+        let must_go = voters.len() > kept || joiner.or(leaver).is_some() || is_forgotten;
         let change = voters.iter().find(is_dead).filter(|_| must_go).map(String::as_str).or(joiner).or(leaver)?;
         let can_pass = me.phase == Phase::Ready && self.decides(change, all, |elector| elector.present);
         (can_pass && (!voters.contains(change) || (me.is_calm)())).then(|| change.to_owned())

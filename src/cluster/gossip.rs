@@ -38,8 +38,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Seeds addressed in one tick while nobody is heard, or this node joins.
 const SEEDS_PER_TICK: usize = 16;
-/// While somebody is heard, a silent seed is addressed each so many ticks, so that halves find each other again.
-const SEED_TICKS: usize = 10;
 
 /// What the gossip needs to know.
 #[derive(Clone, Debug)]
@@ -362,17 +360,16 @@ impl Supervisor {
     }
 
     /// Addresses seeds that are not heard: all at each tick while nobody is, or while this node joins (hosts that start
-    /// together must not found several clusters), else one now and then.
+    /// together must not found several clusters), else one. A seed without seeds of its own that has restarted must hear
+    /// of its cluster before it founds another.
     fn greet_seeds(&self, life: &Life) {
         let alone = !self.seen.iter().any(|seen| seen.sighting.live);
         let eager = alone || self.words.phase == Phase::Joining;
-        if !eager && !self.ticks.is_multiple_of(SEED_TICKS) {
-            return;
-        }
+
         let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
-        let (turn, count) = if eager { (self.ticks, SEEDS_PER_TICK) } else { (self.ticks / SEED_TICKS, 1) };
+        let count = if eager { SEEDS_PER_TICK } else { 1 };
         for offset in 0..count.min(silent.len()) {
-            life.greet(silent[(turn + offset) % silent.len()]);
+            life.greet(silent[(self.ticks + offset) % silent.len()]);
         }
     }
 

@@ -193,6 +193,7 @@ pub struct Membership {
     /// As of when this node has all that the members own; `None`: it lacks something.
     in_sync_ms: Option<u64>,
     election: Election,
+    started_ms: Option<u64>,
 }
 
 impl Membership {
@@ -209,6 +210,7 @@ impl Membership {
             remember_ms: remember_ms(),
             in_sync_ms: None,
             election: Election::default(),
+            started_ms: None,
         }
     }
 

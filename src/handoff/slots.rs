@@ -31,6 +31,10 @@ pub const LEASE_MS: u64 = 1_000;
 /// it is alone about when others find out that it is gone, but not before, and its lease runs on from there.
 const LEASE_OVER_MS: u64 = LEASE_MS + 250;
 
+/// A takeover skips so many terms. Owners that were cut off may have handed slots on while their leases ran out, and what
+/// they wrote in those terms must not outrank what a quorum confirms.
+const TERMS_UNSEEN: u64 = 16;
+
 /// Deadline of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -303,7 +307,8 @@ impl Ownership {
         }
         let ranges = ranges_of(&slots);
         let known = slots.iter().map(|slot| table.term(*slot)).max().unwrap_or(0);
-        let term = term_after(claims.term.max(known), self.store.segment().origin());
+        let unseen = if orphans && sure && claims.term.max(known) != 0 { TERMS_UNSEEN << 32 } else { 0 };
+        let term = term_after(claims.term.max(known) + unseen, self.store.segment().origin());
         // Those who have come meanwhile, too: when their connection came up there was nothing to tell them.
         let view = self.peers.view();
         // One that was stopped in the middle may take what others have taken long since.

@@ -43,6 +43,7 @@ fn nobody_will_come(node: &Node, apart: bool) -> bool {
 /// Hands slots and shares over, tells the cluster, and waits until it knows. That it has gone it says only if others know
 /// all that it would be asked after: then what they know nothing of was not applied.
 pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
+    let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
     hand_over(node, gossip, deadline).await;
     while vote_is_needed(node) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(5)).await;

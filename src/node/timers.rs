@@ -14,7 +14,7 @@ use super::absence::{self, Absence};
 use super::numbers::{Told, hear_numbers, is_apart, is_in_minority};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, is_calm, may_lease_until, publish, ready_others};
-use crate::cluster::{Phase, View, Voice};
+use crate::cluster::{Phase, Snapshot, View, Voice};
 use crate::config::Config;
 use crate::peers::{NoAnswer, PeerEvent};
 use crate::placement;
@@ -307,7 +307,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
             && view.refused.is_none()
             && let_in
             && !absence.keeps_still()
-            && may_be_ready(&node, &view, snapshot.seeds_silent, now - settled_since)
+            && may_be_ready(&node, &view, &snapshot, now - settled_since)
         {
             absence::confirm(&node, &mut absence).await;
             absence.joined(table, &view, is_apart(&snapshot, &view));
@@ -353,10 +353,16 @@ fn names(view: &View) -> Vec<(&str, u64)> {
 
 /// A joining node is ready once it has met the cluster and holds what the ready members own. Where there is no cluster
 /// yet, whoever founds it gives silent seeds some time: they may be founding one themselves, with others.
-fn may_be_ready(node: &Node, view: &View, seeds_silent: bool, settled_for_ms: u64) -> bool {
+fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u64) -> bool {
     let tempo = Tempo::of(&node.config);
     let founding = !view.me().client && ready_others(view).next().is_none();
-    let settle_ms = if founding && seeds_silent { tempo.founding_ms } else { tempo.settle_ms };
+    // Gossip takes some rounds to call a node live that has greeted this one.
+    let is_greeted = snapshot.sightings.iter().any(|seen| !seen.client && seen.phase == Phase::Ready);
+    let settle_ms = match founding {
+        true if snapshot.seeds_silent || is_greeted => tempo.founding_ms,
+        true if snapshot.seeds_are_me => 2 * tempo.settle_ms,
+        _ => tempo.settle_ms,
+    };
     view.joined && settled_for_ms >= settle_ms && awaited(node, view).next().is_none()
 }
 

@@ -43,6 +43,10 @@ static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 thread_local! {
     /// The hash of the last id that this request has made and not used yet.
     static NEW_ID: Cell<Option<u128>> = const { Cell::new(None) };
+    /// The last session that this request has read had data.
+    static HAD_DATA: Cell<bool> = const { Cell::new(false) };
+    /// The open session is that one under a new id.
+    static REGENERATED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The session that a request has open, once it is read.
@@ -93,15 +97,26 @@ pub fn register() {
 
 /// At the end of a request: tells the operator of sessions that were evicted.
 pub fn request_end() {
+    HAD_DATA.set(false);
     NEW_ID.set(None);
     if let Some([once, used]) = host().evicted_sessions() {
+        let remedy = "raise ephpm_kv.memory, or lower session.gc_maxlifetime";
         log(
             libc::LOG_WARNING,
-            format_args!(
-                "memory is full: evicted {once} sessions that were opened once and {used} that were in use; raise ephpm_kv.memory, or lower session.gc_maxlifetime"
-            ),
+            format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"),
         );
     }
+}
+
+/// `session.use_strict_mode`
+fn is_strict() -> bool {
+    const NAME: &CStr = c"session.use_strict_mode";
+    // SAFETY: the setting is the session extension's, whose call this is; its text is NULL or lives through the call.
+    let text = unsafe {
+        let text = ffi::zend_ini_string_ex(NAME.as_ptr(), NAME.count_bytes(), 0, &mut false);
+        (!text.is_null()).then(|| CStr::from_ptr(text))
+    };
+    text.and_then(|text| crate::config::parse::switch(text.to_str().ok()?)) == Some(true)
 }
 
 /// Whether the running `session_start()` has the option `read_and_close`. PHP does not tell the handler. A handler of the
@@ -183,15 +198,17 @@ unsafe extern "C" fn close(data: Data) -> c_int {
 unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
     // SAFETY: the session is open, the id a live string.
     let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
-    let read_only = reads_and_closes();
+    let (read_only, strict) = (reads_and_closes(), is_strict());
     let status = handle(|host| {
         let session = opened.of(host, id)?;
         let is_new = NEW_ID.take() == Some(xxh3_128(id));
-        let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new };
+        REGENERATED.set(is_new && HAD_DATA.get());
+        let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new, strict };
         host.run_session(async |calls| session.open(calls, opening).await).map(|()| true)
     });
     if status == ffi::SUCCESS {
         let text = opened.0.as_ref().map(Session::data).unwrap_or_default();
+        HAD_DATA.set(!text.is_empty());
         // SAFETY: PHP passes a place for a string of its own.
         unsafe { *value = ZendStr::new(text, false).into_raw() };
     }
@@ -204,7 +221,14 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
     handle(|host| {
         let session = opened.of(host, id)?;
         NEW_ID.set(None);
-        host.run_session(async |calls| session.write(calls, value, lifetime(ttl)).await).map(|()| true)
+        host.run_session(async |calls| {
+            session.write(calls, value, lifetime(ttl)).await?;
+            if REGENERATED.take() {
+                // A second look marks it as in use, as it was under its old id.
+                session.exists(calls, lifetime(ttl)).await?;
+            }
+            Ok(true)
+        })
     })
 }
 

@@ -25,7 +25,7 @@ use crate::dataplane::age::CHANGE_AGE_MAX;
 use crate::placement;
 use crate::quiet::Quiet;
 use crate::record::{Body, Copy, Key, KeyBuf};
-use crate::segment::table::{Owner, SLOTS};
+use crate::segment::table::{NodeState, Owner, SLOTS};
 use crate::store::{Applied, Digests};
 use crate::wire::message::{Request, Response};
 
@@ -340,9 +340,12 @@ impl Replicator {
     /// ended here is left out.
     pub fn take_session(&self, copy: &Copy) -> bool {
         let key = copy.key.as_key();
-        let may_lack = self.peers.view().me().phase == crate::cluster::Phase::Joining;
+        // A new host pulls from live owners only.
+        let owner = self.peers.owner_of(placement::slot(key.name));
+        let has_owner = owner.is_some_and(|owner| self.peers.index_of(&owner).is_some());
+        let may_lack = !has_owner || self.peers.table().state() == NodeState::Joining;
         let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || self.store.held(key).is_some());
-        takes && self.store.apply_copy(copy, false) != crate::store::Applied::Full
+        takes && self.store.apply_copy(copy, false) != Applied::Full
     }
 
     /// A peer has copies of keys of this host's that this host did not show it, or not with all that was counted, or

@@ -198,6 +198,15 @@ impl Router {
         }
     }
 
+    /// The node ends: deletes the locks of processes that have ended, and those of its own. No later node knows of them.
+    pub async fn release_last_locks(self: &Arc<Self>) {
+        let mut ended = std::mem::take(&mut *self.locks.orphans.lock());
+        for (_, taken) in self.locks.taken.lock().iter().filter(|(process, _)| process.is_own() || process.is_gone()) {
+            ended.extend(taken.locks.iter().map(|(lock, _)| lock.clone()));
+        }
+        ended.into_iter().map(|lock| self.clone().let_go(lock)).collect::<tokio::task::JoinSet<()>>().join_all().await;
+    }
+
     /// Deletes a lock, unless it is another's by now. Its value is never used again, so that this can be repeated.
     async fn let_go(self: Arc<Self>, lock: Lock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };

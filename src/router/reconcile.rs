@@ -18,7 +18,14 @@ impl Router {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let ours = self.store.state(key.as_key()).map(|state| Copy { key: key.clone(), state });
         let mut asked = JoinSet::new();
-        for node_id in self.replicator.may_have(placement::slot(key.as_key().name)).into_iter().take(NEIGHBOURS_MAX) {
+        let slot = placement::slot(key.as_key().name);
+        if let Some((copy, owner)) =
+            ours.as_ref().filter(|copy| copy.state.awaits_replay()).zip(self.peers.owner_of(slot))
+        {
+            // An owner of an earlier release takes no offer of it, and must have it before the lock ends.
+            let _ = self.peers.send(&owner, Request::Replay(vec![copy.clone()]));
+        }
+        for node_id in self.replicator.may_have(slot).into_iter().take(NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {
                 // To a silent member, too: a host that is paused reads it when it wakes.
                 let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));

@@ -40,6 +40,11 @@ impl Process {
         OWN.get()
     }
 
+    /// Whether it is the calling process.
+    pub fn is_own(self) -> bool {
+        Self::own() == Some(self)
+    }
+
     /// Whether it has ended.
     pub fn is_gone(self) -> bool {
         match stat(self.id) {

@@ -56,6 +56,8 @@ pub struct Opening {
     pub read_only: bool,
     /// This request has made the id, so no host has the session.
     pub is_new: bool,
+    /// `session.use_strict_mode`: an id that a client has made up must not become valid.
+    pub strict: bool,
 }
 
 /// A session of a request.
@@ -117,7 +119,7 @@ impl Session {
     /// so that its id is valid at once. Without an owner there is no lock. Errors: the lock was not had in time, the data
     /// cannot be reached, or the store refused.
     pub async fn open(&mut self, host: &impl Calls, opening: Opening) -> Result<(), SessionRefusal> {
-        let Opening { ttl_ms, read_only, is_new } = opening;
+        let Opening { ttl_ms, read_only, is_new, strict } = opening;
         let key = self.key.as_key();
         if read_only {
             self.lock.let_writer_finish(host, key).await;
@@ -127,13 +129,13 @@ impl Session {
         self.read_ms = Some(host.now_ms());
         let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
         self.degraded = !is_new && host.degraded();
-        let is_absent = matches!(found, Found::Absent | Found::Here(None));
+        let creates = is_new || !strict && matches!(found, Found::Absent | Found::Here(None));
         self.version = self.held_version(host.store());
         self.data = self.read(host, found).await?;
         // Where this fails, the write at the end of the request makes the session or says why it cannot.
-        if is_absent && (is_new || self.lock.is_held()) {
+        if creates && (is_new || self.lock.is_held()) {
             let _ = self.put(host, b"", ttl_ms).await;
-        } else if is_absent && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
+        } else if creates && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
             self.data = Some(Bytes::new());
         }
         Ok(())
@@ -152,8 +154,8 @@ impl Session {
         // The owner's answer renews this host's copy: the request before this one may have been another host's.
         let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
         let (store, degraded) = (host.store(), host.degraded());
-        let after_fault = host.now_ms() < store.segment().annex().reconcile_until_ms.load(Ordering::Relaxed);
-        let reconciles = degraded || after_fault || self.lock.is_missed();
+
+        let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
         if reconciles {
             host.reconcile(&self.key).await;
         }
@@ -210,8 +212,15 @@ impl Session {
 
     async fn put(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         let (store, key) = (host.store(), self.key.as_key());
+        let held = self.held_version(store);
+        let mut has_changed = held.is_some() && held != self.version;
+        // An owner of an earlier release gives the data another version when it replays it.
+        if has_changed && host.get(key).await? == self.data {
+            (self.version, has_changed) = (held, false);
+        }
         // The owner would count this write on top of its own version, which need not be the one that was read.
-        let in_doubt = self.lock.is_missed() || self.degraded || self.awaits_replay(store);
+        let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
+        let in_doubt = has_rival || self.degraded || self.awaits_replay(store);
         match self.version.filter(|_| in_doubt) {
             Some(read) if store.write_session(key, read, data, ttl_ms)? => {}
             Some(_) => return Err(SessionRefusal::LockLost),
@@ -241,4 +250,9 @@ impl Session {
             host.reconcile(&self.key).await;
         }
     }
+}
+
+/// Whether writes that were made without the owner may still be on their way to it.
+fn is_after_fault(host: &impl Calls) -> bool {
+    host.now_ms() < host.store().segment().annex().reconcile_until_ms.load(Ordering::Relaxed)
 }

@@ -361,7 +361,7 @@ impl Locked<'_> {
             self.load(reference)
         });
         let now_ms = self.inner.clock.now_ms();
-        let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.session_to_keep(key, at, item, state, false));
+        let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
         match self.verdict(local.as_ref(), state, now_ms, sender_owns) {
             Verdict::Stale => {

@@ -22,6 +22,7 @@ mod merge;
 mod ops;
 mod replaced;
 mod replay;
+mod rescue;
 mod session;
 mod shard;
 mod slab;

@@ -196,7 +196,9 @@ impl Locked<'_> {
             }
         }
         if let Some(window) = window {
-            if let Some((_, old)) = found.as_ref().filter(|_| window.origin != item.window.origin) {
+            if session::is_version(window) {
+                item.shares.clear();
+            } else if let Some((_, old)) = found.as_ref().filter(|_| window.origin != item.window.origin) {
                 item.shares = old.marks_for(window.origin, item.window.stamp);
             }
             item.window = window;
@@ -228,7 +230,7 @@ impl Locked<'_> {
         }
         let was_counter = item.kind == Kind::Counter;
         if change.key.is_session() && !was_counter {
-            item.window.stamp |= session::DELETED;
+            item.window = session::deleted(item.window);
         }
         let content = item.end(self.inner.grace_deadline(now_ms));
         if change.standing != Standing::Degraded {

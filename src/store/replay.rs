@@ -122,8 +122,7 @@ impl Locked<'_> {
             self.save(key, hash, Some(reference), &item, Content::Keep, None)?;
             return Ok(());
         }
-        let kept =
-            self.session_to_keep(key, reference, &item, state, true).map(|state| Copy { key: copy.key.clone(), state });
+        let kept = self.rescue(key, reference, &item, state, true).map(|state| Copy { key: copy.key.clone(), state });
         self.overrule(kept.as_ref().unwrap_or(copy), hash, reference, &item)
     }
 }

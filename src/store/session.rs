@@ -2,8 +2,9 @@
 //!
 //! Without an owner a visitor's requests write its session on several hosts, one after the other. By the rule for other
 //! keys the first of these writes would reach the owner, and the later ones would yield. So the stamp of a session's window
-//! is a *version*: 32 random bits that name the session's life, 24 that count its writes, and 8 random ones. Of two
-//! versions of one life the one with more writes wins, whatever their terms. A delete has the highest count.
+//! is a *version*. From the top: a flag, 22 random bits that name the session's *life*, 8 that count its deletes, 24 that
+//! count the writes since, and 8 random ones. Of two versions of one life the one with the higher counts wins, whatever
+//! their terms. A delete has the highest count of writes.
 
 use std::sync::atomic::Ordering;
 
@@ -12,10 +13,16 @@ use super::layout::{Meta, SHARDS, Shape, unpair};
 use super::shard::Locked;
 use super::{Inner, Standing, Store};
 use crate::error::Refusal;
-use crate::record::{Body, Diverged, Key, State, Window, canonical_integer};
+use crate::record::{Body, Key, State, Window, canonical_integer};
 
-/// The bits of a version below its life. All are set in that of a delete.
-pub(super) const DELETED: u64 = 0xffff_ffff;
+/// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
+const FLAG: u64 = 1 << 62;
+
+/// The bits of a version that name its life.
+const LIFE: u64 = FLAG - (1 << 40);
+
+/// Set in the version of a delete.
+const DELETED: u64 = 0xffff_ffff;
 
 /// Used sessions are spared while they are fewer than so many of ten values. A new session needs the rest to live until its
 /// second request.
@@ -24,22 +31,51 @@ const SPARED_OF_TEN: u64 = 9;
 /// Time between two warnings about evicted sessions, in milliseconds.
 const WARN_EVERY_MS: u64 = 60_000;
 
-/// The writes of a state's life; `None`: it has expired, was evicted, or is a counter.
-fn writes(state: &State) -> Option<u64> {
-    let counts = match state.body {
-        Body::Bytes(_) | Body::Elsewhere { .. } => state.ttl_ms != Some(0),
-        Body::Tombstone(_) => state.window.stamp & DELETED == DELETED,
-        Body::Counter(_) => false,
-    };
-    counts.then_some((state.window.stamp & DELETED) >> 8)
+/// Whether this is the window of a session.
+pub(super) fn is_version(window: Window) -> bool {
+    window.stamp & FLAG != 0
+}
+
+/// The version of a window. One of an earlier release begins a life, the same on every host.
+fn version(window: Window) -> u64 {
+    if is_version(window) { window.stamp } else { FLAG | mixed(window) & LIFE }
+}
+
+fn mixed(window: Window) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(&window.stamp.to_le_bytes(), window.origin)
+}
+
+/// The origins of segments are odd. With an even one a version ends no window of a counter.
+fn window_of(version: u64, origin: u64) -> Window {
+    Window { stamp: version, origin: origin & !1 }
+}
+
+/// The window that a delete of this one leaves.
+pub(super) fn deleted(window: Window) -> Window {
+    window_of(version(window) | DELETED, window.origin)
+}
+
+/// Whether `a` is of the life of `b`, and has higher counts.
+fn is_after(a: Window, b: Window) -> bool {
+    is_same_life(a, b) && version(a) >> 8 > version(b) >> 8
 }
 
 fn is_same_life(a: Window, b: Window) -> bool {
-    a.stamp | DELETED == b.stamp | DELETED
+    version(a) & LIFE == version(b) & LIFE
 }
 
-fn changed_at(state: &State) -> u64 {
-    state.diverged.map_or(0, |diverged| diverged.at)
+/// Whether a request has made this state: it has not expired, was not evicted, and is no counter.
+fn is_written(state: &State) -> bool {
+    match state.body {
+        Body::Bytes(_) | Body::Elsewhere { .. } => state.ttl_ms != Some(0),
+        Body::Tombstone(_) => state.window == deleted(state.window),
+        Body::Counter(_) => false,
+    }
+}
+
+/// Whether `a` is a later version of a session than `b`.
+pub(super) fn is_newer(a: &State, b: &State) -> bool {
+    is_written(a) && is_written(b) && is_after(a.window, b.window)
 }
 
 impl Locked<'_> {
@@ -49,53 +85,18 @@ impl Locked<'_> {
         if !key.is_session() || canonical_integer(value).is_some() {
             return None;
         }
-        Some(match found.filter(|(_, item)| item.is_live(self.inner.clock.now_ms())) {
-            Some((at, item)) if item.kind == Kind::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value => {
-                item.window
-            }
-            live => self.inner.version_after(live.map(|(_, item)| item.window)),
-        })
-    }
-
-    /// Where the order of terms and stamps would keep the older version of a session, or a stub in place of its bytes: the
-    /// state to merge instead of `theirs`. It is the newer version as a change over the other, so that it is replayed.
-    /// `overrules`: `theirs` is about to replace the entry, whatever their order.
-    pub fn session_to_keep(
-        &self,
-        key: Key<'_>,
-        at: u32,
-        item: &Item,
-        theirs: &State,
-        overrules: bool,
-    ) -> Option<State> {
-        if !key.is_session() || !is_same_life(item.window, theirs.window) {
-            return None;
-        }
-        let now_ms = self.inner.clock.now_ms();
-        let ours = self.state_with(at, item, now_ms, false)?;
-        let order = |state: &State| (state.term, state.stamp, changed_at(state));
-        let replaces = overrules || order(theirs) > order(&ours);
-        let (first, second) = if replaces { (theirs, &ours) } else { (&ours, theirs) };
-        let stubs = [matches!(item.kind, Kind::Elsewhere(_)), matches!(theirs.body, Body::Elsewhere { .. })];
-        let (first_is_stub, second_is_stub) = (stubs[usize::from(replaces)], stubs[usize::from(!replaces)]);
-        let is_newer = writes(second)? > writes(first)?;
-        // Two clean states complete each other as all values do.
-        let completes = first_is_stub && first.has_same_bytes(second) && first.diverged.or(second.diverged).is_some();
-        if second_is_stub || !(is_newer || completes) {
-            return None;
-        }
-        let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };
-        let at = changed_at(first).max(changed_at(second)).saturating_add(1);
-        Some(if is_newer {
-            State {
-                term: first.term,
-                stamp: first.stamp,
-                diverged: Some(Diverged { at, amount: 0, sets: true }),
-                ..kept
-            }
-        } else {
-            State { body: kept.body, diverged: first.diverged.map(|change| Diverged { at, ..change }), ..first.clone() }
-        })
+        Some(
+            match found
+                .filter(|(_, item)| item.is_live(self.inner.clock.now_ms()) || item.window == deleted(item.window))
+            {
+                Some((at, item))
+                    if item.kind == Kind::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value =>
+                {
+                    item.window
+                }
+                other => self.inner.version_after(other.map(|(_, item)| item.window)),
+            },
+        )
     }
 
     /// Whether `item`, which replaces the entry `at`, is a session that a second request has opened. The first request
@@ -113,15 +114,10 @@ impl Locked<'_> {
 impl Inner {
     /// The version of a write over the version `over`; `None`: of a new life.
     fn version_after(&self, over: Option<Window>) -> Window {
-        let (now, origin) = (self.hlc(), self.origin());
-        let random = xxhash_rust::xxh3::xxh3_64_with_seed(&now.to_le_bytes(), origin);
-        let writes = match over {
-            Some(over) => (over.stamp >> 8) + 1,
-            // Hosts raise their clocks to the stamps that they receive, so a version must read as a time in the past.
-            None => (random % (now >> 32).max(1)) << 24,
-        };
+        let now = Window { stamp: self.hlc(), origin: self.origin() };
+        let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
         // Never 0xff, so that no write looks like a delete.
-        Window { stamp: (writes << 8) | ((random >> 32) % 0xff), origin }
+        window_of(counts | (mixed(now) % 0xff), now.origin)
     }
 
     /// Keeps the number of used sessions whose bytes are here, when an entry was one `before` and is one `after`.
@@ -150,11 +146,7 @@ impl Store {
             let (found, now_ms) = locked.open(&change);
             let version = self.inner.version_after(Some(read));
             let wins = |held: &Item| {
-                if is_same_life(held.window, read) {
-                    held.window.stamp >> 8 > version.stamp >> 8
-                } else {
-                    held.is_live(now_ms)
-                }
+                if is_same_life(held.window, read) { is_after(held.window, version) } else { held.is_live(now_ms) }
             };
             if found.as_ref().is_some_and(|(_, held)| wins(held)) {
                 locked.unclaim();
@@ -230,6 +222,15 @@ mod tests {
                 Body::Tombstone(Vec::new())
             );
         }
+    }
+
+    #[test]
+    fn a_new_login_under_the_same_id_wins_as_its_logout_does() {
+        let again = |store: &Store| {
+            store.del(KEY, Standing::Degraded).unwrap();
+            write(store, Standing::Degraded, &["again"]);
+        };
+        assert_eq!(after_a_split(true, again), Body::Bytes("again".into()));
     }
 
     #[test]

@@ -132,7 +132,9 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         }),
         Request::Undo(request, call) => encode_frame(kind::UNDO, id, out, |out| {
             out.put_u64_le(request.stream);
-            encode_call(request.id, call, out);
+            let mut frame = BytesMut::new();
+            encode_call(request.id, call, &mut frame);
+            put_blob(out, &frame);
         }),
         Request::LockWanted(key, value) => encode_frame(kind::LOCK_WANTED, id, out, |out| {
             put_key(out, key);
@@ -418,8 +420,8 @@ fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
 
 /// A stream, and the frame of the call as it was sent.
 fn undo(r: &mut Reader) -> Result<Request, WireError> {
-    let (stream, len) = (r.u64()?, r.left());
-    let mut bytes = BytesMut::from(r.take(len)?);
+    let (stream, mut bytes) = (r.u64()?, BytesMut::from(r.blob()?));
+    let len = bytes.len();
     let frame = decode_frame(&mut bytes, len).ok().flatten();
     let is_conditional = |frame: &Frame| [kind::SET_NX, kind::APPEND, kind::CAS].contains(&frame.kind);
     match frame.filter(is_conditional).map(decode_request) {

@@ -52,3 +52,30 @@ fn a_cluster_that_does_not_answer_is_waited_for_once() {
     assert!(second.degraded && second.elapsed < short, "{second:?}");
     assert!(host.info().reason.contains("ephpm_kv.join"));
 }
+
+#[test]
+fn a_seed_without_seeds_finds_its_cluster_after_a_restart() {
+    let mut cluster = Cluster::with(3, |spec| {
+        if spec.name == "host0" {
+            spec.ini.extend([("join".into(), String::new()), ("join_wait_ms".into(), "10000".into())]);
+        }
+    });
+    let take = "$n = 0; for ($i = 0; $i < 20; $i++) $n += ephpm_kv_setnx(\"job$i\", 'x'); echo $n;";
+    assert_eq!(cluster.hosts[1].run(take), "20");
+    let seed = cluster.hosts.remove(0).kill();
+    cluster.wait_ready();
+    assert_eq!(Host::start(&seed).run(take), "0");
+}
+
+#[test]
+fn the_lock_of_a_script_ends_with_it() {
+    let cluster = Cluster::with(2, |spec| _ = spec.ini.insert("socket".into(), "off".into()));
+    let mut script = cluster.hosts[0].spec.clone();
+    script.ini.extend([("role".into(), "auto".into()), ("join_wait_ms".into(), "10000".into())]);
+    let job = "foreach ([1, 2] as $_) var_export(ephpm_kv_setnx('import', ephpm_kv_lock_token(), 600));";
+    for _ in 0..2 {
+        let output = php(&script).args(["-r", job]).output().expect("php runs");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "truefalse");
+    }
+    cluster.quit();
+}

@@ -74,7 +74,10 @@ fn with_failover_either_of_two_hosts_may_die() {
         let dead = cluster.hosts.remove(0).kill();
         wait_whole(&mut cluster.hosts, Duration::from_secs(5));
         assert_eq!(cluster.hosts[0].run(&take), "0", "the survivor knows the locks of the dead host");
-        cluster.hosts.push(Host::start(&dead));
+        // Under a new name, which takes the place of the dead one.
+        let mut new = dead;
+        new.ini.insert("node_id".into(), format!("pod{round}"));
+        cluster.hosts.push(Host::start(&new));
         cluster.wait_ready();
     }
     let dead = Host::kill_all(std::mem::take(&mut cluster.hosts));

@@ -35,8 +35,14 @@ fn one_set_for_each_number_and_no_two_quorums_apart() {
             };
             let others: Vec<Elector<'_>> = (0..6).filter(|at| *at != me).map(elector).collect();
             let (now_ms, before) = (step * 100, nodes[me].vote.clone());
-            let facts =
-                Facts { node_id: NAMES[me], phase: Phase::Ready, in_sync_ms: Some(now_ms), is_calm: &|| true, now_ms };
+            let facts = Facts {
+                node_id: NAMES[me],
+                phase: Phase::Ready,
+                in_sync_ms: Some(now_ms),
+                is_calm: &|| true,
+                knows_the_dead: false,
+                now_ms,
+            };
             nodes[me].follow(Some(NAMES[me]), &others, BTreeSet::new());
             nodes[me].take_part(facts, &others);
             let Vote { number, voters, .. } = &nodes[me].vote;

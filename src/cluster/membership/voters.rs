@@ -25,6 +25,7 @@ impl Membership {
     /// Takes part in the agreement on the voter set. `is_calm`: whether no takeover is due or under way.
     pub fn elect(&mut self, is_calm: &dyn Fn() -> bool, now_ms: u64) {
         let settled = self.settled(now_ms);
+        let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
         let hosts = self.known.values().filter(|known| !known.sighting.client);
         // A host of a release without voter sets counts the settled members, and all hosts must count alike.
         if hosts.clone().any(|known| known.sighting.vote.is_none() && (known.settled || known.in_view())) {
@@ -39,7 +40,8 @@ impl Membership {
             let in_force =
                 self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.node_id));
             let is_calm = &|| in_force && is_calm();
-            let facts = Facts { node_id, phase: self.phase, in_sync_ms: self.in_sync_ms, is_calm, now_ms };
+            let facts =
+                Facts { node_id, phase: self.phase, in_sync_ms: self.in_sync_ms, is_calm, knows_the_dead, now_ms };
             self.election.take_part(facts, &others);
         }
     }

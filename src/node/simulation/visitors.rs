@@ -164,7 +164,9 @@ impl Running {
 impl Thread {
     async fn run(self: Rc<Self>, id: String, request: u64, padding: usize, work_ms: u64, closes: bool) {
         let mut session = Session::new(b"", id.as_bytes()).expect("a good id");
-        let opened = session.open(&*self, Opening { ttl_ms: TTL_MS, read_only: false, is_new: request == 0 }).await;
+        let opened = session
+            .open(&*self, Opening { ttl_ms: TTL_MS, read_only: false, is_new: request == 0, strict: true })
+            .await;
         let read = opened.map(|()| parse(session.data()));
         self.visit.borrow_mut().opened = Some((self.now.get(), read));
         if let Ok(read) = read {

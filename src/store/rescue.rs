@@ -1,0 +1,54 @@
+//! What a merge by terms and stamps would lose: the newer version of a session, or the bytes of a diverged value that meet
+//! their own stub.
+
+use super::item::{Item, Kind};
+use super::session;
+use super::shard::Locked;
+use crate::record::{Body, Diverged, Key, State};
+
+impl Locked<'_> {
+    /// The state to merge instead of `theirs`, if the one that yields has something that must stay. A newer session becomes a
+    /// change over the other state, so that it is replayed. `overrules`: `theirs` replaces the entry, whatever their order.
+    pub fn rescue(&self, key: Key<'_>, at: u32, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
+        // Two clean states complete each other in `merge`.
+        let is_diverged = item.diverged.or(theirs.diverged).is_some();
+        if item.kind == Kind::Counter || !(is_diverged || key.is_session()) {
+            return None;
+        }
+        let now_ms = self.inner.clock.now_ms();
+        let ours = self.state_with(at, item, now_ms, false)?;
+        let order = |state: &State| (state.term, state.stamp, changed_at(state));
+        // A change stays over its own base, in any term.
+        let is_base = item.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == item.stamp;
+        let replaces = overrules || !is_base && order(theirs) > order(&ours);
+        let local = (&ours, matches!(item.kind, Kind::Elsewhere(_)));
+        let remote = (theirs, matches!(theirs.body, Body::Elsewhere { .. }));
+        let ((winner, winner_is_stub), (loser, loser_is_stub)) =
+            if replaces { (remote, local) } else { (local, remote) };
+        let is_newer = key.is_session() && session::is_newer(loser, winner);
+        let completes = is_diverged && winner_is_stub && winner.has_same_bytes(loser);
+        if loser_is_stub || !(is_newer || completes) {
+            return None;
+        }
+        let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };
+        let at = changed_at(winner).max(changed_at(loser)).saturating_add(1);
+        Some(if is_newer {
+            State {
+                term: winner.term,
+                stamp: winner.stamp,
+                diverged: Some(Diverged { at, amount: 0, sets: true }),
+                ..kept
+            }
+        } else {
+            State {
+                body: kept.body,
+                diverged: winner.diverged.map(|change| Diverged { at, ..change }),
+                ..winner.clone()
+            }
+        })
+    }
+}
+
+fn changed_at(state: &State) -> u64 {
+    state.diverged.map_or(0, |diverged| diverged.at)
+}
