@@ -168,6 +168,12 @@ impl State {
         WriteId { window: self.window, deleted_at: if self.is_tombstone() { self.stamp } else { 0 } }
     }
 
+    /// Whether this has bytes that an owner has written. A diverged state has them after an undo or a new expiry: then its
+    /// window is no younger than its base.
+    pub fn has_owners_bytes(&self) -> bool {
+        matches!(self.body, Body::Bytes(_)) && (self.diverged.is_none() || self.window.stamp <= self.stamp)
+    }
+
     /// Whether this is a delete.
     pub fn is_tombstone(&self) -> bool {
         matches!(self.body, Body::Tombstone(_))

@@ -61,6 +61,11 @@ impl Election {
         &self.vote
     }
 
+    /// Whether a voter is removed as soon as it is dead.
+    pub fn can_shrink(&self) -> bool {
+        self.vote.number != 0 && self.vote.voters.len() > if self.failover { 2 } else { VOTERS_KEPT }
+    }
+
     /// Replaces the set.
     pub fn install(&mut self, number: u64, voters: BTreeSet<String>) {
         self.vote = Vote::new(number, voters);
@@ -183,9 +188,9 @@ impl Election {
         let joiner = first(&|it| it.present && it.phase == Phase::Ready && !voters.contains(it.node_id));
         let leaver = first(&|it| it.phase.leaves() && voters.contains(it.node_id));
         let is_dead = |voter: &&String| find(all, voter).is_none_or(|it| !it.present && !it.phase.leaves());
-        let kept = if self.failover { 2 } else { VOTERS_KEPT };
+
         let is_forgotten = me.knows_the_dead && voters.iter().any(|voter| find(all, voter).is_none());
-        let must_go = voters.len() > kept || joiner.or(leaver).is_some() || is_forgotten;
+        let must_go = self.can_shrink() || joiner.or(leaver).is_some() || is_forgotten;
         let change = voters.iter().find(is_dead).filter(|_| must_go).map(String::as_str).or(joiner).or(leaver)?;
         let can_pass = me.phase == Phase::Ready && self.decides(change, all, |elector| elector.present);
         (can_pass && (!voters.contains(change) || (me.is_calm)())).then(|| change.to_owned())

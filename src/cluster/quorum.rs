@@ -47,11 +47,6 @@ impl Voters {
         self.0.iter().flatten().any(|node_id| pick(node_id))
     }
 
-    /// Whether this node id is in every set.
-    pub fn has(&self, node_id: &str) -> bool {
-        self.0.iter().all(|set| set.contains(node_id))
-    }
-
     /// All but this one.
     pub fn without(&self, node_id: &str) -> Self {
         let mut sets = self.0.clone();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::slots::Ownership;
 use crate::peers::Peers;
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf};
+use crate::record::{Copy, KeyBuf};
 use crate::store::Held;
 use crate::wire::message::{Request, Response};
 
@@ -41,8 +41,8 @@ pub(super) struct Lacking {
 
 impl Lacking {
     fn offer(&mut self, copy: Copy) {
-        let whole = matches!(copy.state.body, Body::Bytes(_)) && copy.state.diverged.is_none();
-        if whole && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state)) {
+        if copy.state.has_owners_bytes() && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state))
+        {
             self.older = Some(copy);
         }
     }

@@ -17,7 +17,7 @@ use crate::wire::message::{Call, Op, Request, Response};
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
 const MOVES_PATIENCE_MS: u64 = 2_000;
 
-/// The same for becoming a voter. The removal of a dead voter comes first, and follows its takeover.
+/// The same for its place among the voters. A dead voter is removed only after the takeover of its slots.
 const VOTE_TIMEOUT_MS: u64 = 5_000;
 
 /// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
@@ -93,9 +93,9 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     let speaks = node.ownership.may_speak(able, held);
     // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs does not
     // hold this up for long.
-    let votes = view.me().client || view.voters.has(&view.me().node_id) || member_for_ms >= VOTE_TIMEOUT_MS;
+    let votes = || view.me().client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
     let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
-    let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (speaks && votes || !view.quorum);
+    let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (speaks && votes() || !view.quorum);
     let ready = settled && (was_ready || may_begin());
     let foreign = foreign(view);
     let (state, reason) = match (&view.refused, ready) {

@@ -194,10 +194,12 @@ async fn ping_members(node: Arc<Node>) {
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
         tick.tick().await;
+        // A removal from the voters waits for an answer of every member.
+        let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
             let node_id = &member.node_id;
             let open = !node.peers.is_reachable(node_id);
-            let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= SILENCE_TO_PING);
+            let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= silence);
             let due = node.peers.is_up(node_id) && (open || !member.client && silent());
             if due && asking.lock().insert(node_id.clone()) {
                 let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());

@@ -17,7 +17,7 @@ use super::recent::Recent;
 use super::{Router, as_owner, standing_of_write};
 use crate::cluster::membership::remember_ms;
 use crate::placement;
-use crate::record::{Body, Key, RequestId, State, WriteId};
+use crate::record::{Body, Key, RequestId, State, WriteId, canonical_integer};
 use crate::store::{Standing, counter_value};
 use crate::wire::message::{Call, Op, Receipt, Request};
 
@@ -44,7 +44,8 @@ pub(super) struct Undos {
 struct Lists {
     receipts: Recent<RequestId, (Receipt, Instant)>,
     refused: Recent<RequestId, Call>,
-    /// By a write that an undo has restored: the write that stands for it since. Its call may be refused, too.
+    /// By a write that an undo has restored in a new window: the write that stands for it since. Its call
+    /// may be refused, too.
     restored: Recent<WriteId, WriteId>,
     /// By the request of a PHP thread to this node: the call that has succeeded for it, or `None` if the thread has stopped
     /// waiting.
@@ -159,8 +160,11 @@ impl Router {
         let table = self.peers.table();
         let standing = as_owner(table, placement::slot(key.name)).unwrap_or(Standing::Degraded);
         let standing = standing_of_write(standing, table.lease_holds(self.store.clock().now_ms()));
-        // The value is compared, too: an increment keeps the window.
-        if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, standing) == Ok(true) {
+        // The window of a counter or of a session cannot go back.
+        let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
+        if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
+            self.store.restore(key, [receipt.before.window, held.window], to, ttl_ms, standing).ok()?;
+        } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, standing) == Ok(true) {
             lists.restored.insert(receipt.before, self.write_id(key), 0);
         }
         Some(())

@@ -215,7 +215,7 @@ impl Session {
         let held = self.held_version(store);
         let mut has_changed = held.is_some() && held != self.version;
         // An owner of an earlier release gives the data another version when it replays it.
-        if has_changed && host.get(key).await? == self.data {
+        if has_changed && store.state(key).map(|state| state.body) == self.data.clone().map(Body::Bytes) {
             (self.version, has_changed) = (held, false);
         }
         // The owner would count this write on top of its own version, which need not be the one that was read.

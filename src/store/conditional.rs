@@ -5,7 +5,7 @@ use super::ops::Change;
 use super::shard::Locked;
 use super::{Fail, Standing, Store};
 use crate::error::Refusal;
-use crate::record::Key;
+use crate::record::{Key, Window};
 
 impl Locked<'_> {
     /// The value of a live entry as a script reads it. Errors: an owner that does not have its bytes yet is busy.
@@ -77,6 +77,27 @@ impl Locked<'_> {
 }
 
 impl Store {
+    /// Puts back the bytes that a key had in the window `before`, if it still is in the window `now`; whether it was. Every
+    /// host that does so makes the same write. Errors (nothing changed): MemoryFull, Busy.
+    pub fn restore(
+        &self,
+        key: Key<'_>,
+        [before, now]: [Window; 2],
+        bytes: &[u8],
+        ttl_ms: Option<u64>,
+        standing: Standing,
+    ) -> Result<bool, Refusal> {
+        let change = self.change(key, standing);
+        self.run(change.hash, |locked| {
+            let (found, now_ms) = locked.open(&change);
+            if found.as_ref().is_none_or(|(_, item)| item.window != now || !item.is_live(now_ms)) {
+                locked.unclaim();
+                return Ok(false);
+            }
+            locked.replace_in(&change, found, bytes, self.inner.deadline(now_ms, ttl_ms), Some(before)).map(|_| true)
+        })
+    }
+
     /// Sets the value unless the key is there; whether it did. Errors (nothing changed): ValueTooLarge, MemoryFull,
     /// Busy.
     pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, standing: Standing) -> Result<bool, Refusal> {

@@ -74,7 +74,8 @@ impl Locked<'_> {
     /// What `stub` replaces, if that is readable and the owner's.
     pub fn replaced_by(&self, reference: u32, local: &Item, stub: &Item, now_ms: u64) -> Option<State> {
         let replaces = matches!((local.kind, stub.kind), (Kind::Bytes(_), Kind::Elsewhere(_)));
-        (replaces && local.diverged.is_none()).then(|| self.state_of(reference, local, now_ms))?
+        let state = replaces.then(|| self.state_of(reference, local, now_ms))??;
+        state.has_owners_bytes().then_some(State { diverged: None, ..state })
     }
 
     /// `stub` has been written over `local`: `replaced` was there. Or nothing readable: where one stub follows another, what

@@ -70,6 +70,11 @@ impl Membership {
         Ok(())
     }
 
+    /// Whether this node is a voter, and no dead voter is about to be removed: then the cluster bears the next death.
+    pub fn has_its_vote(&self) -> bool {
+        self.vote().voters.contains(&self.me.node_id) && (!self.election.can_shrink() || self.missing().is_empty())
+    }
+
     /// The voters that are not in the view.
     pub fn missing(&self) -> Vec<String> {
         self.election.names().filter(|voter| !self.is_present(voter)).cloned().collect()

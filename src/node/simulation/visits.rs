@@ -45,7 +45,7 @@ fn end(run: &Run, visitor: &Visitor) -> Option<String> {
     let (last, earlier) = visitor.visits.split_last()?;
     let is_lost =
         |visit: &Visit| run.kills.iter().any(|kill| kill.machine_too && kill.at >= visit.at && is_apart(run, visit));
-    let kept = earlier.iter().filter(|visit| !is_lost(visit)).filter_map(|visit| visit.wrote);
+    let kept = earlier.iter().filter(|visit| visit.done.is_some() && !is_lost(visit)).filter_map(|visit| visit.wrote);
     let most = kept.map(|data| data.writes).max()?;
     let read = last.opened.and_then(|(_, read)| read.ok().flatten());
     let holds = read.is_some_and(|read| read.writes >= most || has_two_lives(visitor));
