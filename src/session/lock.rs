@@ -90,11 +90,15 @@ impl Lock {
         let (key, since_ms) = (self.key.as_key(), host.now_ms());
         self.state = State::Missed;
         let mut taken = host.cas(key, None, Some(&value), ttl_ms(host)).await;
-        if taken == Ok(false)
-            && let Some(held) = host.get(key).await?
-            && (self.unanswered.contains(&held) || is_gone(host, &held))
-        {
-            taken = host.cas(key, Some(&held), Some(&value), ttl_ms(host)).await;
+        if taken == Ok(false) {
+            match host.get(key).await? {
+                Some(held) if self.unanswered.contains(&held) || is_gone(host, &held) => {
+                    taken = host.cas(key, Some(&held), Some(&value), ttl_ms(host)).await;
+                }
+                // No host in reach has its value, so its holder cannot be asked.
+                None if host.degraded() => return Err(Refusal::NoOwner),
+                _ => {}
+            }
         }
         match taken {
             Ok(true) => self.state = State::Held { value, since_ms },

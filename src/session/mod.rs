@@ -154,7 +154,6 @@ impl Session {
         // The owner's answer renews this host's copy: the request before this one may have been another host's.
         let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
         let (store, degraded) = (host.store(), host.degraded());
-
         let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
         if reconciles {
             host.reconcile(&self.key).await;

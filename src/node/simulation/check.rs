@@ -464,7 +464,10 @@ fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdi
 fn no_means_no(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
     let Seen::Bytes(text) = value else { return };
     let last = text.split_inclusive(|byte| *byte == b',').next_back();
-    let is_last = |record: &&&Record| matches!(&record.op, Op::SetNx { value, .. } | Op::Append { value } if Some(&value[..]) == last);
+    let is_last = |record: &&&Record| match &record.op {
+        Op::SetNx { value, .. } | Op::Append { value } => Some(&value[..]) == last,
+        _ => false,
+    };
     let Some(record) = calls.iter().find(is_last).filter(|record| matches!(record.ret, Ret::Refused(_))) else {
         return;
     };

@@ -211,7 +211,7 @@ impl Plan {
 
     /// Members that are cut off say so when their lease has run out. A new host, or a machine that knows nobody any more, that
     /// becomes ready before that makes a majority of their side while the other one, which has not heard of it, still is
-    /// one. Nothing short of consensus on who is a member prevents that.
+    /// one. An agreed voter set prevents that for new names: see [`Plan::of_changing_voters`].
     fn keep_joiners_out_of_the_moment_of_a_cut(&mut self) {
         let cuts = |(at, fault): &(u64, Fault)| matches!(fault, Fault::Cut { .. }).then_some(*at);
         let mut cuts: Vec<u64> = self.faults.iter().filter_map(cuts).collect();
