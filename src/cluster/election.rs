@@ -37,8 +37,9 @@ pub(super) struct Facts<'a> {
     pub phase: Phase,
     /// As of when it has all that the ready members own; `None`: it lacks something.
     pub in_sync_ms: Option<u64>,
-    /// Whether no takeover is due or under way.
-    pub is_calm: &'a dyn Fn() -> bool,
+    pub has_lease: bool,
+    /// Whether every slot has an owner in the view.
+    pub slots_are_owned: &'a dyn Fn() -> bool,
     /// It has run for as long as members are remembered: a voter that it does not know has been dead for that long.
     pub knows_the_dead: bool,
     pub now_ms: u64,
@@ -50,7 +51,8 @@ pub(super) struct Election {
     vote: Vote,
     /// The names of all ballots that it has promised for this set. Any of them may have been chosen.
     changes: BTreeSet<String>,
-    promised_ms: u64,
+    /// Since when all members have promised its ballot.
+    promised_ms: Option<u64>,
     /// `ephpm_kv.two_host_failover`
     pub failover: bool,
 }
@@ -157,20 +159,29 @@ impl Election {
         let has_promised = |elector: &Elector<'_>| agrees(elector) && elector.vote.promised.as_ref() == Some(&ballot);
         if self.vote.promised.as_ref() != Some(&ballot) {
             self.changes.insert(ballot.node_id.clone());
-            (self.vote.promised, self.promised_ms) = (Some(ballot), me.now_ms);
+            (self.vote.promised, self.promised_ms) = (Some(ballot), None);
         } else if self.decides(&ballot.node_id, all, has_promised)
             // A member that has not promised yet would lose its lease for a moment.
             && all.iter().filter(|elector| elector.present && !elector.phase.leaves()).all(has_promised)
-            && self.has_data_for(&ballot.node_id, me)
+            && self.has_data_for(&ballot.node_id, me, all)
         {
             self.vote.accepted = Some(ballot);
         }
     }
 
-    /// Whether this node has what quorums of the old set have confirmed. A new voter has pulled it before it became ready.
-    fn has_data_for(&self, change: &str, me: Facts<'_>) -> bool {
-        let removes = self.vote.voters.contains(change);
-        me.in_sync_ms.is_some_and(|at_ms| !removes || at_ms >= self.promised_ms + ON_ITS_WAY_MS && (me.is_calm)())
+    /// Whether this node has what quorums of the old set have confirmed. To be asked once all members have promised.
+    fn has_data_for(&mut self, change: &str, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
+        // The slots of a voter that goes have just moved, and their new owners send every key once more.
+        let wait_ms = if self.vote.voters.contains(change) { ON_ITS_WAY_MS } else { 0 };
+        let since_ms = *self.promised_ms.get_or_insert(me.now_ms) + wait_ms;
+        me.in_sync_ms.is_some_and(|at_ms| at_ms >= since_ms) && self.owners_have_all(me, all)
+    }
+
+    /// Whether the owners in the view have all that was confirmed. Without the lease they may have taken slots over from a
+    /// missing voter without its data. A leaver has given its lease up, and decides nothing alone.
+    fn owners_have_all(&self, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
+        let is_whole = || !self.vote.voters.iter().any(|voter| is_dead(all, voter));
+        (me.has_lease || me.phase.leaves() || is_whole()) && (me.slots_are_owned)()
     }
 
     /// Whether the nodes that `pick` picks can decide a ballot: a quorum of both sets, or all that do not leave.
@@ -187,14 +198,26 @@ impl Election {
         let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.node_id).min();
         let joiner = first(&|it| it.present && it.phase == Phase::Ready && !voters.contains(it.node_id));
         let leaver = first(&|it| it.phase.leaves() && voters.contains(it.node_id));
-        let is_dead = |voter: &&String| find(all, voter).is_none_or(|it| !it.present && !it.phase.leaves());
 
         let is_forgotten = me.knows_the_dead && voters.iter().any(|voter| find(all, voter).is_none());
         let must_go = self.can_shrink() || joiner.or(leaver).is_some() || is_forgotten;
-        let change = voters.iter().find(is_dead).filter(|_| must_go).map(String::as_str).or(joiner).or(leaver)?;
-        let can_pass = me.phase == Phase::Ready && self.decides(change, all, |elector| elector.present);
-        (can_pass && (!voters.contains(change) || (me.is_calm)())).then(|| change.to_owned())
+        let change = voters
+            .iter()
+            .find(|voter| is_dead(all, voter))
+            .filter(|_| must_go)
+            .map(String::as_str)
+            .or(joiner)
+            .or(leaver)?;
+        // A ballot that cannot pass would only make the quorum harder to get.
+        let can_pass =
+            me.phase == Phase::Ready && me.in_sync_ms.is_some() && self.decides(change, all, |elector| elector.present);
+        (can_pass && self.owners_have_all(me, all)).then(|| change.to_owned())
     }
+}
+
+/// Whether a node is out of the view without having left in order.
+fn is_dead(all: &[Elector<'_>], node_id: &str) -> bool {
+    find(all, node_id).is_none_or(|it| !it.present && !it.phase.leaves())
 }
 
 fn find<'a, 'b>(all: &'a [Elector<'b>], node_id: &str) -> Option<&'a Elector<'b>> {

@@ -147,12 +147,11 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     able
 }
 
-/// Whether every slot has an owner in the view, and this node has finished its takeovers if it can.
-pub(super) fn is_calm(node: &Node, now: u64) -> bool {
-    let (table, view) = (node.segment.table(), node.peers.view());
+/// Whether every slot has an owner in the view.
+pub(super) fn slots_are_owned(node: &Node) -> bool {
+    let table = node.segment.table();
     let has_owner = |slot| matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
-    let finished = table.lease_holds(now) || !view.quorum || view.me().phase != Phase::Ready;
-    finished && (0..SLOTS as u16).all(has_owner)
+    (0..SLOTS as u16).all(has_owner)
 }
 
 /// Whether every other owner has answered a call under its lease. Sends a read to each owner that has not.

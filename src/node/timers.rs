@@ -13,7 +13,7 @@ use tokio::time::MissedTickBehavior;
 use super::absence::{self, Absence};
 use super::numbers::{Told, hear_numbers, is_apart, is_in_minority};
 use super::parts::Node;
-use super::status::{awaited, hears_quorum, in_sync_as_of, is_calm, may_lease_until, publish, ready_others};
+use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
 use crate::cluster::{Phase, Snapshot, View, Voice};
 use crate::config::Config;
 use crate::peers::{NoAnswer, PeerEvent};
@@ -194,7 +194,7 @@ async fn ping_members(node: Arc<Node>) {
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
         tick.tick().await;
-        // A removal from the voters waits for an answer of every member.
+        // A change of the voters waits for an answer of every member.
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
             let node_id = &member.node_id;
@@ -254,7 +254,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
             {
                 membership.start_alone();
             }
-            membership.elect(&|| is_calm(&node, now), now);
+            membership.elect(node.segment.table().lease_holds(now), &|| slots_are_owned(&node), now);
             let suspects = membership.suspects();
             (membership.view(now), suspects, membership.vote().clone())
         };

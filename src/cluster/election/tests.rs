@@ -39,7 +39,8 @@ fn one_set_for_each_number_and_no_two_quorums_apart() {
                 node_id: NAMES[me],
                 phase: Phase::Ready,
                 in_sync_ms: Some(now_ms),
-                is_calm: &|| true,
+                has_lease: true,
+                slots_are_owned: &|| true,
                 knows_the_dead: false,
                 now_ms,
             };

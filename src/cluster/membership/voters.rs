@@ -22,8 +22,8 @@ impl Membership {
         self.election.vote()
     }
 
-    /// Takes part in the agreement on the voter set. `is_calm`: whether no takeover is due or under way.
-    pub fn elect(&mut self, is_calm: &dyn Fn() -> bool, now_ms: u64) {
+    /// Takes part in the agreement on the voter set. `slots_are_owned`: whether every slot has an owner in the view.
+    pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
         let settled = self.settled(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
         let hosts = self.known.values().filter(|known| !known.sighting.client);
@@ -39,9 +39,16 @@ impl Membership {
             // The caller knows of a death from the next view on.
             let in_force =
                 self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.node_id));
-            let is_calm = &|| in_force && is_calm();
-            let facts =
-                Facts { node_id, phase: self.phase, in_sync_ms: self.in_sync_ms, is_calm, knows_the_dead, now_ms };
+            let slots_are_owned = &|| in_force && slots_are_owned();
+            let facts = Facts {
+                node_id,
+                phase: self.phase,
+                in_sync_ms: self.in_sync_ms,
+                has_lease,
+                slots_are_owned,
+                knows_the_dead,
+                now_ms,
+            };
             self.election.take_part(facts, &others);
         }
     }
