@@ -93,9 +93,6 @@ final class LaravelStoreTest extends TestCase
 
     public function testOnlyALockAroundACallbackEndsWithItsProcess(): void
     {
-        if (!extension_loaded('ephpm_kv')) {
-            $this->markTestSkipped('the polyfill shares nothing with another process');
-        }
         $child = pcntl_fork();
         if ($child === 0) {
             $this->cache->lock('for a job', 60)->get();
@@ -103,7 +100,8 @@ final class LaravelStoreTest extends TestCase
         }
         pcntl_waitpid($child, $status);
         $this->assertSame('free', $this->cache->lock('around', 60)->get(fn() => 'free'));
-        $this->assertFalse($this->cache->lock('for a job', 60)->get(fn() => 'free'));
+        // The polyfill shares nothing with another process.
+        $this->assertSame(!extension_loaded('ephpm_kv'), $this->cache->lock('for a job', 60)->get(fn() => true));
     }
 
     public function testTheRateLimiterIsOurs(): void
