@@ -51,7 +51,7 @@ fn small(count: usize, dir: &std::path::Path) -> Vec<Spec> {
 fn wait_ready(hosts: &mut [Host]) {
     let count = hosts.len() as u64;
     for host in hosts.iter_mut() {
-        host.run("ephpm_kv_get('warm');");
+        host.info();
     }
     for host in hosts {
         poll(&format!("{} is ready with {count}", host.spec.name), PATIENCE, || {
@@ -160,6 +160,8 @@ fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
     std::thread::sleep(Duration::from_secs(3));
     let (victims, mut hosts): (Vec<Host>, Vec<Host>) = hosts.into_iter().partition(|host| dead(&host.spec.name));
     println!("killed: {}", victims.iter().map(|host| host.spec.name.as_str()).collect::<Vec<_>>().join(" "));
+    // The end of one can delay the signal to the next, which would go on counting after this moment.
+    victims.iter().for_each(|host| host.signal(libc::SIGSTOP));
     let killed_at = now_ns();
     let specs = Host::kill_all(victims);
     poll("the others know", PATIENCE, || {
