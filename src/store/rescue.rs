@@ -20,7 +20,9 @@ impl Locked<'_> {
         let order = |state: &State| (state.term, state.stamp, changed_at(state));
         // A change stays over its own base, in any term.
         let is_base = item.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == item.stamp;
-        let replaces = overrules || !is_base && order(theirs) > order(&ours);
+        // Two hosts can give their changes the same time. Then an owner's state replaces the entry.
+        let ties = order(theirs) == order(&ours) && key.is_session() && session::is_newer(&ours, theirs);
+        let replaces = overrules || ties || !is_base && order(theirs) > order(&ours);
         let local = (&ours, matches!(item.kind, Kind::Elsewhere(_)));
         let remote = (theirs, matches!(theirs.body, Body::Elsewhere { .. }));
         let ((winner, winner_is_stub), (loser, loser_is_stub)) =
