@@ -1,7 +1,7 @@
 //! The links to the members of the view, and what the host's table says of them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -75,6 +75,8 @@ struct Inner {
     passed_over: BTreeMap<(String, u64, String), Instant>,
     /// By node id: when the latest of the requests was sent that it has answered.
     answered: BTreeMap<String, Instant>,
+    /// By slot: the highest term of a received copy, while that exceeds the term in the table.
+    copy_terms: BTreeMap<u16, u64>,
     /// By index: the generation it leads to, and the link.
     links: BTreeMap<u16, (u64, Arc<dyn PeerLink>)>,
 }
@@ -98,6 +100,7 @@ impl Peers {
                 left: BTreeMap::new(),
                 passed_over: BTreeMap::new(),
                 answered: BTreeMap::new(),
+                copy_terms: BTreeMap::new(),
                 links: BTreeMap::new(),
             }),
             others_miss: AtomicBool::new(false),
@@ -386,6 +389,27 @@ impl Peers {
         }
         table.set_owner(slot, Owner::Member(index), term);
         true
+    }
+
+    /// Notes the term of a received copy. Its owner may end before this node gets the announcement of that term.
+    pub fn note_copy_term(&self, slot: u16, term: u64) {
+        if term > self.table().term(slot) {
+            let mut inner = self.inner.lock();
+            let highest = inner.copy_terms.entry(slot).or_default();
+            *highest = term.max(*highest);
+        }
+    }
+
+    /// The highest term of `slot` that an announcement or a copy has shown.
+    pub fn highest_term(&self, slot: u16) -> u64 {
+        self.table().term(slot).max(self.inner.lock().copy_terms.get(&slot).copied().unwrap_or(0))
+    }
+
+    /// The slots in which copies on this host outrank the owner's writes. Their owner must claim them again.
+    pub fn outranked_slots(&self) -> BTreeSet<u16> {
+        let mut inner = self.inner.lock();
+        inner.copy_terms.retain(|slot, term| *term > self.table().term(*slot));
+        inner.copy_terms.keys().copied().collect()
     }
 
     /// Node id of the owner of `slot`, as the table says.

@@ -372,6 +372,7 @@ impl Replicator {
     /// Applies one copy; bytes that find no room leave a stub.
     fn take_copy(&self, copy: &Copy, sender_owns: bool) -> Taken {
         let slot = placement::slot(copy.key.as_key().name);
+        self.peers.note_copy_term(slot, copy.state.term);
         if sender_owns && self.owns(slot) {
             let term = self.peers.table().term(slot);
             if copy.state.term <= term {

@@ -182,11 +182,12 @@ impl Ownership {
                 return;
             }
             inner.reminded = Instant::now();
+            let outranked = self.peers.outranked_slots();
             for slot in (0..SLOTS as u16).filter(|slot| !Self::is_for_me(&inner, *slot)) {
                 let Some(wanted) = Self::wanted(&inner, slot) else { continue };
                 if self.is_mine(slot) {
                     by_node.entry((wanted.to_string(), table.term(slot))).or_default().push(slot);
-                } else if !self.has_owner(slot) && !silent.contains(wanted) {
+                } else if (!self.has_owner(slot) || outranked.contains(&slot)) && !silent.contains(wanted) {
                     silent.insert(wanted.to_string());
                 }
             }
@@ -227,7 +228,7 @@ impl Ownership {
                 if mine {
                     superseded.push(slot);
                 }
-            } else if table.owner(slot) != Owner::Member(index) || term < table.term(slot) {
+            } else if table.owner(slot) != Owner::Member(index) || term < self.peers.highest_term(slot) {
                 // By another's word, or by its own from before it was killed: copies of that term would outrank it.
                 contested.push(slot);
             }

@@ -306,7 +306,7 @@ impl Ownership {
             return false;
         }
         let ranges = ranges_of(&slots);
-        let known = slots.iter().map(|slot| table.term(*slot)).max().unwrap_or(0);
+        let known = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
         let unseen = if orphans && sure && claims.term.max(known) != 0 { TERMS_UNSEEN << 32 } else { 0 };
         let term = term_after(claims.term.max(known) + unseen, self.store.segment().origin());
         // Those who have come meanwhile, too: when their connection came up there was nothing to tell them.
@@ -366,6 +366,7 @@ impl Ownership {
         let table = self.peers.table();
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
+        inner.contested.extend(self.peers.outranked_slots());
         inner.contested.retain(|slot| self.is_mine(*slot));
         let mut slots = Vec::new();
         for slot in 0..SLOTS as u16 {
@@ -518,7 +519,7 @@ impl Ownership {
         let table = self.peers.table();
         let me = self.peers.view().me().node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
-        let term = slots.iter().map(|slot| table.term(*slot)).max().unwrap_or(0);
+        let term = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
         if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen) {
             return Response::NotOwner { owner: None, term };
         }
