@@ -12,8 +12,8 @@ use super::scope::{SlotSet, Wanted};
 use super::{DROPPED_RETRY, Replicator, weight};
 use crate::cluster::Phase;
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf};
-use crate::store::Held;
+use crate::record::{Body, Copy, Key, KeyBuf};
+use crate::store::{Held, Stats};
 use crate::wire::message::{Response, SlotRange, Wants};
 
 /// How long bytes are kept that their owner does not count on any more: the hosts it counts on may not have them yet.
@@ -21,6 +21,9 @@ const KEEP_FOR: Duration = Duration::from_secs(2);
 
 /// Most keys with such bytes that are remembered; beyond that the bytes stay until the key changes.
 const UNNEEDED_MAX: usize = 10_000;
+
+/// Longest session that every member keeps, in bytes.
+const SPARE_SESSION_MAX: u32 = 64 * 1024;
 
 /// Bytes to be let go, and when.
 #[derive(Default)]
@@ -71,15 +74,17 @@ impl Replicator {
         }
         let me = self.peers.view().me().node_id.clone();
         let wanted = (!slots.is_empty()).then(|| SlotSet::of(slots));
-        let whole_max = |slot: u16| match owned {
+        let takes_spares = self.peers.view().member(node_id).is_some_and(|it| !it.client) && !no_room.contains(node_id);
+        let whole_max = |key: Key<'_>, slot: u16| match owned {
             true if whole || scope.keepers(slot, &me, &no_room).contains(&node_id) => u32::MAX,
+            true if takes_spares => scope.small_value_max().max(self.spare_copy_max(key)),
             // Whoever collects copies fetches the bytes that it lacks, once.
             _ => scope.small_value_max(),
         };
         let (copies, next) = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
             let slot = placement::slot(key.name);
             let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot)) && (!owned || self.owns(slot));
-            asked.then(|| whole_max(slot))
+            asked.then(|| whole_max(key, slot))
         });
         if next.is_none() {
             self.owe_marks(node_id);
@@ -107,13 +112,22 @@ impl Replicator {
         Response::Page { copies, next: None }
     }
 
+    /// Up to how many bytes members other than the keepers get a large value whole. A member that is cut off must still open
+    /// sessions. These spare copies stop when memory is half full, so that they do not displace values.
+    pub(super) fn spare_copy_max(&self, key: Key<'_>) -> u32 {
+        let has_room = |stats: Stats| stats.bytes_used < stats.bytes_total / 2;
+        if key.is_session() && has_room(self.store.stats()) { SPARE_SESSION_MAX } else { 0 }
+    }
+
     /// What this host keeps of a value of `len` bytes (`None`: a counter) of another owner's.
-    pub fn keeps(&self, slot: u16, len: Option<usize>) -> Keeps {
+    pub fn keeps(&self, key: Key<'_>, len: Option<usize>) -> Keeps {
+        let slot = placement::slot(key.name);
         let inner = self.inner.lock();
         match &inner.wanted {
             Wanted::Slots(set) if set.contains(slot) => Keeps::Whole,
             Wanted::Slots(_) => Keeps::Nothing,
             Wanted::All if len.is_none_or(|len| !inner.scope.is_large(len)) => Keeps::Whole,
+            Wanted::All if len.is_some_and(|len| len <= self.spare_copy_max(key) as usize) => Keeps::Whole,
             Wanted::All => {
                 let owner = self.peers.owner_of(slot).unwrap_or_default();
                 if inner.scope.keeps(slot, &owner) { Keeps::Whole } else { Keeps::Stub }

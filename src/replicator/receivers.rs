@@ -141,7 +141,13 @@ impl Replicator {
             .iter()
             .map(|copy| {
                 let slot = placement::slot(copy.key.as_key().name);
-                is_large(&scope, copy).then(|| scope.keepers(slot, me, &no_room))
+                is_large(&scope, copy).then(|| {
+                    if copy.state.byte_len() > Some(self.spare_copy_max(copy.key.as_key())) {
+                        return scope.keepers(slot, me, &no_room);
+                    }
+                    let with_room = view.members.iter().filter(|it| !it.client && !no_room.contains(&it.node_id));
+                    with_room.map(|member| member.node_id.as_str()).collect()
+                })
             })
             .collect();
         for member in view.members.iter().filter(|member| !member.is_me) {

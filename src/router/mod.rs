@@ -308,7 +308,7 @@ impl Router {
         let Some(state) = reply.state.as_ref().filter(|_| !matches!(call.op, Op::Get { .. })) else { return };
         let mut state = state.clone();
         let len = state.byte_len().map(|len| len as usize);
-        match (self.replicator.keeps(placement::slot(call.key.as_key().name), len), len) {
+        match (self.replicator.keeps(call.key.as_key(), len), len) {
             // A read changes nothing, and what is not replicated to this host would grow stale here.
             (Keeps::Nothing, _) => return,
             (Keeps::Stub, Some(len)) => state.body = Body::Elsewhere { len: len as u32 },

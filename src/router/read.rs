@@ -85,7 +85,7 @@ impl Router {
     /// This host's copy where it keeps one, or that of a replica.
     async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
         let here = self.look_here(call);
-        let kept = self.replicator.keeps(slot, None) != Keeps::Nothing;
+        let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
         let enough = here.is_some() && (!is_stub(&here) || !needs_bytes(&call.op));
         if kept && (enough || self.peers.table().is_complete() && here.is_none()) {
             return read_reply(here, true);

@@ -162,10 +162,10 @@ fn a_lock_has_one_winner_while_splits_change_the_voters() {
 }
 
 /// A diverged stub over its own bytes; two changes of one time; a chain of refused appends; a stub over
-/// an undone value; a lock without its bytes.
+/// an undone value; copies of a term that was never announced; a lock without its bytes.
 #[test]
 fn seeds_that_have_found_faults_hold() {
-    for seed in [452, 994, 1_557, 2_489, 4_948] {
+    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948] {
         assert_eq!(run(seed, Plant::Nothing).violations, [""; 0], "seed {seed}");
     }
 }

@@ -1,0 +1,50 @@
+//! Which members keep the bytes of a session that is longer than `small_value_max`.
+
+use std::time::Duration;
+
+use crate::support::cluster::Cluster;
+use crate::support::poll;
+
+const SESSIONS: usize = 40;
+
+/// Writes sessions on one of five hosts. Returns how many of them the last host opens while the others are paused.
+fn opened_in_isolation(mut cluster: Cluster) -> usize {
+    // Not through the session handler: soon after a join it sends each write to all members by itself.
+    let ids = cluster.hosts[0].run(&format!(
+        "for ($i = 0; $i < {SESSIONS}; $i++) {{ $ids[] = $id = md5('visitor' . $i);
+         ephpm_kv_set('session:{{' . $id . '}}', 'cart|' . serialize(str_repeat('x', 3000)), 600); }} echo json_encode($ids);"
+    ));
+    // Each owner's batches keep their order, so these counters arrive after the sessions.
+    for owner in 0..5 {
+        let key = cluster.keys_owned_by(&format!("host{owner}"), "last", 1).remove(0);
+        cluster.hosts[0].incr(&key, 1);
+        cluster.wait_value(&key, 1, Duration::from_secs(5));
+    }
+    cluster.hosts[..4].iter().for_each(|host| host.stop());
+    poll("the last host is alone", Duration::from_secs(15), || {
+        let members = cluster.hosts[4].info().members;
+        if members == 1 { Ok(()) } else { Err(format!("{members} members")) }
+    });
+    let opened = cluster.hosts[4].run(&format!(
+        "use_sessions(); $opened = 0; foreach ({ids} as $id) {{ session_id($id);
+         $opened += (int)(@session_start(['read_and_close' => true]) && strlen($_SESSION['cart']) === 3000); }} echo ' ', $opened;"
+    ));
+    opened.rsplit(' ').next().and_then(|count| count.parse().ok()).expect(&opened)
+}
+
+#[test]
+fn an_isolated_member_opens_every_session() {
+    assert_eq!(opened_in_isolation(Cluster::new(5)), SESSIONS);
+}
+
+#[test]
+fn only_replicas_keep_sessions_when_memory_is_half_full() {
+    let mut cluster = Cluster::new(5);
+    cluster.hosts[0].run("for ($i = 0; $i < 15000; $i++) { ephpm_kv_set(\"fill:$i\", str_repeat('x', 500)); }");
+    poll("every host has the values", Duration::from_secs(10), || {
+        let used: Vec<u64> = cluster.hosts.iter_mut().map(|host| host.info().memory_used).collect();
+        if used.iter().all(|bytes| *bytes > 8 << 20) { Ok(()) } else { Err(format!("{used:?}")) }
+    });
+    let opened = opened_in_isolation(cluster);
+    assert!((1..SESSIONS).contains(&opened), "{opened}");
+}
