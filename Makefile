@@ -79,13 +79,13 @@ soak: setup-test
 
 bench: $(MODULE)
 	@scripts/setup.sh bench
-	@php -n bench/bench.php $(CURDIR)/$(MODULE)
+	@php -n benches/bench.php $(CURDIR)/$(MODULE)
 
 # Ten hosts under a rate limiter's load: processor time of each node, lag, traffic, memory. About two minutes;
-# EPHPM_KV_BENCH_SECONDS=600 for ten, more in bench/limiter.php.
+# EPHPM_KV_BENCH_SECONDS=600 for ten, more in benches/limiter.php.
 bench-cluster: $(MODULE)
 	@scripts/setup.sh bench
-	@php -n bench/limiter.php $(CURDIR)/$(MODULE)
+	@php -n benches/limiter.php $(CURDIR)/$(MODULE)
 
 lint: setup
 	@scripts/lint.sh

@@ -1,5 +1,5 @@
 <?php
-// Ratios against what people use today, all in one run, in turns (A B A B ...). Usage: php -n bench/bench.php MODULE
+// Ratios against what people use today, all in one run, in turns (A B A B ...). Usage: php -n benches/bench.php MODULE
 // Prints a table and leaves target/bench/report.md. EPHPM_KV_BENCH_ROUNDS (7) changes its size.
 
 declare(strict_types=1);
@@ -10,7 +10,7 @@ require __DIR__ . '/report.php';
 
 $module = $argv[1] ?? '';
 if (!is_file($module)) {
-    fwrite(STDERR, "usage: php -n bench/bench.php MODULE (make bench builds it)\n");
+    fwrite(STDERR, "usage: php -n benches/bench.php MODULE (make bench builds it)\n");
     exit(2);
 }
 $rounds = (int)(getenv('EPHPM_KV_BENCH_ROUNDS') ?: 7);

@@ -1,6 +1,6 @@
 <?php
 // What a cluster costs under a rate limiter's load: counters with a TTL, fresh ones all the time, from every host.
-// Usage: php -n bench/limiter.php MODULE. As root it runs in a network namespace of its own, so that the traffic it
+// Usage: php -n benches/limiter.php MODULE. As root it runs in a network namespace of its own, so that the traffic it
 // shows is the cluster's alone.
 //
 //   EPHPM_KV_BENCH_HOSTS    10       hosts, each with a node process of its own
@@ -18,7 +18,7 @@ const NAMESPACE_MARK = 'EPHPM_KV_BENCH_NAMESPACE';
 
 $module = $argv[1] ?? '';
 if (!is_file($module)) {
-    fwrite(STDERR, "usage: php -n bench/limiter.php MODULE (make bench-cluster builds it)\n");
+    fwrite(STDERR, "usage: php -n benches/limiter.php MODULE (make bench-cluster builds it)\n");
     exit(2);
 }
 if (posix_root() && getenv(NAMESPACE_MARK) === false) {

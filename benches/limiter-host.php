@@ -1,5 +1,5 @@
 <?php
-// One host of bench/limiter.php. argv: its number, the number of hosts, its fresh counters a second, hits for each,
+// One host of benches/limiter.php. argv: its number, the number of hosts, its fresh counters a second, hits for each,
 // their TTL, and where the probes' logs go. Answers lines on stdin with a line of JSON.
 
 declare(strict_types=1);
