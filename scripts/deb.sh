@@ -22,14 +22,14 @@ licenses() { # that of the module, and those of the libraries in it, which ask f
 
 rm -rf target/deb
 mkdir -p "$work"
-cp -r debian docs examples modules php README.md CHANGELOG.md "$work"
+cp -r packaging/debian docs examples modules php README.md CHANGELOG.md "$work"
 licenses | tr -d '\r' >"$work/debian/copyright"
 cat >"$work/debian/changelog" <<END
 ephpm-kv ($version-1) bookworm; urgency=medium
 
   * See changelog.gz.
 
- -- $(sed -n 's/^Maintainer: //p' debian/control)  $(date -uRd "@$time")
+ -- $(sed -n 's/^Maintainer: //p' packaging/debian/control)  $(date -uRd "@$time")
 END
 (cd "$work" && DEB_BUILD_OPTIONS=noautodbgsym dpkg-buildpackage --build=binary --no-sign) >target/deb/log 2>&1 || {
     tail -n 20 target/deb/log >&2
