@@ -29,7 +29,7 @@ $(MODULE): $(SOURCES) | setup
 	@scripts/build.sh $@
 
 demo: $(MODULE)
-	@php -n demo/run.php $(CURDIR)/$(MODULE)
+	@php -n examples/demo/run.php $(CURDIR)/$(MODULE)
 
 test: setup-test $(MODULE)
 	@scripts/test.sh all

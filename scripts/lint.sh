@@ -7,7 +7,7 @@ cargo fmt --manifest-path fuzz/Cargo.toml --check
 cargo clippy --release --locked --all-targets --all-features -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1
-done < <(find benches demo tests examples php -name '*.php' -print0 2>/dev/null)
+done < <(find benches tests examples php -name '*.php' -print0 2>/dev/null)
 for file in scripts/*.sh .ci/run; do
     bash -n "$file"
 done

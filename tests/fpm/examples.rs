@@ -21,7 +21,9 @@ fn three_hosts() -> (Vec<Fpm>, Vec<Client>, TempDir) {
     ready(&clients, 3);
     let dir = TempDir::new().expect("a directory");
     for example in fs::read_dir(root().join("examples")).expect("examples").flatten() {
-        fs::copy(example.path(), dir.path().join(example.file_name())).expect("a copy");
+        if example.path().is_file() {
+            fs::copy(example.path(), dir.path().join(example.file_name())).expect("a copy");
+        }
     }
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).expect("permissions");
     (hosts, clients, dir)

@@ -1,5 +1,5 @@
 <?php
-// Three web servers on this machine as three hosts of one cluster. Usage: php -n demo/run.php MODULE
+// Three web servers on this machine as three hosts of one cluster. Usage: php -n examples/demo/run.php MODULE
 // Shows one counter growing on all of them, kills the host that owns it, and brings it back.
 // Ends with a verdict; the exit status is 1 when a number is wrong.
 
@@ -19,7 +19,7 @@ const LAG = 0.25;
 
 $module = $argv[1] ?? '';
 if (!is_file($module)) {
-    fwrite(STDERR, "usage: php -n demo/run.php MODULE (make demo builds it)\n");
+    fwrite(STDERR, "usage: php -n examples/demo/run.php MODULE (make demo builds it)\n");
     exit(2);
 }
 
