@@ -68,7 +68,7 @@ simulation: setup-test
 fuzz: setup
 	@scripts/fuzz.sh
 
-# Races and wrong accesses: sanitizers over store, segment and wire, valgrind over php-tests/. Half an hour.
+# Races and wrong accesses: sanitizers over store, segment and wire, valgrind over tests/phpt/. Half an hour.
 sanitize: $(MODULE)
 	@scripts/setup.sh bench
 	@scripts/sanitize.sh

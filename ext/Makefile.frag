@@ -9,7 +9,7 @@ $(PHP_MODULES): $(builddir)/Makefile $(addprefix $(root)/,Cargo.toml Cargo.lock 
 
 # The tests load the module themselves.
 PHP_TEST_SHARED_EXTENSIONS =
-TESTS = $(root)/php-tests
+TESTS = $(root)/tests/phpt
 
 clean: clean-cargo
 clean-cargo:

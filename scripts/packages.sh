@@ -89,7 +89,7 @@ check 'by hand: nothing is left' nothing_is_left file
 # Three hosts of a cluster with a load balancer, which each in turn leaves to be upgraded.
 declare -A web node loads
 free_port() {
-    php -n -r 'require "php-tests/cluster.inc"; echo free_port();'
+    php -n -r 'require "tests/phpt/cluster.inc"; echo free_port();'
 }
 for host in one two three; do
     web[$host]=$(free_port)

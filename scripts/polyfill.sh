@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Runs php-tests/ with the polyfill of php/ in the place of the module. Ends with "N passed, N failed".
+# Runs tests/phpt/ with the polyfill of php/ in the place of the module. Ends with "N passed, N failed".
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 ln -s "$root/php" "$work/php"
-cp -r php-tests "$work"
-cd "$work/php-tests"
+mkdir "$work/tests"
+cp -r tests/phpt "$work/tests"
+cd "$work/tests/phpt"
 
 # What it cannot be asked for:
 rm {cluster,disabled_cluster,log,network}*.phpt # other hosts, and the node that speaks to them
@@ -20,4 +21,4 @@ rm {null_arguments,warning_handler}.phpt        # PHP: code in PHP can take no n
 
 # One that is always there, for the section EXTENSIONS.
 sed -i 's/^ephpm_kv$/standard/' ./*.phpt
-"$root/scripts/phpt.sh" -d extension_dir="$work" -d auto_prepend_file="$root/php/tests/polyfill.php" "$work/php-tests"
+"$root/scripts/phpt.sh" -d extension_dir="$work" -d auto_prepend_file="$root/php/tests/polyfill.php" "$work/tests/phpt"
