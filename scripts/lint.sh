@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo fmt --check
-cargo fmt --manifest-path fuzz/Cargo.toml --check
+cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo clippy --release --locked --all-targets --all-features -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1

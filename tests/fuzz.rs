@@ -1,7 +1,7 @@
-//! The fuzz targets of `fuzz/` over their corpus, and over some thousand changes of it: `EPHPM_KV_FUZZ_RUNS` for each.
-//! `cargo fuzz run TARGET` looks for much longer, guided by what the code does.
+//! The fuzz targets of `tests/fuzz/` over their corpus, and over some thousand changes of it: `EPHPM_KV_FUZZ_RUNS` for each.
+//! `make fuzz` looks for much longer, guided by what the code does.
 
-#[path = "../fuzz/decoders.rs"]
+#[path = "fuzz/decoders.rs"]
 mod decoders;
 
 use proptest::collection::vec;
@@ -9,7 +9,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let files = std::fs::read_dir(format!("{}/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"))).expect("a corpus");
+    let files =
+        std::fs::read_dir(format!("{}/tests/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"))).expect("a corpus");
     let mut inputs: Vec<Vec<u8>> =
         files.map(|file| std::fs::read(file.expect("a file").path()).expect("an input")).collect();
     inputs.sort();
