@@ -5,15 +5,8 @@ set -uo pipefail
 cd "$(dirname "$0")/.."
 report=$(mktemp)
 trap 'rm -f "$report"' EXIT
-passed=0
-failed=0
+. scripts/results.sh
 
-add() { # add STATUS PASSED FAILED: a run that failed without a failed test counts as one failure, as does one without tests
-    local status=$1 good=${2:-0} bad=${3:-0}
-    ((bad > 0 || status == 0 && good > 0)) || bad=1
-    passed=$((passed + good))
-    failed=$((failed + bad))
-}
 count() { # The outermost suite sums up the others.
     sed -nE "0,/<testsuite /s/.*<testsuite .* $1=\"([0-9]+)\".*/\1/p" "$report"
 }
@@ -24,14 +17,10 @@ library() { # library OPTION...: PHPUnit in a PHP with these options
         --bootstrap php/tests/autoload.php --log-junit "$report" php/tests
     status=$?
     bad=$(($(count errors) + $(count failures) + $(count skipped)))
-    add "$status" "$(($(count tests) - bad))" "$bad"
+    add_counts phpunit "$status" "$(($(count tests) - bad))" "$bad"
 }
 
 library -d extension="$PWD/modules/ephpm_kv.so"
 library
-scripts/polyfill.sh 2>&1 | sed 's/^/polyfill: /' | tee "$report"
-status=${PIPESTATUS[0]}
-read -r good bad < <(sed -nE 's/^polyfill: ([0-9]+) passed, ([0-9]+) failed.*/\1 \2/p' "$report")
-add "$status" "${good:-0}" "${bad:-0}"
-echo "$passed passed, $failed failed"
-((failed == 0))
+run_suite polyfill "$report" scripts/polyfill.sh
+summary

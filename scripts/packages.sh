@@ -10,8 +10,7 @@ scripts/setup.sh conda && scripts/conda.sh target/php-8.5/php 'php 8.5.*' || exi
 package=$(ls "$PWD"/target/deb/*.deb)
 source=$(ls "$PWD"/target/dist/*.tgz)
 php85=$PWD/target/php-8.5/php/bin
-passed=0
-failed=0
+. scripts/results.sh
 
 code() { # code FILE HEADING LANGUAGE NUMBER: a block of code under a heading
     awk -v heading="$2" -v begin="\`\`\`$3" -v number="$4" '
@@ -26,12 +25,10 @@ check() { # check NAME COMMAND...: passes when it succeeds
     "$@" >"$base/output" 2>&1
     status=$?
     if ((status == 0)); then
-        echo "ok      $name"
-        passed=$((passed + 1))
+        pass "$name"
     else
-        echo "FAILED  $name: ended with status $status"
+        fail "$name" "$status"
         tail -n 50 "$base/output"
-        failed=$((failed + 1))
     fi
 }
 
@@ -161,5 +158,4 @@ done
 check "upgrade: none of $(wc -l <"$base/answers") requests has failed" bash -c '! grep -vE "^[0-9]+$" "$1"' bash "$base/answers"
 check 'upgrade: every host has counted them all' soon all_counted
 
-echo "$passed passed, $failed failed"
-((failed == 0))
+summary

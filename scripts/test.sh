@@ -11,25 +11,7 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 logs=target/tests
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
-passed=0
-failed=0
-
-add() { # add NAME STATUS LOG: a run that failed without a failed test counts as one failure, as does one without tests
-    local name=$1 status=$2 good bad
-    read -r good bad < <(sed -E 's/\x1b\[[0-9;]*m//g' "$3" | awk '
-        / Summary \[/ { for (i = 2; i <= NF; i++) { if ($i ~ /^passed/) good += $(i - 1); if ($i ~ /^(failed|timed)/) bad += $(i - 1) } }
-        /^[0-9]+ passed, [0-9]+ failed/ { good += $1; bad += $3 }
-        END { print good + 0, bad + 0 }')
-    if ((status != 0 && bad == 0)); then
-        echo "$name: ended with status $status" >&2
-        bad=1
-    elif ((good + bad == 0)); then
-        echo "$name: nothing was tested" >&2
-        bad=1
-    fi
-    passed=$((passed + good))
-    failed=$((failed + bad))
-}
+. scripts/results.sh
 
 # Dependencies are compiled once, for the module and for the tests.
 options=(--config .config/cargo-tests.toml --release --locked --features testing)
@@ -56,7 +38,7 @@ rust() { # rust NAME NEXTEST-OPTION...
     local name=$1
     shift
     nextest run "${options[@]}" "$@" 2>&1 | tee "$work/log"
-    add "$name" "${PIPESTATUS[0]}" "$work/log"
+    add_log "$name" "${PIPESTATUS[0]}" "$work/log"
 }
 
 beside() { # beside NAME COMMAND...: starts it; `finish NAME` waits for it and counts its tests
@@ -74,7 +56,7 @@ finish() {
     fi
     echo "== $1"
     cat "$logs/$1.log"
-    add "$1" "$status" "$logs/$1.log"
+    add_log "$1" "$status" "$logs/$1.log"
 }
 
 case "${1:-all}" in
@@ -147,5 +129,4 @@ soak)
     ;;
 esac
 
-echo "$passed passed, $failed failed"
-((failed == 0 && passed > 0))
+summary

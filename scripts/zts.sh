@@ -10,8 +10,7 @@ cc -Wall -Wextra -Werror -O1 -DZEND_ENABLE_STATIC_TSRMLS_CACHE=1 "${includes[@]}
     "$tests/driver.c" -L"$root/php/lib" -lphp -Wl,-rpath,"$root/php/lib" || exit 1
 out=$(mktemp)
 trap 'rm -f "$out"' EXIT
-passed=0
-failed=0
+. scripts/results.sh
 
 drive() { # drive OPTION... CYCLES THREADS REQUESTS WORK CHECK: the driver with the module
     timeout 120 "$root/driver" -d "extension=$root/modules/ephpm_kv.so" "$@"
@@ -25,12 +24,10 @@ silent() { # silent NAME COMMAND...: passes when it succeeds without a word; a d
     "$@" >"$out" 2>&1
     status=$?
     if ((status == 0)) && [[ ! -s $out ]]; then
-        echo "ok      $name"
-        passed=$((passed + 1))
+        pass "$name"
     else
-        echo "FAILED  $name: ended with status $status"
+        fail "$name" "$status"
         head -n 50 "$out"
-        failed=$((failed + 1))
     fi
 }
 free_port() {
@@ -83,13 +80,5 @@ silent 'every function in 8 threads, in a cluster of one' of_one drive 1 8 20 "$
 silent 'one complaint about a bad value' complains_once
 
 export PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config PHPT_MODULES=$root/modules
-scripts/phpt.sh "$@" 2>&1 | sed 's/^/phpt: /' | tee "$out"
-status=${PIPESTATUS[0]}
-read -r good bad < <(sed -nE 's/^phpt: ([0-9]+) passed, ([0-9]+) failed.*/\1 \2/p' "$out")
-passed=$((passed + ${good:-0}))
-failed=$((failed + ${bad:-0}))
-if ((status != 0 && ${bad:-0} == 0)); then
-    failed=$((failed + 1))
-fi
-echo "$passed passed, $failed failed"
-((failed == 0))
+run_suite phpt "$out" scripts/phpt.sh "$@"
+summary
