@@ -10,12 +10,22 @@ export PATH := $(PATH):$(HOME)/.cargo/bin
 endif
 PHP_CONFIG ?= php-config
 
+# For test-php, PHP names a version. The scripts, ext-php-rs and PHP's own Makefile read PHP as the path of a program, so
+# the version must reach neither the environment nor a nested make.
+ifneq ($(filter test-php,$(MAKECMDGOALS)),)
+ifeq ($(filter 8.4 8.5 zts,$(PHP)),)
+$(error usage: make test-php PHP=8.4|8.5|zts)
+endif
+unexport PHP
+MAKEOVERRIDES := $(filter-out PHP=%,$(MAKEOVERRIDES))
+endif
+
 SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src -name '*.rs')
 MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
-.PHONY: all setup setup-test demo test check test-module install phpt library php84 php85 zts chaos simulation fuzz sanitize \
-	bench bench-cluster lint soak dist deb packages clean
+.PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
+	fuzz sanitize bench bench-cluster lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -48,8 +58,12 @@ phpt: $(MODULE)
 library: setup-test $(MODULE)
 	@scripts/library.sh
 
-# The same with PHP 8.4 (as root), with PHP 8.5, and with a thread-safe debug PHP and a threaded server. The first run fetches
-# and builds them.
+# Runs tests/phpt/ with another PHP: PHP=8.4 (needs root), PHP=8.5, or PHP=zts (a thread-safe debug build, also tested in
+# a threaded server). The first run downloads or builds that PHP.
+test-php: setup-test $(MODULE)
+	@scripts/other-php.sh $(subst .,,$(PHP))
+
+# Aliases of test-php.
 php84 php85 zts: setup-test $(MODULE)
 	@scripts/other-php.sh $(@:php%=%)
 
