@@ -15,7 +15,7 @@ for sanitizer in thread address; do
             cargo test --locked --quiet -Zbuild-std --target "$host" "$@" --test-threads=1
     }
     with --lib -- store segment wire record --skip simulation
-    with --test 'store_*' --
+    with --test 'store*' --
 done
 unset RUSTC_BOOTSTRAP
 echo '== valgrind: the phpt suite'

@@ -1,13 +1,12 @@
 //! Shares join: whatever is repeated, reordered or split, nothing is counted twice or lost.
 
-mod one_key;
-
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 use ephpm_kv::record::{Body, Copy, KeyBuf, Share, State, Window};
 use ephpm_kv::store::{Applied, Joined, Replayed, Standing, Ttl, Value};
-use one_key::{Dice, Host, KEY};
+
+use crate::one_key::{Dice, Host, KEY};
 
 impl Host {
     fn own(&self, state: &State) -> Share {

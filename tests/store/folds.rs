@@ -1,13 +1,12 @@
 //! Folding what segments have counted that are gone: whatever comes late, from whatever side, nothing is counted twice or
 //! lost.
 
-mod one_key;
-
 use std::sync::atomic::Ordering;
 
 use ephpm_kv::record::Copy;
 use ephpm_kv::store::{FOLD_KEPT_S, Joined, Standing};
-use one_key::{Dice, Host, KEY};
+
+use crate::one_key::{Dice, Host, KEY};
 
 impl Host {
     fn take(&self, copy: &Copy) {

@@ -1,0 +1,12 @@
+//! Tests of the store within one process. `store_processes` and `store_steps` fork, so they are separate binaries.
+
+mod expiry;
+mod figures;
+mod folds;
+mod forget;
+mod model;
+mod one_key;
+mod ops;
+mod shares;
+mod stubs;
+mod threads;
