@@ -1,6 +1,6 @@
 <?php
-// Ratios against what people use today, all in one run, in turns (A B A B ...). Usage: php -n benches/bench.php MODULE
-// Prints a table and leaves target/bench/report.md. EPHPM_KV_BENCH_ROUNDS (7) changes its size.
+// Compares with APCu, Redis and Memcached in interleaved rounds (A B A B ...). Usage: php -n benches/bench.php MODULE
+// Prints a table and writes target/bench/report.md. EPHPM_KV_BENCH_ROUNDS (7) sets the number of rounds.
 
 declare(strict_types=1);
 
@@ -19,7 +19,7 @@ $report = new Report($rounds);
 /** A measurement in a process with a peer's extension. */
 $peer = static function (array $extensions, string ...$arguments): array {
     $files = array_map(static fn(string $name): string => ini_get('extension_dir') . "/$name.so", $extensions);
-    // What the others build on may be part of PHP.
+    // The extension's dependencies may be compiled into PHP.
     $settings = ['extension' => array_filter($files, 'is_file'), 'apc.enable_cli' => 1, 'apc.shm_size' => '64M'];
     return numbers([...php($settings), __DIR__ . '/work.php', ...$arguments]);
 };
@@ -99,7 +99,7 @@ $report->measure('A node without work', [
 ]);
 $servers->end();
 
-// Three hosts, whoever owns the keys.
+// Three hosts, with keys of any owner.
 $three = new Cluster($servers, $module, 3);
 $report->measure('Three hosts, any keys', [
     new Row('increment, mean / phpredis INCR over TCP', 'us', static fn() => [
@@ -108,7 +108,7 @@ $report->measure('Three hosts, any keys', [
 ]);
 $servers->end();
 
-// Through one node's data plane, as many at once as there is room for, on both sides.
+// Throughput of one node's data plane, with both sides at full concurrency.
 $owner = new Cluster($servers, $module, 1, false);
 $owner->work('op=node');
 $pipelined = [$owner->hosts[0]['ephpm_kv.bind'], $owner->hosts[0]['ephpm_kv.cluster_id']];
@@ -127,14 +127,14 @@ $spread = static function (array $clusters, int $of, string ...$arguments): arra
     $took = array_map(static fn(Cluster $cluster): float => $cluster->work(...$arguments)[$of], $clusters);
     return [max($took) / 1e3, min($took) / 1e3];
 };
-$report->measure('1, 2, 4 and 8 hosts on this machine: dearest / cheapest', [
+$report->measure('1, 2, 4 and 8 hosts on this machine: slowest / fastest', [
     new Row('local increment', 'us', static fn() => $spread($clusters, 0, 'op=incr', 'where=mine'), 1.2),
     new Row('remote increment p50', 'us', static fn() => $spread(array_slice($clusters, 1), 0, ...$others), 1.2),
 ]);
 $servers->end();
 
-// What loading it costs, and a counter.
-// Pages of a module that was built just now and is not on the disk yet would count as the process's own.
+// The cost of loading the module, and the size of a counter.
+// The dirty pages of a newly built module would count as private memory.
 fsync(fopen($module, 'r+'));
 $with = ['extension' => $module];
 $started = static fn(array $settings): float => median(array_map(static fn() => wall([...php($settings), '-r', '']), range(1, 10)));
@@ -147,7 +147,7 @@ $report->measure('The module', [
     ], 160, 96),
 ]);
 
-// The same each time, on every machine with this processor's instructions.
+// Instruction counts are reproducible on machines with the same instruction set.
 $counted = static fn(array $settings, string $op): float => instructions([...php($settings), __DIR__ . '/work.php', "op=$op"]);
 $cache = ['extension' => ini_get('extension_dir') . '/apcu.so', 'apc.enable_cli' => 1];
 $report->measure('Instructions of a call', [

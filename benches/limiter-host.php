@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 pcntl_alarm(7_200);
 
-/** Time between two writes of a probe, and between two looks at it, in µs. */
+/** Time between two writes of a probe, and between two reads of it, in µs. */
 const WRITE_EVERY = 50_000;
 const LOOK_EVERY = 1_000;
 
@@ -24,7 +24,7 @@ do {
 echo json_encode(['node' => $info['node_pid']]), "\n";
 fgets(STDIN);
 
-/** Runs something in a child. */
+/** Runs a function in a child process. */
 function child(callable $life): int
 {
     $pid = pcntl_fork();
@@ -66,7 +66,7 @@ function look_at_probes(array $keys, string $directory, string $number): void
     }
 }
 
-// Two hosts write probes of several owners, two others look at them.
+// Two hosts write probes of several owners, and two others read them.
 $probes = static fn(int $writer): array => array_map(static fn(int $each): string => "probe:$writer:$each", range(0, 3));
 $children = match ((int)$number) {
     0, 1 => array_map(static fn(string $key): int => child(static fn() => write_probe($key, $directory)), $probes((int)$number)),

@@ -1,5 +1,5 @@
 <?php
-// What a cluster costs under a rate limiter's load: counters with a TTL, fresh ones all the time, from every host.
+// Measures a cluster under a rate limiter's load: every host keeps creating counters with a TTL.
 // Usage: php -n benches/limiter.php MODULE. As root it runs in a network namespace of its own, so that the traffic it
 // shows is the cluster's alone.
 //
@@ -7,8 +7,8 @@
 //   EPHPM_KV_BENCH_FRESH    1700     fresh counters a second, on all hosts together
 //   EPHPM_KV_BENCH_HITS     0        increments of live counters for each fresh one
 //   EPHPM_KV_BENCH_TTL      60       seconds
-//   EPHPM_KV_BENCH_SECONDS  30       measured, after the counters have come to their full number
-//   EPHPM_KV_BENCH_SECRET   1        0: nothing is sealed
+//   EPHPM_KV_BENCH_SECONDS  30       duration, after the number of counters reaches its steady state
+//   EPHPM_KV_BENCH_SECRET   1        0: no encryption
 
 declare(strict_types=1);
 
@@ -38,7 +38,7 @@ function setting(string $name, int $default): int
     return (int)(getenv("EPHPM_KV_BENCH_$name") ?: $default);
 }
 
-/** One host: the process that makes calls, and through it what its node says of itself. */
+/** One host: a process that makes calls and reports its node's statistics. */
 final class Host
 {
     private $process;
@@ -50,7 +50,7 @@ final class Host
         $this->process = proc_open($command, [['pipe', 'r'], ['pipe', 'w'], STDERR], $this->pipes);
     }
 
-    /** Sends a line, if there is one to send, and gives the numbers of the answer. */
+    /** Sends an optional line and returns the numbers in the reply. */
     public function ask(string $line = ''): array
     {
         if ($line !== '') {
@@ -68,7 +68,7 @@ final class Host
         fwrite($this->pipes[0], "$line\n");
     }
 
-    /** Waits for its end. */
+    /** Waits until the process exits. */
     public function end(): void
     {
         fclose($this->pipes[0]);
@@ -102,7 +102,7 @@ function loopback(): array
     return [(int)$match[1], (int)$match[2]];
 }
 
-/** How long the machine keeps a process waiting that has slept, in ms: the yardstick for the lags. */
+/** The scheduler's wake-up latency in ms: the baseline for the lags. */
 function lateness(): float
 {
     $start = hrtime(true);

@@ -1,5 +1,5 @@
 <?php
-// The table of a run: printed row by row, and written with a picture.
+// Prints the results row by row and writes them to a report with a chart.
 
 declare(strict_types=1);
 
@@ -12,11 +12,11 @@ final class Report
 
     public function __construct(private int $rounds)
     {
-        echo "$rounds rounds in turns. Ratio: median (smallest to largest)\n";
+        echo "$rounds interleaved rounds. Ratio: median (smallest to largest)\n";
         printf(self::COLUMNS, '', 'ours', 'theirs', '', 'ratio', '', 'bar', 'goal', 'met');
     }
 
-    /** Measures rows in turns, and prints them. */
+    /** Measures rows in interleaved rounds and prints them. */
     public function measure(string $title, array $rows, ?int $rounds = null): void
     {
         for ($round = 0; $round < ($rounds ?? $this->rounds); $round++) {
@@ -42,11 +42,11 @@ final class Report
         ];
     }
 
-    /** Leaves report.md and ratios.svg there. */
+    /** Writes report.md and ratios.svg to the folder. */
     public function write(string $folder): void
     {
         is_dir($folder) || mkdir($folder, 0777, true);
-        $text = "# Measured in one run\n\n$this->rounds rounds in turns, " . trim(`nproc`) . " cores. Ratio: median (smallest to largest).\n\n![](ratios.svg)\n";
+        $text = "# Measured in one run\n\n$this->rounds interleaved rounds, " . trim(`nproc`) . " cores. Ratio: median (smallest to largest).\n\n![](ratios.svg)\n";
         foreach ($this->sections as $title => $rows) {
             $text .= "\n## $title\n\n| | ours | theirs | | ratio | | bar | goal | met |\n|---|---|---|---|---|---|---|---|---|\n";
             foreach ($rows as $row) {
@@ -58,13 +58,13 @@ final class Report
         echo "\nWritten: $folder/report.md\n";
     }
 
-    /** A bar per row that has one to reach: its ratio against what is asked, on a scale of doublings. */
+    /** Draws a bar for each row with a required ratio: measured against required, on a log2 scale. */
     private function picture(): string
     {
         $rows = array_filter(array_merge(...array_values($this->sections)), static fn(Row $row): bool => $row->bar !== null);
         [$lines, $y, $middle, $doubling] = ['', 30, 620, 55];
         foreach ($rows as $row) {
-            // To the left: better than asked.
+            // A bar to the left is better than required.
             $off = log(median($row->ratios()) / $row->bar, 2) * ($row->more ? -1 : 1);
             $off = max(-4, min(4, $off)) * $doubling;
             $lines .= sprintf(
@@ -90,7 +90,7 @@ function wall(array $command): float
     return (hrtime(true) - $start) / 1e6;
 }
 
-/** Processor time of a process over so many seconds, in % of a core. */
+/** CPU usage of a process over the given seconds, in % of a core. */
 function idle(int $pid, int $seconds): float
 {
     $ticks = static function () use ($pid): int {
@@ -102,7 +102,7 @@ function idle(int $pid, int $seconds): float
     return ($ticks() - $before) / (hrtime(true) - $start) * 1e9;
 }
 
-/** Increments a second that Redis takes from its own benchmark. */
+/** Increments per second that redis-benchmark measures. */
 function redis_benchmark(int $port): float
 {
     $output = (string)shell_exec("redis-benchmark -p $port -t incr -P 16 -n 1000000 --csv 2>/dev/null");

@@ -1,5 +1,5 @@
 <?php
-// What is measured against what, and how much it may cost. Each row gives, for one round, our figure and the peer's.
+// Comparisons and their required ratios. Each row returns our figure and the peer's for one round.
 
 declare(strict_types=1);
 
@@ -13,7 +13,7 @@ final class Row
 
     /**
      * @param Closure(): array{float, float} $measure our figure and the peer's, of one round
-     * @param ?float $bar the ratio that is asked for, `$goal` the one that is wished for; null: the row is for information
+     * @param ?float $bar the required ratio (`$goal` is the desired one); null: the row is for information
      * @param bool $more whether more is better: a rate
      */
     public function __construct(

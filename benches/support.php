@@ -1,5 +1,5 @@
 <?php
-// What the measurements share: processes of PHP with settings, servers that end with the script, and numbers about numbers.
+// Shared helpers: PHP processes, servers that exit with the script, and statistics.
 
 declare(strict_types=1);
 
@@ -21,7 +21,7 @@ function php(array $settings): array
     return $command;
 }
 
-/** Runs a command to its end and gives the numbers it prints. */
+/** Runs a command and returns the numbers that it prints. */
 function numbers(array $command): array
 {
     $process = proc_open($command, [['file', '/dev/null', 'r'], ['pipe', 'w'], STDERR], $pipes);
@@ -33,7 +33,7 @@ function numbers(array $command): array
     return array_map('floatval', explode(' ', trim($output)));
 }
 
-/** Commands that serve until they are ended, or this script ends. */
+/** Server processes that run until the script stops them or exits. */
 final class Servers
 {
     /** @var array<int, array{resource, array}> */
@@ -44,7 +44,7 @@ final class Servers
         register_shutdown_function($this->end(...));
     }
 
-    /** Starts one; with `$until`, waits until it has printed that. */
+    /** Starts a server. With `$until`, waits until the server prints that text. */
     public function start(array $command, string $until = ''): void
     {
         $process = proc_open($command, [['pipe', 'r'], ['pipe', 'w'], STDERR], $pipes);
@@ -59,7 +59,7 @@ final class Servers
         }
     }
 
-    /** Ends all: in order those that end with their standard input, by a signal the others. */
+    /** Stops all servers: closes their standard input, then signals the remaining ones. */
     public function end(): void
     {
         foreach ($this->started as [$process, $pipes]) {
@@ -67,7 +67,7 @@ final class Servers
         }
         foreach ($this->started as [$process, $pipes]) {
             for ($patience = 500; $patience > 0 && proc_get_status($process)['running']; $patience--) {
-                // Those that do not look at it get a signal soon.
+                // A server that ignores its standard input gets a signal.
                 $patience === 400 && proc_terminate($process);
                 usleep(10_000);
             }

@@ -1,11 +1,11 @@
 <?php
 // One measurement in a process of its own. Arguments are NAME=VALUE:
-//   op         what is called, see below; or "serve": a host until its standard input ends; "node": the process of its node;
-//              "bytes": memory of a counter; "memory": what this process shares with no other, in KiB
+//   op         the operation, see below; "serve": runs a host until standard input closes; "node": its node's process;
+//              "bytes": memory of a counter; "memory": private memory of this process, in KiB
 //   measure    mean: nanoseconds per call; p50: the same, and the 99th percentile; rate: calls per second of all processes;
 //              once: nothing, only calls
-//   keys       how many different ones (1)
-//   where      whose keys: any (default), mine, others
+//   keys       number of distinct keys (1)
+//   where      owner of the keys: any (default), mine, others
 //   members    of the cluster; waits until they are ready
 //   processes  that call at once, for `rate` (1); apart=1: each with keys of its own
 //   calls      how many (100000); for `rate` as many as fit into half a second
@@ -18,10 +18,10 @@ pcntl_alarm(300);
 parse_str(implode('&', array_slice($argv, 1)), $given);
 $given += ['measure' => 'mean', 'keys' => 1, 'where' => 'any', 'members' => 1, 'processes' => 1, 'apart' => 0, 'calls' => 100_000, 'port' => ''];
 
-/** Names that are called in turn: at least this many, so that a loop over them costs little. */
+/** The minimum number of names in a loop, which keeps the loop's overhead small. */
 const TURN = 1_000;
 
-/** Waits until the host's node is ready with so many members. */
+/** Waits until the host's node is ready with the given number of members. */
 function ready(int $members): void
 {
     $until = hrtime(true) + 20_000_000_000;
@@ -37,7 +37,7 @@ function ready(int $members): void
     exit(1);
 }
 
-/** So many different names of 24 bytes, whoever owns them, or this host or another. */
+/** Returns distinct names of 24 bytes that any host, this host or another host owns. */
 function names(int $count, string $where, string $prefix): array
 {
     $me = $where === 'any' ? '' : ephpm_kv_info()['node_id'];
@@ -66,7 +66,7 @@ function peer(string $class, string $address): object
     return $peer;
 }
 
-// Each calls once for each of the names.
+// Each function makes one call per name.
 $port = $given['port'];
 $operations = [
     'nothing' => static function (array $names): void {
@@ -141,14 +141,14 @@ if ($op === 'serve') {
     exit;
 }
 $call = $operations[$op];
-// New ones each time: what earlier owners have counted in a key makes it slower.
+// Uses new keys each time, because the shares of earlier owners make a key slower.
 $names = names((int)$given['keys'], $given['where'], dechex(getmypid()));
 $turn = array_merge(...array_fill(0, intdiv(TURN - 1, count($names)) + 1, $names));
 foreach ($op === 'get' || $op === 'apcu_fetch' ? $names : [] as $name) {
     $op === 'get' ? ephpm_kv_set($name, 'a string of 24 characters') : apcu_store($name, 'a string of 24 characters');
 }
 if ($op === 'limit') {
-    // Until the owner has said no.
+    // Repeats until the owner denies a hit.
     foreach ($names as $name) {
         while (ephpm_ratelimit($name, 1, 3600)['allowed']) {
         }
@@ -173,7 +173,7 @@ switch ($given['measure']) {
         $rounds = max(1, intdiv((int)$given['calls'], count($turn)));
         $means = [];
         for ($i = 0; $i < $rounds; $i++) {
-            // The loop itself costs the same, whatever is called.
+            // The loop's overhead is the same for every operation.
             $means[] = ($took($call, $turn) - $took($operations['nothing'], $turn)) / count($turn);
         }
         sort($means);

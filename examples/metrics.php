@@ -1,19 +1,19 @@
 <?php
-// The metrics of this host for Prometheus. Nobody is let in until one of these two is set; either one opens it.
+// Serves this host's metrics to Prometheus. The page denies all requests until you set one of the two constants.
 
 declare(strict_types=1);
 
-// Who may read them: addresses or networks, as ['127.0.0.1', '10.0.0.0/24', '2001:db8::/32']. It is REMOTE_ADDR that
-// counts: behind a proxy that speaks HTTP this is the proxy's address, so use a token there.
+// Allowed addresses or networks, such as ['127.0.0.1', '10.0.0.0/24', '2001:db8::/32']. The page checks REMOTE_ADDR.
+// Behind an HTTP proxy that is the proxy's address, so use a token there.
 const ALLOWED_ADDRESSES = [];
 
 // A long random text that the reader sends as "Authorization: Bearer ...".
 const TOKEN = '';
 
-/** @param list<string> $allowed addresses and networks; one that makes no sense allows nobody */
+/** @param list<string> $allowed addresses and networks; an invalid entry matches no address */
 function is_allowed(string $address, array $allowed): bool
 {
-    // An IPv4 client of a socket that serves both comes as ::ffff:10.0.0.1.
+    // A dual-stack socket reports an IPv4 client as ::ffff:10.0.0.1.
     $ip = @inet_pton(preg_replace('/^::ffff:(?=\d+\.)/i', '', $address));
     foreach ($ip === false ? [] : $allowed as $network) {
         [$base, $bits] = explode('/', $network, 2) + [1 => (string)(8 * strlen($ip))];
@@ -34,7 +34,7 @@ function is_allowed(string $address, array $allowed): bool
 
 function has_token(string $token): bool
 {
-    // Apache keeps this header from $_SERVER.
+    // Apache omits this header from $_SERVER.
     $headers = array_change_key_case(function_exists('getallheaders') ? getallheaders() : []);
     $sent = $_SERVER['HTTP_AUTHORIZATION'] ?? $headers['authorization'] ?? '';
     return $token !== '' && hash_equals("Bearer $token", $sent);

@@ -10,20 +10,20 @@
 //     require 'opcache_version.php';
 //     code_version_follow();
 //
-// The version only grows, so a host that has not heard of the last one yet (or is cut off) does nothing: it follows when
-// it has. Of the workers that share an OPcache one resets it; the request that does so still runs the old code.
+// The version only grows. A lagging or isolated host does nothing until it receives the new version.
+// One worker resets the shared OPcache; its current request still runs the old code.
 
 declare(strict_types=1);
 
 const CODE_VERSION_KEY = 'code:version';
 
-/** The next version of the code; false if it could not be counted. */
+/** Increments and returns the version of the code; false on failure. */
 function code_version_raise(): int|false
 {
     return ephpm_kv_incr(CODE_VERSION_KEY);
 }
 
-/** Resets this server's OPcache if the code has a version that it has not seen. Whether it did. */
+/** Resets this server's OPcache if the code has a version that it has not seen. Returns whether it did. */
 function code_version_follow(): bool
 {
     $version = ephpm_kv_get(CODE_VERSION_KEY) ?? '0';
@@ -38,6 +38,6 @@ function code_version_follow(): bool
     if ($seen !== null && (int)$seen >= (int)$version) {
         return false;
     }
-    // Of the workers that come here at once one goes on. What a server saw that is long gone ends by itself.
+    // Only one of several concurrent workers continues. The keys of a stopped server expire.
     return ephpm_kv_cas($key, $seen, $version, 30 * 86400) && $seen !== null && opcache_reset();
 }

@@ -1,15 +1,15 @@
 <?php
 // Sessions that every host of the cluster has: a visitor may be served by another host with each request.
 //
-// session.save_handler=ephpm_kv in php.ini does that without code, and locks them. This is for those who want a handler of
-// their own: another key, encryption, no locks.
+// session.save_handler=ephpm_kv in php.ini does that without code, and locks them. Use this example for a custom
+// handler: another key, encryption, no locks.
 //
 //     require 'sessions.php';
 //     session_set_save_handler(new KvSessions(), true);
 //     session_start();
 //
 // A session lives for session.gc_maxlifetime seconds after its last request: a request that changes nothing only moves
-// the deadline (session.lazy_write). Nothing has to be collected: sessions end by themselves.
+// the expiry (session.lazy_write). Sessions expire without garbage collection.
 //
 // Two requests of one visitor at the same moment do not wait for each other, and the last one to end wins. Where that
 // matters, take a lock (lock.php) around what must not overlap.
@@ -74,8 +74,8 @@ final class KvSessions implements SessionHandlerInterface, SessionIdInterface, S
     }
 
     /**
-     * Moves the deadline; whether there is such a session. The owner is asked, and its answer renews this host's copy,
-     * which may be some milliseconds behind: less than a redirect to another host may take.
+     * Extends the expiry and returns whether the session exists. The owner's reply refreshes this host's copy,
+     * which may lag by some milliseconds. A redirect to another host can be faster than that.
      */
     private function refresh(string $id): bool
     {

@@ -1,6 +1,6 @@
 <?php
-// The state of this host and its cluster, for people. Nobody is let in until one of these two is set; either one
-// opens it. ?refresh=5 loads it anew every 5 seconds.
+// Shows the state of this host and its cluster. The page denies all requests until you set one of the two constants.
+// ?refresh=5 reloads the page every 5 seconds.
 
 declare(strict_types=1);
 
@@ -8,14 +8,14 @@ declare(strict_types=1);
 // asks for the password; any user name will do. It travels with every request: serve this page over HTTPS.
 const PASSWORD_HASH = '';
 
-// Who may look without a password: addresses or networks, as ['127.0.0.1', '10.0.0.0/24', '2001:db8::/32']. It is
-// REMOTE_ADDR that counts: behind a proxy that speaks HTTP this is the proxy's address, so use a password there.
+// Addresses or networks that need no password, such as ['127.0.0.1', '10.0.0.0/24', '2001:db8::/32']. The page checks
+// REMOTE_ADDR. Behind an HTTP proxy that is the proxy's address, so use a password there.
 const ALLOWED_ADDRESSES = [];
 
-/** @param list<string> $allowed addresses and networks; one that makes no sense allows nobody */
+/** @param list<string> $allowed addresses and networks; an invalid entry matches no address */
 function is_allowed(string $address, array $allowed): bool
 {
-    // An IPv4 client of a socket that serves both comes as ::ffff:10.0.0.1.
+    // A dual-stack socket reports an IPv4 client as ::ffff:10.0.0.1.
     $ip = @inet_pton(preg_replace('/^::ffff:(?=\d+\.)/i', '', $address));
     foreach ($ip === false ? [] : $allowed as $network) {
         [$base, $bits] = explode('/', $network, 2) + [1 => (string)(8 * strlen($ip))];
@@ -65,7 +65,7 @@ function seconds(float $seconds): string
     };
 }
 
-/** @return array<string, float> the samples of a Prometheus text, by name and labels as they stand there */
+/** @return array<string, float> the samples of a Prometheus text, by name and labels as written */
 function samples(string $text): array
 {
     preg_match_all('/^(ephpm_\w+(?:\{[^}]*\})?) (\S+)$/m', $text, $matches);
@@ -87,7 +87,7 @@ function by_label(array $samples, string $metric, string $label): array
     return $found;
 }
 
-/** @param array<string, float> $buckets cumulative counts by upper bound: the bound below which so many are */
+/** @param array<string, float> $buckets cumulative counts by upper bound; returns the quantile's bound */
 function quantile(array $buckets, float $part): string
 {
     $all = $buckets['+Inf'] ?? 0;
@@ -237,9 +237,9 @@ footer { margin-top: 2rem; color: #888 }
     }
     echo facts($trouble + [
         'Shares that wait for an owner' => number($samples['ephpm_kv_shares_pending'] ?? 0, true),
-        'Increments being asked after' => number($samples['ephpm_kv_unresolved'] ?? 0, true),
+        'Unresolved increments' => number($samples['ephpm_kv_unresolved'] ?? 0, true),
         'Shares merged' => number($samples['ephpm_kv_shares_merged_total'] ?? 0),
-        'Writes refused for want of memory' => number($samples['ephpm_kv_memory_full_total'] ?? 0, true),
+        'Writes refused because memory is full' => number($samples['ephpm_kv_memory_full_total'] ?? 0, true),
         'Values evicted' => number($samples['ephpm_kv_evictions_total'] ?? 0),
         'Locks taken over from dead processes' => number($samples['ephpm_kv_lock_recoveries_total'] ?? 0),
     ]);

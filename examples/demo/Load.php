@@ -1,5 +1,5 @@
 <?php
-// Concurrent requests to several servers over plain sockets, and what was answered.
+// Sends concurrent requests to several servers over plain sockets and records the answers.
 
 declare(strict_types=1);
 
@@ -17,7 +17,7 @@ final class Load
     /** Requests to living servers that were not answered. */
     public int $failed = 0;
 
-    /** Requests that a killed server had received or was about to: cut off with it. */
+    /** Requests that were in flight to a server when it was killed. */
     public int $cut = 0;
 
     /** @var array<int, array{stream: resource, server: Server, buffer: string, sent: float, written: bool}> */
@@ -28,7 +28,7 @@ final class Load
     }
 
     /**
-     * Keeps requests open at every living server until `$enough` says so; calls `$meanwhile` now and then.
+     * Keeps requests open at every live server until `$enough` returns true; calls `$meanwhile` periodically.
      *
      * @param list<Server> $servers
      */

@@ -35,14 +35,14 @@ final class Server
         }
         array_push($command, '-S', "127.0.0.1:$this->http", __DIR__ . '/www/count.php');
         $output = ['file', "$this->dir/$this->name.out", 'a'];
-        // An array, so no shell stands between this script and the process it has to kill.
+        // An array bypasses the shell, so signals reach the server itself.
         $this->process = proc_open($command, [['file', '/dev/null', 'r'], $output, $output], $pipes);
         if ($this->process === false) {
             throw new RuntimeException("$this->name does not start");
         }
     }
 
-    /** SIGKILL: no chance to say goodbye. */
+    /** Sends SIGKILL, so the host cannot leave the cluster gracefully. */
     public function kill(): void
     {
         if ($this->process !== null) {
@@ -57,7 +57,7 @@ final class Server
         return $this->process !== null;
     }
 
-    /** What `/state` says, or null when nobody answers. */
+    /** Returns the response of `/state`, or null if the server does not answer. */
     public function state(string $key): ?array
     {
         $context = stream_context_create(['http' => ['timeout' => 2, 'protocol_version' => '1.0']]);
@@ -65,7 +65,7 @@ final class Server
         return $body === false ? null : json_decode($body, true);
     }
 
-    /** The end of its log, for when something went wrong. */
+    /** Returns the last lines of the server's log, for error reports. */
     public function log(): string
     {
         $lines = '';

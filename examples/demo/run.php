@@ -14,7 +14,7 @@ const REQUESTS_AFTER = 600;
 /** Seconds of load before and after the kill. */
 const BEFORE_KILL = 1.5;
 const AFTER_KILL = 4.0;
-/** Seconds: what a dead owner acknowledged longer before than this must be on the other hosts. */
+/** The replication lag allowed, in seconds: older acknowledged increments must survive the owner's death. */
 const LAG = 0.25;
 
 $module = $argv[1] ?? '';
@@ -74,7 +74,7 @@ function say(string $line = ''): void
     flush();
 }
 
-/** Notes whether something is as it must be. */
+/** Records the result of a check. */
 function check(bool $right, string $what): void
 {
     global $problems;
@@ -84,7 +84,7 @@ function check(bool $right, string $what): void
     }
 }
 
-/** Waits until all these servers are ready and see so many members; false after 15 s. */
+/** Waits until all these servers are ready and see the given number of members; false after 15 s. */
 function ready(array $servers, int $members): bool
 {
     $until = microtime(true) + 15;
@@ -156,7 +156,7 @@ foreach ($servers as $server) {
     $server->start();
 }
 if (!ready($servers, 3)) {
-    say('They do not find each other:');
+    say('The servers cannot form a cluster:');
     foreach ($servers as $server) {
         say("--- $server->name: " . json_encode($server->state(KEY)) . "\n" . $server->log());
     }
@@ -173,7 +173,7 @@ $first->run($servers, static fn(int $sent): bool => $sent >= REQUESTS, $watch);
 $values = agreed($servers);
 $count = count($first->answers);
 check($first->failed === 0 && $count === REQUESTS, "all $count requests were answered");
-check(gapless($first->answers, 0), 'they were told the numbers 1 to ' . $count . ', each exactly once');
+check(gapless($first->answers, 0), 'they received the numbers 1 to ' . $count . ', each exactly once');
 check(array_unique(array_values($values)) === [REQUESTS], 'the count is ' . json_encode($values));
 $local = $remote = $degraded = 0;
 foreach ($servers as $server) {
@@ -223,15 +223,15 @@ check(count(array_unique(array_values($values))) === 1, 'the two agree: ' . json
 $answered = REQUESTS + count($answers);
 $open = sum($servers, 'unresolved');
 $gone = sum($servers, 'lost');
-say("          $open of the calls that were on their way to $owner got a degraded answer and are still being asked after");
+say("          $open calls in flight to $owner got a degraded answer and are still unresolved");
 $difference = $answered - $total - $open - $gone;
 $young = count(array_filter($answers, static fn(array $a): bool => $a['at'] <= $killed + 0.05 && $a['at'] > $killed - LAG));
 check(
     $difference <= $young && -$difference <= $second->cut,
     match (true) {
-        $difference === 0 => "the total is exact: $answered answers = $total counted + $open being asked after + $gone given up",
+        $difference === 0 => "the total is exact: $answered answers = $total counted + $open unresolved + $gone given up",
         $difference > 0 => "$answered answers, the counter is $total: $difference of the last $young that $owner had "
-            . "acknowledged were not on another host yet, $open are being asked after",
+            . "acknowledged were not on another host yet, $open are unresolved",
         default => "$answered answers, the counter is $total: " . -$difference . " of the $second->cut open at $owner were counted",
     },
 );
@@ -240,7 +240,7 @@ say();
 say("3. $owner comes back.");
 $victim->start();
 check(ready($servers, 3), "$owner has joined, all three see each other");
-// Its old memory is gone for good, so now it is certain which of the open calls it had not counted.
+// The owner's old segment is gone, so the other hosts can now resolve the open calls.
 for ($until = microtime(true) + 12; sum($servers, 'unresolved') > 0 && microtime(true) < $until; usleep(50_000)) {
 }
 $late = $open - (sum($servers, 'lost') - $gone);
@@ -254,7 +254,7 @@ $third = new Load(KEY);
 $third->run($servers, static fn(int $sent): bool => $sent >= REQUESTS_AFTER, watch($servers, $third));
 $values = agreed($servers);
 check($third->failed === 0 && count($third->answers) === REQUESTS_AFTER, 'all ' . count($third->answers) . ' requests were answered');
-check(gapless($third->answers, $total), sprintf('they were told %d to %d, each exactly once', $total + 1, $total + REQUESTS_AFTER));
+check(gapless($third->answers, $total), sprintf('they received %d to %d, each exactly once', $total + 1, $total + REQUESTS_AFTER));
 check(array_unique(array_values($values)) === [$total + REQUESTS_AFTER], 'the count is ' . json_encode($values));
 
 say();

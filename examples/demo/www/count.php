@@ -1,11 +1,11 @@
 <?php
-// One host of the demo's cluster: counts a request, or says what it knows.
+// One host of the demo's cluster: counts a request, or reports its state.
 //   /count?key=K   {"value": the counter after this request, "degraded": bool}
 //   /state?key=K   {"value", "owner", "state", "members", "local", "remote", "degraded", "unresolved", "lost"}
 
 declare(strict_types=1);
 
-// The server ends by itself when nobody has asked for two minutes, whatever became of the demo.
+// After two minutes without a request the server exits, even if the demo has crashed.
 if (function_exists('pcntl_alarm')) {
     pcntl_alarm(120);
 }
