@@ -15,7 +15,7 @@ WORKDIR /src/ext
 RUN phpize && ./configure --with-rust=$CARGO_HOME/bin && make && make install
 
 FROM php:${PHP}-fpm-${OS}
-# What Rust needs to unwind, which Alpine does not have by itself.
+# Rust needs libgcc to unwind, and Alpine does not include it.
 RUN if command -v apk; then apk add --no-cache libgcc; fi
 COPY --from=build /usr/local/lib/php/extensions /usr/local/lib/php/extensions
 RUN docker-php-ext-enable ephpm_kv

@@ -1,10 +1,10 @@
 # make           build modules/ephpm_kv.so
-# make demo      three web servers as one cluster, and one of them killed, before your eyes
-# make test      every test: units, phpt, real processes; ends with "N passed, N failed"
-# make check     what a change needs first, in two minutes: lint, units, phpt
-# Each of these sets up what it needs by itself (Debian 12 with Rust, as root for missing packages).
+# make demo      run three web servers as one cluster and kill one of them
+# make test      run all tests (unit, phpt, real processes); ends with "N passed, N failed"
+# make check     run lint, unit tests and phpt, in two minutes
+# Each target installs what it needs (Debian 12 with Rust; missing packages need root).
 
-# Where Rust's installer puts cargo. A PATH that has it stays as it is: after a change PHP's headers are read anew.
+# Adds rustup's folder only if cargo is missing: a changed PATH makes the build parse PHP's headers again.
 ifeq ($(shell command -v cargo),)
 export PATH := $(PATH):$(HOME)/.cargo/bin
 endif
@@ -47,14 +47,14 @@ test: setup-test $(MODULE)
 check: setup-test lint $(MODULE)
 	@scripts/test.sh check
 
-# The module that tests of real processes load, with faults to plant: target/testing-modules/ephpm_kv.so.
+# Builds the module with fault injection for the tests of real processes: target/testing-modules/ephpm_kv.so.
 test-module: setup-test
 	@scripts/test.sh module
 
 phpt: $(MODULE)
 	@scripts/phpt.sh
 
-# The PHP library for frameworks, against their own code, and the polyfill.
+# Tests the PHP library against the frameworks' own code, and tests the polyfill.
 library: setup-test $(MODULE)
 	@scripts/library.sh
 
@@ -67,14 +67,14 @@ test-php: setup-test $(MODULE)
 php84 php85 zts: setup-test $(MODULE)
 	@scripts/other-php.sh $(@:php%=%)
 
-# Hosts in network namespaces, a mixed load and faults drawn from a seed (as root; report and timeline in target/chaos/),
-# faults planted on purpose that must be found, and then the fault tests, longer and with a new seed each round.
+# Runs hosts in network namespaces under mixed load and seeded faults (needs root; reports go to target/chaos/).
+# Checks that the checker finds injected faults. Then runs the fault tests for longer, with a new seed each round.
 # EPHPM_KV_SEED repeats a run; EPHPM_KV_CHAOS_ROUNDS (3), EPHPM_KV_CHAOS_SECONDS (60), EPHPM_KV_CHAOS_HOSTS (3 or 5).
 chaos: setup-test
 	@scripts/test.sh chaos
 
 # Many nodes in one process on a simulated network: EPHPM_KV_SIM_SEEDS seeds (2,000), from EPHPM_KV_SIM_FIRST (1) on.
-# EPHPM_KV_SEED=N runs one and tells what happened.
+# EPHPM_KV_SEED=N runs one seed and prints its events.
 simulation: setup-test
 	@EPHPM_KV_SIM_SEEDS=$${EPHPM_KV_SIM_SEEDS:-2000} scripts/test.sh simulation
 
@@ -82,7 +82,7 @@ simulation: setup-test
 fuzz: setup
 	@scripts/fuzz.sh
 
-# Races and wrong accesses: sanitizers over store, segment and wire, valgrind over tests/phpt/. Half an hour.
+# Finds races and invalid accesses in half an hour: sanitizers on store, segment and wire, valgrind on tests/phpt/.
 sanitize: $(MODULE)
 	@scripts/setup.sh bench
 	@scripts/sanitize.sh
@@ -106,9 +106,9 @@ lint: setup
 
 install: $(MODULE)
 	install -D -m 0644 $(MODULE) "$(DESTDIR)$$($(PHP_CONFIG) --extension-dir)/ephpm_kv.so"
-	@echo 'Now load it in each PHP that is to count, with extension=ephpm_kv.so: docs/INSTALL.md says where.'
+	@echo 'Add extension=ephpm_kv.so to each PHP that needs the module: see docs/INSTALL.md.'
 
-# What phpize and PIE build from: the last commit, the same bytes each time. PIE wants this name.
+# Builds a reproducible source archive of the last commit for phpize and PIE. PIE requires this file name.
 dist: VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 dist:
 	@rm -rf target/dist
@@ -119,7 +119,7 @@ dist:
 deb: $(MODULE)
 	@scripts/deb.sh
 
-# Every command of docs/INSTALL.md on a machine without this repository, and hosts that are upgraded under load. As root.
+# Runs every command of docs/INSTALL.md on a clean machine, then a rolling upgrade under load. Needs root.
 # Not part of `make test`: a build from the source archive alone takes longer than two minutes.
 packages: deb dist
 	@scripts/packages.sh

@@ -1,4 +1,4 @@
-# Part of the Makefile that phpize's ./configure writes: the module, built for the PHP that ./configure was told of.
+# ./configure appends this to its Makefile. It builds the module for the configured PHP.
 
 root = $(srcdir)/..
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs a test as on a machine of its own: no other test sees its ports and processes, and what it leaves ends with it.
-# Without root it runs as it is.
+# Runs a test in its own network and PID namespaces. Its leftover processes exit with it.
+# Without root, the test runs without namespaces.
 [ "$(id -u)" = 0 ] || exec "$@"
-# The shell stays, as the first process: it takes leave of those that have lost their parent.
+# The shell stays as PID 1 and reaps orphans.
 exec unshare --net --pid --fork --mount-proc --kill-child sh -c 'ip link set lo up && "$@"; exit $?' sh "$@"

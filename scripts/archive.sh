@@ -1,5 +1,5 @@
-# Sourced by scripts that need packages of Debian's main archive which this machine does not install. Nothing of the
-# machine's own configuration is changed.
+# Sourced by scripts that download packages from Debian's main archive without installing them.
+# The machine's apt configuration stays unchanged.
 
 archive() { # prints where this machine gets Debian's packages from, and its release
     local targets

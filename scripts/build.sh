@@ -5,19 +5,19 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 path=$1
 shift
-# The settings of cargo may name another folder.
+# Overrides any target folder in cargo's configuration.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 target=$CARGO_TARGET_DIR
 if [[ ! -d $target && -d target/release ]]; then
-    # Only what has read the headers of the other PHP is compiled again.
+    # Reuses the main build: only crates that depend on PHP's headers compile again.
     mkdir -p "$target/release/deps"
     cp -a target/release/{.fingerprint,build} "$target/release"
     cp -a target/release/deps/lib* "$target/release/deps"
 fi
-# It replaces what .cargo/config.toml says.
+# RUSTFLAGS overrides the flags in .cargo/config.toml.
 [[ -z ${RUSTFLAGS+set} ]] || export RUSTFLAGS+=' -C embed-bitcode=yes'
 cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto=thin
 mkdir -p "$(dirname "$path")"
-# Renamed, not overwritten: a PHP process may have the old one mapped.
+# Replaces the file by a rename, because a PHP process may have the old one mapped.
 cp "$target/release/libephpm_kv.so" "$path.new"
 mv -f "$path.new" "$path"

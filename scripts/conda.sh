@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Installs programs from conda-forge, which has what Debian does not, into a folder of their own below target/.
+# Installs programs that Debian lacks from conda-forge, into a folder below target/.
 # Usage: conda.sh FOLDER PACKAGE...    Does nothing when they are there.
 #   target/conda/client          the program that installs them
 set -euo pipefail
 cd "$(dirname "$0")/.."
 folder=$PWD/$1
 shift
-# Programs know the folder that they were installed in: a copy of it is none.
+# The programs embed their install path, so a copied folder needs a new install.
 [[ -f $folder/installed && $(<"$folder/installed") == "$folder: $*" ]] && exit
 client=target/conda/client
 [[ -x $client/bin/python ]] || python3 -m venv "$client"

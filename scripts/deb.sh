@@ -9,7 +9,7 @@ version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 time=$(git log -1 --format=%ct)
 grep -qF "## [$version]" CHANGELOG.md || version+=$(date -ud "@$time" +~%Y%m%d%H%M%S)
 
-licenses() { # that of the module, and those of the libraries in it, which ask for it
+licenses() { # prints the licenses of the module and of the libraries that it contains
     cat LICENSE
     printf '\nThe module contains these Rust libraries. Apache-2.0 is /usr/share/common-licenses/Apache-2.0.\n'
     cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' | sed '/^ephpm_kv /d; s/ (\*)$//' |

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Fuzzes every decoder, two at a time, for EPHPM_KV_FUZZ_SECONDS (600) each, with the address sanitizer.
-# What is found lies in tests/fuzz/artifacts/, new inputs in tests/fuzz/target/corpus/.
+# Writes failing inputs to tests/fuzz/artifacts/ and new inputs to tests/fuzz/target/corpus/.
 set -euo pipefail
 cd "$(dirname "$0")/../tests/fuzz"
 command -v cargo-fuzz >/dev/null || cargo install cargo-fuzz --locked
-# The sanitizer's switches are still unstable; the compiler is not.
+# Allows the unstable sanitizer flags on a stable compiler.
 export RUSTC_BOOTSTRAP=1 seconds=${EPHPM_KV_FUZZ_SECONDS:-600}
 
 fuzz() {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Formatting, clippy without a warning, and the syntax of every script.
+# Checks formatting, clippy's lints and the syntax of every script.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo fmt --check

@@ -1,37 +1,37 @@
-# Sourced. Machines for tests: each begins as a Debian 12 with PHP and has files and processes of its own, but the network
-# of this one. They end with the script. As root.
-#   target/packages/base         what they begin with; the first run makes it
-#   target/packages/NAME         what has changed on one, for a look after a failure
+# Sourced. Provides test machines: each is a Debian 12 with PHP, with its own mount and PID namespaces.
+# They share the host's network and stop when the script exits. Needs root.
+#   target/packages/base         the base image; the first run creates it
+#   target/packages/NAME         the changed files of one machine, for debugging
 base=$PWD/target/packages
 declare -A machines
 
 if [[ ! -d $base/base ]]; then
-    ((EUID == 0)) || { echo 'machines: a Debian of its own needs root' >&2; exit 1; }
+    ((EUID == 0)) || { echo 'machines: creating the base image needs root' >&2; exit 1; }
     rm -rf "$base"
     mkdir -p "$base"
     read -r address release < <(archive)
-    echo "Making a Debian with PHP; the log is $base/log" >&2
+    echo "Creating the base image; the log is $base/log" >&2
     debootstrap --variant=minbase --include=php8.2-cli,php8.2-fpm "$release" "$base/new" "$address" >"$base/log" 2>&1 || {
         tail -n 20 "$base/log" >&2
         exit 1
     }
     echo 'APT::Get::Assume-Yes "true";' >"$base/new/etc/apt/apt.conf.d/yes"
-    # As on a machine that has been booted: packages restart its services.
+    # Simulates a booted machine, so that packages restart their services.
     printf '#!/bin/sh\necho N 2\n' >"$base/new/sbin/runlevel"
     printf '#!/bin/sh\n' >"$base/new/usr/sbin/policy-rc.d"
     chmod +x "$base/new/sbin/runlevel" "$base/new/usr/sbin/policy-rc.d"
-    # Last, so that one that was cut off is begun again.
+    # This step comes last, so that an interrupted run starts again.
     mv "$base/new" "$base/base"
 fi
 
-end_machines() { # and whatever else this script has started
+end_machines() { # kills the machines and this script's other background jobs
     # shellcheck disable=SC2046
     kill -KILL $(jobs -p)
     wait 2>/dev/null
 }
 trap end_machines EXIT
 
-on() { # on NAME COMMAND...: in that machine's /root
+on() { # on NAME COMMAND...: runs the command in that machine's /root
     local root=$base/$1/root spaces=/proc/${machines[$1]}/ns
     shift
     nsenter --mount="$spaces/mnt" --pid="$spaces/pid_for_children" chroot "$root" env --chdir=/root "$@"
@@ -45,7 +45,7 @@ soon() { # soon COMMAND...: repeats it until it succeeds, for a minute
     done
 }
 
-machine() { # machine NAME FILE...: starts one, with these files in /root, Rust with the crates that are here, and PHP 8.5 if it is
+machine() { # machine NAME FILE...: starts a machine with these files in /root, the host's Rust and crates, and any PHP 8.5
     local name=$1 files=$base/$1/changes/root
     shift
     rm -rf "${base:?}/$name"

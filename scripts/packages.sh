@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs, tries and removes the module as docs/INSTALL.md says, command by command, in machines that have never seen this
+# Installs, tests and removes the module with the commands of docs/INSTALL.md, on machines without this
 # repository; then upgrades the hosts of a cluster under load. Ends with "N passed, N failed". As root.
 set -uo pipefail
 cd "$(dirname "$0")/.."
@@ -32,25 +32,25 @@ check() { # check NAME COMMAND...: passes when it succeeds
     fi
 }
 
-as_documented() { # as_documented NAME HEADING NUMBER: what docs/INSTALL.md says there
+as_documented() { # as_documented NAME HEADING NUMBER: runs that block of docs/INSTALL.md
     local commands
     commands=$(code docs/INSTALL.md "## $2" sh "$3")
     [[ -n $commands ]] && on "$1" sh -ec "$commands"
 }
-files() { # all but what apt notes and what runs
+files() { # lists all files except apt's state and runtime files
     on "$1" find / -xdev -regex '/\(root\|run\|tmp\|var/cache\|var/lib/apt\|var/log\)' -prune -o -print | sort
 }
 nothing_is_left() {
     diff "$base/$1/files" <(files "$1")
 }
-counts() { # the README's first lines do what it says, in the command line's PHP; php-fpm has the module as well
+counts() { # checks the README's first snippet in the CLI, and that php-fpm loads the module
     local said
     said=$({ echo "<?php \$ip = '192.0.2.1';" && code README.md '# ephpm_kv' php 1; } | on "$1" php)
     echo "$said"
     [[ $said == '1 (on all hosts)' ]] && on "$1" php --ri ephpm_kv && on "$1" php-fpm8.2 -m | grep -x ephpm_kv
 }
 
-check 'lintian has nothing to say' lintian --allow-root --fail-on error,warning "$package"
+check 'lintian reports no warning' lintian --allow-root --fail-on error,warning "$package"
 
 machine debian "$package"
 files debian >"$base/debian/files"
@@ -83,7 +83,7 @@ check 'by hand: it counts' counts file
 check 'by hand: removed' as_documented file 'Loading the module' 2
 check 'by hand: nothing is left' nothing_is_left file
 
-# Three hosts of a cluster with a load balancer, which each in turn leaves to be upgraded.
+# Rolling upgrade: each of three hosts leaves the load balancer, upgrades and returns.
 declare -A web node loads
 free_port() {
     php -n -r 'require "tests/phpt/cluster.inc"; echo free_port();'
@@ -107,15 +107,15 @@ start_host() { # start_host NAME: php-fpm on a port, with the package and the se
 answer() { # answer HOST SCRIPT
     SCRIPT_FILENAME=/srv/$2.php REQUEST_METHOD=GET cgi-fcgi -bind -connect "127.0.0.1:${web[$1]}" | tail -n 1
 }
-ready() { # every host is, and sees three members
+ready() { # succeeds if every host is ready and sees three members
     local host all=
-    # All are asked each time: only a request starts a node.
+    # Queries every host each time, because only a request starts a node.
     for host in "${!web[@]}"; do
         all+=$(answer "$host" info)
     done
     (($(grep -o '"state":"ready"' <<<"$all" | wc -l) == 3 && $(grep -o '"live":true' <<<"$all" | wc -l) == 9))
 }
-serve() { # serve HOST: one request after the other, until it leaves the load balancer
+serve() { # serve HOST: sends sequential requests until the host leaves the load balancer
     touch "$base/$1/serves"
     while [[ -e $base/$1/serves ]]; do
         echo "$(answer "$1" count)"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds the module for PHP 8.4, which comes from packages of Debian 13: the first run unpacks them below target/php-8.4/.
 # As root.
-#   target/php-8.4/root          what they contain
-#   target/php-8.4/enter         runs a command in it, with this folder, /proc and /dev where they are
+#   target/php-8.4/root          the unpacked packages
+#   target/php-8.4/enter         runs a command in that root, with the repository, /proc and /dev mounted
 #   target/php-8.4/modules       the module
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
@@ -11,10 +11,10 @@ scripts/setup.sh build
 base=$PWD/target/php-8.4
 root=$base/root
 
-unpack() { # unpack FOLDER: the packages' files. Nothing is installed, so no script of theirs runs.
+unpack() { # unpack FOLDER: extracts the packages without running their install scripts
     local packages=$base/packages
     archive_apt "$packages" deb trixie || return
-    # As on a machine that has nothing yet.
+    # An empty status file makes apt download every dependency.
     : >"$packages/status"
     apt+=(-o "Dir::State::status=$packages/status" -o "Dir::Cache::archives=$packages/archives" -o APT::Get::Download-Only=true)
     mkdir -p "$packages/archives/partial" "$1"
@@ -25,15 +25,15 @@ unpack() { # unpack FOLDER: the packages' files. Nothing is installed, so no scr
 }
 
 if [[ ! -d $root ]]; then
-    # 75: it cannot be had here.
-    ((EUID == 0)) || { echo 'php-84: changing to another root needs root' >&2; exit 75; }
+    # Status 75 means that this PHP is unavailable.
+    ((EUID == 0)) || { echo 'php-84: chroot needs root' >&2; exit 75; }
     rm -rf "$base/new"
     unpack "$base/new" >&2 || exit 75
-    # Last, so that one that was cut off is begun again.
+    # This step comes last, so that an interrupted run starts again.
     mv "$base/new" "$root"
 fi
 
-wrapper() { # wrapper NAME: a script of these lines; left alone when it is there, since cargo looks at its time
+wrapper() { # wrapper NAME: writes stdin as a script, but only if it differs, because cargo checks the mtime
     local lines
     lines=$(printf '#!/bin/sh\n%s' "$(cat)")
     [[ -x $base/$1 && $(<"$base/$1") == "$lines" ]] && return
@@ -42,7 +42,7 @@ wrapper() { # wrapper NAME: a script of these lines; left alone when it is there
 }
 
 mkdir -p "$root$PWD"
-# In a mount namespace of the command's own: nothing is left mounted.
+# The command gets its own mount namespace, so it leaves no mounts behind.
 wrapper enter <<END
 exec unshare --mount sh -ec '
     mount --bind "\$2" "\$1\$2"

@@ -6,7 +6,7 @@ set -euo pipefail
 cd -P "$(dirname "$0")/.."
 scripts/setup.sh conda
 base=$PWD/target/php-8.5
-# 75: it cannot be had here.
+# Status 75 means that this PHP is unavailable.
 scripts/conda.sh target/php-8.5/php 'php 8.5.*' || exit 75
 export PHP=$base/php/bin/php PHP_CONFIG=$base/php/bin/php-config CARGO_TARGET_DIR=$base/cargo
 scripts/build.sh "$base/modules/ephpm_kv.so"

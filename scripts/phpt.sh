@@ -1,12 +1,12 @@
 #!/bin/sh
 # Runs tests/phpt/ (or the tests given as arguments) against the module with PHP's own run-tests.php.
-# Builds nothing. Fails unless at least one test passed and every other one did too: run-tests.php itself is content
+# Builds nothing. Fails unless at least one test passed and every other one did too: run-tests.php itself succeeds
 # when it finds nothing to run or skips everything.
 #   PHP, PHP_CONFIG   the PHP to test (default: php, php-config)
 #   PHPT_MODULES      the folder of its ephpm_kv.so (default: modules)
 #   PHPT_ALLOW_SKIP   1: a skipped test is no failure
 #   PHPT_JOBS         tests at a time (default 2)
-#   PHPT_VALGRIND     1: under valgrind, which takes the patterns that PCRE compiles for errors, so it compiles none
+#   PHPT_VALGRIND     1: run under valgrind, without PCRE's JIT, which causes false reports
 set -u
 cd -P "$(dirname "$0")/.." || exit 1
 
@@ -24,7 +24,7 @@ done
 [ -n "$runner" ] || { echo "phpt: run-tests.php not found beside $config's build files" >&2; exit 1; }
 
 [ $# -gt 0 ] || set -- tests/phpt
-# run-tests.php writes beside the tests: it gets its own, so that several PHPs can be tested at the same time.
+# run-tests.php writes beside the tests. Each run uses a copy, so that several PHPs can run at the same time.
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM

@@ -16,13 +16,13 @@ fi
 rm -rf "$dir"
 mkdir -p "$dir/source" "$dir/target/release/deps"
 git archive "$commit" | tar -x -C "$dir/source"
-# A target folder of its own, because both versions give their library the same name.
+# Uses a separate target folder, because both versions give their library the same name.
 today=${CARGO_TARGET_DIR:-target}/release
 if [[ -d $today/deps ]]; then
     cp -a "$today"/{.fingerprint,build} "$dir/target/release"
     find "$today/deps" -name 'lib*' ! -name 'libephpm_kv*' -exec cp -a -t "$dir/target/release/deps" {} +
 fi
-# With today's flags and profile, the compiled dependencies fit. The test needs no optimised module.
+# The current flags and profile let cargo reuse the dependencies. The test needs no optimised module.
 CARGO_TARGET_DIR=$dir/target cargo rustc --manifest-path "$dir/source/Cargo.toml" --release --lib --crate-type cdylib --locked \
     --config 'profile.release.lto="off"' --config profile.release.package.ephpm_kv.opt-level=0
 mv "$dir/target/release/libephpm_kv.so" "$dir/ephpm_kv.so"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Refuses what cannot work here, then installs the Debian packages that a target needs and this machine lacks.
+# Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
 # Usage: setup.sh build|conda|test|bench|zts|deb|packages
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
@@ -11,12 +11,12 @@ refuse() { # refuse LINE...
 }
 has() { command -v "$1"; }
 as_root() {
-    ((EUID == 0)) || refuse 'PHP and what it takes to build for it are missing. Please run this as root, once.'
+    ((EUID == 0)) || refuse 'PHP and its build tools are missing. Please run this as root, once.'
     "$@"
 }
 apt=(-qq -o Acquire::Retries=3 -o DPkg::Lock::Timeout=300)
 
-# PHP's own build and its settings on the command line take such a path apart.
+# PHP's build and its -d options split a path at special characters.
 [[ $(pwd -P) != *[^[:alnum:]/._+@,%-]* ]] || refuse "ephpm_kv cannot be built in $(pwd -P)" \
     'Please move it to a folder whose whole path has only letters, digits and . _ - + @ , %'
 
@@ -31,7 +31,7 @@ if has php >/dev/null; then
     ! has php-config >/dev/null || [[ $(php-config --version) == "$version".* ]] ||
         refuse "$(command -v php) is PHP $version, but $(command -v php-config) is of $(php-config --version)"
 else
-    # That of Debian's own package.
+    # Uses the version of Debian's default PHP.
     has apt-get >/dev/null || refuse 'Missing: PHP 8.2 or newer, with its command line and phpize'
     as_root apt-get update "${apt[@]}" >&2
     version=$(apt-cache policy php-cli | sed -nE 's/^ *[^ ]+ ([0-9]+:)?([0-9]+\.[0-9]+)\+.*/\2/p' | head -n 1)
@@ -92,7 +92,7 @@ test)
     want php-illuminate-config has_file /usr/share/php/Illuminate/Config/autoload.php
     want php-illuminate-http has_file /usr/share/php/Illuminate/Http/autoload.php
     want php-illuminate-container has_file /usr/share/php/Illuminate/Container/autoload.php
-    # Its stubs are read as PHPStan reads them.
+    # The tests parse the stub file with PHPStan's parsers.
     want php-phpstan-phpdoc-parser has_file /usr/share/php/PHPStan/PhpDocParser/autoload.php
     want php-parser has_file /usr/share/php/PhpParser/autoload.php
     ;;
@@ -117,7 +117,7 @@ packages)
     want debootstrap has debootstrap
     want util-linux has nsenter
     want lintian has lintian
-    # Speaks to php-fpm.
+    # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
 *) refuse "usage: $0 build|conda|test|bench|zts|deb|packages" ;;
@@ -128,7 +128,7 @@ if ((${#need[@]})); then
     has apt-get >/dev/null || refuse 'Not a Debian system: please install what these packages contain and try again.'
     ((EUID == 0)) || refuse "Please run as root, once: apt-get install --no-install-recommends ${need[*]}"
     export DEBIAN_FRONTEND=noninteractive
-    # redis-server, php-fpm and apache2 would start theirs; tests and benchmark start their own.
+    # Keeps redis-server, php-fpm and apache2 from starting services; tests and benchmarks start their own.
     policy=/usr/sbin/policy-rc.d
     if [[ ! -e $policy ]]; then
         trap 'rm -f "$policy"' EXIT

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs tests and ends with one line "N passed, N failed". Usage: test.sh all|check|module|simulation|chaos|soak
-# Fails when a test failed, when something did not even run, or when nothing was tested.
-#   target/testing-modules/ephpm_kv.so   what the Rust tests load: the module with its checks, and with faults to plant
+# Fails if a test fails, a suite cannot start or no test runs.
+#   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
 #   target/released/ephpm_kv.so          the released module, for a cluster of two versions
-#   target/tests/NAME.log                what ran beside the Rust tests has printed
+#   target/tests/NAME.log                the output of a background suite
 set -uo pipefail
 cd -P "$(dirname "$0")/.."
-# The settings of cargo may name another folder.
+# Overrides any target folder in cargo's configuration.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 logs=target/tests
 work=$(mktemp -d)
@@ -15,7 +15,7 @@ trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 
 # Dependencies are compiled once, for the module and for the tests.
 options=(--config .config/cargo-tests.toml --release --locked --features testing)
-nextest() { # the one that is installed, or else conda-forge's
+nextest() { # runs the installed nextest, or else conda-forge's
     if cargo nextest --version >/dev/null 2>&1; then
         cargo nextest "$@"
     else
@@ -23,12 +23,12 @@ nextest() { # the one that is installed, or else conda-forge's
     fi
 }
 
-build() { # everything that Rust tests need
+build() { # builds the Rust tests and their module
     cargo test "${options[@]}" --lib --tests --no-run || exit
     mkdir -p target/testing-modules
     cp "$CARGO_TARGET_DIR/release/deps/libephpm_kv.so" target/testing-modules/new
     mv -f target/testing-modules/{new,ephpm_kv.so}
-    # Scripts of other users load it, too, who may not reach this folder.
+    # Some tests load the module as another user, which may lack access to the repository.
     chmod 755 "$work"
     cp target/testing-modules/ephpm_kv.so "$work"
     export EPHPM_KV_TEST_MODULE=$work/ephpm_kv.so
@@ -41,7 +41,7 @@ rust() { # rust NAME NEXTEST-OPTION...
     add_log "$name" "${PIPESTATUS[0]}" "$work/log"
 }
 
-beside() { # beside NAME COMMAND...: starts it; `finish NAME` waits for it and counts its tests
+beside() { # beside NAME COMMAND...: starts a background suite; `finish NAME` waits for it and counts its tests
     mkdir -p "$logs"
     "${@:2}" >"$logs/$1.log" 2>&1 &
     running[$1]=$!
@@ -51,7 +51,7 @@ finish() {
     wait "${running[$1]}"
     local status=$?
     if ((status == 75)); then
-        echo "$1: this PHP cannot be had here, so nothing was tested with it" >&2
+        echo "$1: skipped because this PHP is unavailable" >&2
         return
     fi
     echo "== $1"
@@ -68,12 +68,12 @@ all)
     75) without=(-E 'not (binary(cluster) & test(/^released::/))') ;;
     *) exit 1 ;;
     esac
-    # With other PHPs. They are built with what the tests leave of the processors.
+    # Builds the modules for the other PHPs at low priority while the tests run.
     others=(84 85 zts)
     beside modules nice -n 19 sh -c 'for name; do scripts/php-$name.sh; done' sh "${others[@]}"
     own=()
     if ((EUID == 0)) && scripts/alone.sh true 2>/dev/null; then
-        # A network and processes of its own for each test, so that many wait at the same time.
+        # Each test gets its own network and PID namespaces, so that tests run in parallel.
         export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"
         own=(--profile alone)
     fi
@@ -102,7 +102,7 @@ module)
     exit
     ;;
 simulation)
-    # Without the time limits of nextest.
+    # Uses cargo test to avoid nextest's time limits.
     cargo test "${options[@]}" --lib node::simulation::whatever -- --nocapture
     exit
     ;;

@@ -18,7 +18,7 @@ drive() { # drive OPTION... CYCLES THREADS REQUESTS WORK CHECK: the driver with 
 count() { # count OPTION... CYCLES THREADS REQUESTS
     drive "$@" "$tests/count.php" "$tests/total.php"
 }
-silent() { # silent NAME COMMAND...: passes when it succeeds without a word; a debug PHP reports leaks
+silent() { # silent NAME COMMAND...: passes if the command succeeds and prints nothing; a debug PHP prints leaks
     local name=$1 status
     shift
     "$@" >"$out" 2>&1
@@ -57,7 +57,7 @@ two_hosts() {
     local second=$?
     wait "$first" && ((second == 0))
 }
-complains_once() { # a value that is not allowed is warned about when PHP starts, and not for each thread
+complains_once() { # PHP warns about an invalid value once at startup, not once per thread
     local complaints
     complaints=$(drive -d ephpm_kv.secret=, 1 8 2 "$tests/count.php" "$tests/total.php" 2>&1 |
         grep -c 'the value is not allowed')
@@ -77,7 +77,7 @@ silent 'PHP started five times in one process' count 5 16 10
 silent 'PHP started five times in one process, in a cluster of one' of_one count 5 16 10
 silent 'every function in 8 threads' drive 1 8 20 "$tests/every.php" "$tests/every.php"
 silent 'every function in 8 threads, in a cluster of one' of_one drive 1 8 20 "$tests/every.php" "$tests/every.php"
-silent 'one complaint about a bad value' complains_once
+silent 'one warning about an invalid value' complains_once
 
 export PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config PHPT_MODULES=$root/modules
 run_suite phpt "$out" scripts/phpt.sh "$@"
