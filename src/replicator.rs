@@ -307,12 +307,8 @@ impl Replicator {
 
     fn owns(&self, slot: u16) -> bool {
         let table = self.peers.table();
-        match table.owner(slot) {
-            // Only this node freezes slots of this table, and only its own.
-            Owner::Frozen => true,
-            Owner::Member(index) => Some(index) == table.self_index(),
-            Owner::Nobody => false,
-        }
+        // Only this node freezes slots of this table, and only its own.
+        table.owns(slot) || table.owner(slot) == Owner::Frozen
     }
 
     /// A batch from `peer`.

@@ -58,7 +58,7 @@ impl Ownership {
     }
 
     fn owned_by_term(&self) -> BTreeMap<u64, Vec<u16>> {
-        self.by_term((0..SLOTS as u16).filter(|slot| self.is_mine(*slot)))
+        self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot)))
     }
 
     fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<u64, Vec<u16>> {
@@ -74,7 +74,7 @@ impl Ownership {
             return;
         }
         let mut inner = self.inner.lock();
-        inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.is_mine(*slot)));
+        inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.peers.table().owns(*slot)));
         inner.stale = true;
     }
 
@@ -134,7 +134,7 @@ impl Ownership {
     async fn make_sure(self: &Arc<Self>, view: &View) -> bool {
         let by_term = {
             let mut inner = self.inner.lock();
-            inner.provisional.retain(|slot| self.is_mine(*slot));
+            inner.provisional.retain(|slot| self.peers.table().owns(*slot));
             self.by_term(inner.provisional.iter().copied())
         };
         if !view.quorum && !by_term.is_empty() {
@@ -185,7 +185,7 @@ impl Ownership {
             let outranked = self.peers.outranked_slots();
             for slot in (0..SLOTS as u16).filter(|slot| !Self::is_for_me(&inner, *slot)) {
                 let Some(wanted) = Self::wanted(&inner, slot) else { continue };
-                if self.is_mine(slot) {
+                if self.peers.table().owns(slot) {
                     by_node.entry((wanted.to_string(), table.term(slot))).or_default().push(slot);
                 } else if (!self.has_owner(slot) || outranked.contains(&slot)) && !silent.contains(wanted) {
                     silent.insert(wanted.to_string());
@@ -236,7 +236,7 @@ impl Ownership {
         if takes_over {
             self.peers.has_taken_over(&peer.node_id);
         }
-        if contested.iter().any(|slot| self.is_mine(*slot)) {
+        if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
             // It may not know of us.
             self.tell_back(&peer.node_id);
         }

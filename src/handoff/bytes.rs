@@ -141,7 +141,7 @@ impl Ownership {
         let mut missing = Missing::new();
         loop {
             let all_answered;
-            (missing, all_answered) = self.fetch_bytes(&|slot| self.is_mine(slot), missing).await;
+            (missing, all_answered) = self.fetch_bytes(&|slot| self.peers.table().owns(slot), missing).await;
             let patience = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
             let (gone, left): (Missing, Missing) =
                 missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= patience);
@@ -165,7 +165,7 @@ impl Ownership {
         let (mut older, mut deleted) = (0, 0);
         for (key, Lacking { held, older: copy, .. }) in missing {
             let slot = placement::slot(key.as_key().name);
-            if self.is_mine(slot) && self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
+            if self.peers.table().owns(slot) && self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
                 *(if copy.is_some() { &mut older } else { &mut deleted }) += 1;
             }
         }

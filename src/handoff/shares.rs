@@ -175,11 +175,7 @@ impl Homeward {
 
     /// An owner that can be reached, or this host itself.
     fn has_route(&self, key: &KeyBuf) -> bool {
-        let table = self.peers.table();
-        match table.owner(placement::slot(key.as_key().name)) {
-            Owner::Member(index) if Some(index) == table.self_index() => true,
-            _ => self.reachable_owner(key).is_some(),
-        }
+        self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
     }
 
     async fn send(self: Arc<Self>, owner: &str, way: Way, copies: Vec<Copy>) {
@@ -263,7 +259,7 @@ impl Homeward {
     fn answer_each(&self, copies: Vec<Copy>, answer: impl Fn(&Copy, u64) -> Homecoming) -> Response {
         let table = self.peers.table();
         let answer = |copy: &Copy| match table.ownership(placement::slot(copy.key.as_key().name)) {
-            (Owner::Member(index), term) if Some(index) == table.self_index() => answer(copy, term),
+            (owner, term) if table.is_self(owner) => answer(copy, term),
             _ => Homecoming::NotOwner,
         };
         Response::Shares(copies.iter().map(answer).collect())
@@ -272,17 +268,15 @@ impl Homeward {
     /// Ends every window of `namespace` in the slots this host owns. `false`: some are changing hands.
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
-        let own = |slot: u16| {
-            let (owner, term) = table.ownership(slot);
-            matches!(owner, Owner::Member(index) if Some(index) == table.self_index()).then_some(term)
-        };
+
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let in_it = |key: Key<'_>| key.namespace == namespace && own(placement::slot(key.name)).is_some();
+            let in_it =
+                |key: Key<'_>| key.namespace == namespace && table.own_term(placement::slot(key.name)).is_some();
             let (copies, next) = self.store.scan(from, SCAN_BYTES, &in_it);
             for copy in copies {
                 let key = copy.key.as_key();
-                if let Some(term) = own(placement::slot(key.name)) {
+                if let Some(term) = table.own_term(placement::slot(key.name)) {
                     let _ = self.store.del(key, Standing::Owner { term });
                 }
             }

@@ -191,11 +191,6 @@ impl Ownership {
         inner.placement.as_ref()?.owner_id(slot)
     }
 
-    pub(super) fn is_mine(&self, slot: u16) -> bool {
-        let table = self.peers.table();
-        matches!(table.owner(slot), Owner::Member(index) if Some(index) == table.self_index())
-    }
-
     /// Whether this node has slots, some of which it may just be handing over.
     pub fn holds_any(&self) -> bool {
         (0..SLOTS as u16).any(|slot| self.holds(slot))
@@ -203,14 +198,14 @@ impl Ownership {
 
     /// Whether `slot` is this node's, or is just being handed over: only this node freezes slots of its table.
     pub(super) fn holds(&self, slot: u16) -> bool {
-        self.is_mine(slot) || self.peers.table().owner(slot) == Owner::Frozen
+        self.peers.table().owns(slot) || self.peers.table().owner(slot) == Owner::Frozen
     }
 
     /// What this node owns yet is changed no more from now on: it ends with its segment.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         let table = self.peers.table();
-        for slot in (0..SLOTS as u16).filter(|slot| self.is_mine(*slot)) {
+        for slot in (0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot)) {
             table.set_owner(slot, Owner::Frozen, table.term(slot));
         }
     }
@@ -348,7 +343,7 @@ impl Ownership {
     pub(super) fn has_owner(&self, slot: u16) -> bool {
         let table = self.peers.table();
         matches!(table.owner(slot), Owner::Member(index)
-            if Some(index) != table.self_index() && table.member(index).is_present())
+            if !table.owns(slot) && table.member(index).is_present())
     }
 
     /// The entries of slots taken over: this host's shares in them are home now, and everyone gets all of them. Unless this
@@ -367,14 +362,14 @@ impl Ownership {
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
         inner.contested.extend(self.peers.outranked_slots());
-        inner.contested.retain(|slot| self.is_mine(*slot));
+        inner.contested.retain(|slot| self.peers.table().owns(*slot));
         let mut slots = Vec::new();
         for slot in 0..SLOTS as u16 {
             if !Self::is_for_me(&inner, slot) {
                 continue;
             }
             match table.owner(slot) {
-                Owner::Member(index) if Some(index) == table.self_index() => {
+                owner if table.is_self(owner) => {
                     if inner.contested.contains(&slot) {
                         slots.push(slot);
                     }
@@ -500,7 +495,7 @@ impl Ownership {
         let owners: BTreeSet<u16> = slots
             .iter()
             .filter_map(|slot| match table.owner(*slot) {
-                Owner::Member(index) if Some(index) != table.self_index() => Some(index),
+                Owner::Member(index) if !table.owns(*slot) => Some(index),
                 _ => None,
             })
             .collect();
@@ -523,7 +518,7 @@ impl Ownership {
         if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen) {
             return Response::NotOwner { owner: None, term };
         }
-        let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.is_mine(*slot)).collect();
+        let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
         {
             let inner = self.inner.lock();
             // By our view we should own one of them ourselves, and may be claiming it right now: two claims that cross

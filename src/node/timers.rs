@@ -18,7 +18,7 @@ use crate::cluster::{Phase, Snapshot, View, Voice};
 use crate::config::Config;
 use crate::peers::{NoAnswer, PeerEvent};
 use crate::placement;
-use crate::segment::table::{NodeState, Owner};
+use crate::segment::table::NodeState;
 use crate::wire::message::Request;
 
 /// Deadline of the ping that confirms or refutes a death.
@@ -181,7 +181,7 @@ fn rescan(node: &Node) {
     if !table.is_apart() {
         node.store.rescan_dirty();
     } else {
-        let mine = |slot| matches!(table.owner(slot), Owner::Member(index) if Some(index) == table.self_index());
+        let mine = |slot| table.owns(slot);
         node.store.rescan(&|key| !mine(placement::slot(key.name)));
     }
 }

@@ -25,7 +25,7 @@ use crate::dataplane::age::CHANGE_AGE_MAX;
 use crate::placement;
 use crate::quiet::Quiet;
 use crate::record::{Body, Copy, Key, KeyBuf};
-use crate::segment::table::{NodeState, Owner, SLOTS};
+use crate::segment::table::{NodeState, SLOTS};
 use crate::store::{Applied, Digests};
 use crate::wire::message::{Request, Response};
 
@@ -148,7 +148,7 @@ impl Replicator {
         let mut folded = 0;
         for (key, origins) in digests.shared() {
             let (owner, term) = table.ownership(placement::slot(key.as_key().name));
-            let mine = matches!(owner, Owner::Member(index) if Some(index) == table.self_index());
+            let mine = table.is_self(owner);
             if mine && (origins.is_empty() || origins.iter().any(|origin| gone.contains(origin))) {
                 folded += u32::from(self.store.fold(key.as_key(), term, &|origin| gone.contains(&origin)));
                 tokio::task::yield_now().await;
@@ -195,8 +195,7 @@ impl Replicator {
         if !table.lease_holds(self.store.clock().now_ms()) {
             return;
         }
-        let own = (0..SLOTS as u16)
-            .filter(|slot| matches!(table.owner(*slot), Owner::Member(index) if Some(index) == table.self_index()));
+        let own = (0..SLOTS as u16).filter(|slot| table.owns(*slot));
         let slots: Vec<(u16, u64)> = own.map(|slot| (slot, digests.of(slot))).collect();
         if slots.is_empty() {
             return;

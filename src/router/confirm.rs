@@ -63,11 +63,7 @@ impl Router {
 
     fn owns(&self, slot: u16, term: u64) -> bool {
         let table = self.peers.table();
-        match table.ownership(slot) {
-            (Owner::Member(index), now) => Some(index) == table.self_index() && now == term,
-            (Owner::Frozen, now) => now == term,
-            (Owner::Nobody, _) => false,
-        }
+        table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
     }
 }
 

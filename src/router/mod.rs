@@ -238,7 +238,7 @@ impl Router {
         let table = self.peers.table();
         match table.owner(slot) {
             Owner::Nobody | Owner::Frozen => Target::NobodyYet,
-            Owner::Member(index) if Some(index) == table.self_index() => Target::Here(table.term(slot)),
+            owner if table.is_self(owner) => Target::Here(table.term(slot)),
             Owner::Member(index) => {
                 if table.member(index).takes_calls() {
                     Target::Peer(index)

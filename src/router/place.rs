@@ -18,9 +18,7 @@ pub enum Place {
 pub fn place(table: &Table, slot: u16, now_ms: u64) -> Place {
     let (owner, term) = table.ownership(slot);
     match owner {
-        Owner::Member(index) if Some(index) == table.self_index() => {
-            Place::Here(Standing::Owner { term }, table.lease_holds(now_ms))
-        }
+        owner if table.is_self(owner) => Place::Here(Standing::Owner { term }, table.lease_holds(now_ms)),
         Owner::Member(index) => {
             if table.member(index).takes_calls() && !table.node_is_silent(now_ms) {
                 Place::Node
@@ -59,7 +57,7 @@ pub fn place_read(table: &Table, slot: u16, now_ms: u64) -> Look {
     let (lease, silent) = (table.lease_holds(now_ms), table.node_is_silent(now_ms));
     let local = table.is_complete() || silent;
     match table.owner(slot) {
-        Owner::Member(index) if Some(index) == table.self_index() => Look::Here { speaks: lease },
+        owner if table.is_self(owner) => Look::Here { speaks: lease },
         Owner::Member(index) if local => Look::Here { speaks: lease && table.member(index).takes_calls() },
         Owner::Member(_) => Look::Node,
         Owner::Nobody | Owner::Frozen if local || table.state() != NodeState::Ready => Look::Here { speaks: lease },
@@ -71,14 +69,13 @@ pub fn place_read(table: &Table, slot: u16, now_ms: u64) -> Look {
 /// [`still_speaks`]: where an increment is counted does not depend on it.
 #[inline]
 pub fn as_owner(table: &Table, slot: u16) -> Option<Standing> {
-    let (owner, term) = table.ownership(slot);
-    matches!(owner, Owner::Member(index) if Some(index) == table.self_index()).then_some(Standing::Owner { term })
+    table.own_term(slot).map(|term| Standing::Owner { term })
 }
 
 /// Whether the slot changed hands since an operation was placed with `standing`.
 pub fn has_moved(table: &Table, slot: u16, standing: Standing) -> bool {
     let Standing::Owner { term } = standing else { return false };
-    table.ownership(slot) != (table.self_index().map_or(Owner::Nobody, Owner::Member), term)
+    table.own_term(slot) != Some(term)
 }
 
 /// Whether this host spoke for `slot` all the time since an operation was placed with `standing`. If not, another owner's

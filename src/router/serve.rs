@@ -32,7 +32,7 @@ impl Router {
         let slot = placement::slot(call.key.as_key().name);
         let table = self.peers.table();
         let term = match table.ownership(slot) {
-            (Owner::Member(index), term) if Some(index) == table.self_index() => term,
+            (owner, term) if table.is_self(owner) => term,
             (Owner::Member(index), term) => {
                 return Response::NotOwner { owner: Some(table.member(index).node_id.get()), term }.into();
             }

@@ -379,6 +379,25 @@ impl Table {
         }
     }
 
+    /// Whether `owner` is this host's node.
+    #[inline]
+    pub fn is_self(&self, owner: Owner) -> bool {
+        matches!(owner, Owner::Member(index) if self.self_index() == Some(index))
+    }
+
+    /// The term in which this host's node owns `slot`; `None`: it does not own the slot, or has frozen it.
+    #[inline]
+    pub fn own_term(&self, slot: u16) -> Option<u64> {
+        let (owner, term) = self.ownership(slot);
+        self.is_self(owner).then_some(term)
+    }
+
+    /// Whether this host's node owns `slot` and has not frozen it.
+    #[inline]
+    pub fn owns(&self, slot: u16) -> bool {
+        self.is_self(self.owner(slot))
+    }
+
     /// A cell for a member that has none: one never used, else one of a node that is gone and that no slot names.
     pub fn free_cell(&self) -> Option<u16> {
         let with = |presence: u32| {

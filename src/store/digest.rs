@@ -17,7 +17,7 @@ use super::layout::{Meta, shard_of, unpair};
 use super::shard::Locked;
 use crate::placement;
 use crate::record::{Body, Copy, Key, KeyBuf, Share, State};
-use crate::segment::table::{Owner, SLOTS};
+use crate::segment::table::SLOTS;
 
 /// Most counters with shares of unknown segments that a pass lists.
 pub const SHARED_MAX: usize = 4_096;
@@ -73,7 +73,7 @@ impl Locked<'_> {
         let origins: Vec<u64> = unknown.map(|share| share.origin).collect();
         let slot = placement::slot(&key[namespace_len..]);
         let table = self.area.segment().table();
-        let mine = || matches!(table.owner(slot), Owner::Member(index) if Some(index) == table.self_index());
+        let mine = || table.owns(slot);
         let now_s = self.inner.clock.wall_ms() / 1_000;
         if (!origins.is_empty() || item.has_old_folds(now_s)) && pass.shared.len() < SHARED_MAX && mine() {
             let (namespace, name) = key.split_at(namespace_len);

@@ -165,7 +165,7 @@ impl Locked<'_> {
         match table.ownership(placement::slot(key.name)) {
             (Owner::Nobody, _) => Whose::Alone,
             (Owner::Frozen, _) => Whose::Moving,
-            (Owner::Member(index), term) if Some(index) == table.self_index() => Whose::Own(term),
+            (owner, term) if table.is_self(owner) => Whose::Own(term),
             (Owner::Member(_), _) => Whose::Others,
         }
     }

@@ -12,7 +12,6 @@ use crate::node::parts::Node;
 use crate::node::serve::PeerHandler;
 use crate::placement;
 use crate::record::{Body, Copy, KeyBuf};
-use crate::segment::table::Owner;
 use crate::store::Standing;
 use crate::wire::message::{Batch, Homecoming, Op, Outcome, Reply, Request, Response};
 
@@ -119,7 +118,7 @@ impl Planted {
         let node = self.node();
         let table = node.segment.table();
         let (owner, term) = table.ownership(placement::slot(copy.key.as_key().name));
-        let is_mine = matches!(owner, Owner::Member(index) if Some(index) == table.self_index());
+        let is_mine = table.is_self(owner);
         if let (true, Body::Counter(shares)) = (is_mine, &copy.state.body) {
             self.played();
             let by = shares.iter().map(|share| share.amount).find(|amount| *amount != 0).unwrap_or(1);

@@ -562,7 +562,7 @@ impl Run {
             .filter(|slot| {
                 let owns = |machine: &Machine| {
                     let table = machine.segment.table();
-                    matches!(table.owner(*slot), Owner::Member(index) if Some(index) == table.self_index())
+                    table.owns(*slot)
                 };
                 self.running().filter(|(_, machine, _)| owns(machine)).count() > 1
             })
