@@ -16,7 +16,6 @@ pub mod node;
 pub mod peers;
 pub mod php;
 pub mod placement;
-pub mod plant;
 pub mod quiet;
 pub mod ratelimit;
 pub mod record;

@@ -24,7 +24,6 @@ use tokio::time::Instant;
 use crate::dataplane::Peer;
 use crate::peers::Peers;
 use crate::placement;
-use crate::plant::{Fault, Plant};
 use crate::quiet::Quiet;
 use crate::record::{Body, Copy};
 use crate::segment::table::Owner;
@@ -81,7 +80,6 @@ pub struct Replicator {
     store: Store,
     peers: Arc<Peers>,
     rules: Rules,
-    plant: Plant,
     inner: Mutex<Inner>,
     acked: Notify,
     commits: commit::Commits,
@@ -192,7 +190,6 @@ impl Replicator {
             store,
             peers,
             rules,
-            plant: Plant::from_environment(),
             inner: Mutex::new(inner),
             acked: Notify::new(),
             commits: commit::Commits::default(),
@@ -325,8 +322,7 @@ impl Replicator {
         }
         let (mut full, mut no_room) = (Vec::new(), false);
         for (place, copy) in (0..).zip(&batch.copies) {
-            let lost = self.plant.strikes(Fault::Lose);
-            let taken = if lost { Taken::Whole } else { self.take_copy(copy, true) };
+            let taken = self.take_copy(copy, true);
             self.note_unneeded(copy);
             if taken != Taken::Whole {
                 full.push(place);
@@ -378,8 +374,7 @@ impl Replicator {
                 return if full { Taken::NoRoom } else { Taken::Whole };
             }
         }
-        let spoiled = self.plant.spoil_bytes(copy);
-        let copy = spoiled.as_ref().unwrap_or(copy);
+
         if self.store.apply_copy(copy, sender_owns) != Applied::Full {
             return Taken::Whole;
         }

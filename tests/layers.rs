@@ -9,7 +9,7 @@ use sources::{files, root};
 
 /// Top-level modules by layer, lowest first. A module may import what stands in a lower layer.
 const LAYERS: [&[&str]; 10] = [
-    &["record", "error", "clock", "quiet", "config", "metrics", "plant", "ratelimit"],
+    &["record", "error", "clock", "quiet", "config", "metrics", "ratelimit"],
     &["segment", "store", "placement", "wire", "seal", "requests"],
     &["cluster", "dataplane"],
     &["peers"],
@@ -21,10 +21,8 @@ const LAYERS: [&[&str]; 10] = [
     &["php"],
 ];
 
-/// Imports between modules of one layer that are meant: the store lives in the segment and evicts by placement, settings
-/// are limited by the vocabulary, which knows refusals and what rate limits say (as metrics do), a line is rate limited by the clock, and a
-/// planted fault spoils a copy.
-const SIDEWAYS: [(&str, &str); 8] = [
+/// The allowed imports between modules of one layer.
+const SIDEWAYS: &[(&str, &str)] = &[
     ("store", "segment"),
     ("store", "placement"),
     ("config", "record"),
@@ -32,7 +30,6 @@ const SIDEWAYS: [(&str, &str); 8] = [
     ("record", "ratelimit"),
     ("metrics", "ratelimit"),
     ("quiet", "clock"),
-    ("plant", "record"),
 ];
 
 /// A source line that counts: not in a comment.

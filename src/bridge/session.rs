@@ -1,6 +1,5 @@
 //! Runs the steps of a session in a PHP thread, and names the holders of scripts' own locks.
 
-use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -9,7 +8,6 @@ use bytes::Bytes;
 use super::host::{Host, Open};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
-use crate::plant::{Fault, Plant};
 use crate::record::{Key, KeyBuf};
 use crate::segment::holder::Holder;
 use crate::session::{Calls, Session};
@@ -37,13 +35,14 @@ impl Host {
 
     /// Lets the next request have the session.
     pub fn close_session(&self, session: Session) {
-        static PLANT: LazyLock<Plant> = LazyLock::new(Plant::from_environment);
-        if !PLANT.strikes(Fault::LockKept) {
-            let _ = self.run_session(async |calls| {
-                session.close(calls).await;
-                Ok(())
-            });
+        #[cfg(feature = "testing")]
+        if crate::node::fault_injection::keeps_lock() {
+            return;
         }
+        let _ = self.run_session(async |calls| {
+            session.close(calls).await;
+            Ok(())
+        });
     }
 
     /// See [`Store::evicted_sessions`].

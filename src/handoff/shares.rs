@@ -13,7 +13,6 @@ use super::bytes::fetch;
 use crate::dataplane::age::CHANGE_AGE_MAX;
 use crate::peers::Peers;
 use crate::placement;
-use crate::plant::Plant;
 use crate::record::{Body, Copy, Key, KeyBuf, Share, State};
 use crate::replicator::{BATCH_BYTES_MAX, weight};
 use crate::segment::table::{Owner, SLOTS};
@@ -51,7 +50,6 @@ enum Way {
 pub struct Homeward {
     store: Store,
     peers: Arc<Peers>,
-    plant: Plant,
     inner: Mutex<Inner>,
 }
 
@@ -67,7 +65,7 @@ struct Inner {
 impl Homeward {
     /// Over this host's store and its peers.
     pub fn new(store: Store, peers: Arc<Peers>) -> Self {
-        Self { store, peers, plant: Plant::from_environment(), inner: Mutex::default() }
+        Self { store, peers, inner: Mutex::default() }
     }
 
     /// Takes entries that changed here and belong to others: those with a share of this host go home, and changes that
@@ -229,10 +227,8 @@ impl Homeward {
 
     /// This host as the owner: shares of another host.
     pub fn receive(&self, copies: Vec<Copy>) -> Response {
-        let home = self.store.segment().origin();
         self.answer_each(copies, |copy, term| {
-            let spoiled = self.plant.spoil_shares(copy, home);
-            match self.store.join_home(spoiled.as_ref().unwrap_or(copy), term) {
+            match self.store.join_home(copy, term) {
                 Joined::Merged(state) => Homecoming::Merged(state),
                 Joined::Ended(state) => Homecoming::Ended(state),
                 // It stays with its host, and comes again.

@@ -144,7 +144,10 @@ pub(super) async fn live(start: Start) {
     node.segment.table().set_state(NodeState::Joining, "looking for the cluster");
     tracing::info!("rate limits hold for all hosts of the cluster together");
     let (stop_serving, stopped) = watch::channel(false);
-    let peer_handler = Arc::new(PeerHandler(node.clone()));
+    let peer_handler = PeerHandler(node.clone());
+    #[cfg(feature = "testing")]
+    let peer_handler = super::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
+    let peer_handler = Arc::new(peer_handler);
     tokio::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     if let Some(listener) = calls_listener(&segment).await {
         tokio::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));

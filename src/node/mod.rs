@@ -1,6 +1,8 @@
 //! The node: composition root of everything that runs in the background of a host. One per host segment.
 
 mod absence;
+#[cfg(feature = "testing")]
+pub mod fault_injection;
 mod leave;
 mod life;
 mod log;

@@ -27,7 +27,6 @@ use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::peers::Peers;
 use crate::placement;
-use crate::plant::Plant;
 use crate::record::{Body, Copy, RequestId, State};
 use crate::replicator::{Keeps, Replicator};
 use crate::segment::Segment;
@@ -63,7 +62,6 @@ pub struct Router {
     undos: undo::Undos,
     /// Counts the conditional calls that this node decides for its own host.
     own_calls: AtomicU64,
-    plant: Plant,
     /// How long a caller waits.
     patience: Duration,
     /// Calls that are being decided.
@@ -116,7 +114,6 @@ impl Router {
             locks: locks::Locks::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
-            plant: Plant::from_environment(),
             patience,
             open: AtomicU64::new(0),
             gave_up: AtomicBool::new(false),

@@ -5,9 +5,8 @@ use super::confirm::Begun;
 use crate::dataplane::Peer;
 use crate::error::Refusal;
 use crate::placement;
-use crate::plant::{Fault, Plant};
 use crate::ratelimit::Rule;
-use crate::record::{Body, Copy, Limited};
+use crate::record::Limited;
 use crate::segment::table::Owner;
 use crate::store::{self, Called, RequestId, Standing, Store};
 use crate::wire::message::{Call, Op, Outcome, Reply, Response};
@@ -36,15 +35,9 @@ impl Router {
             (Owner::Member(index), term) => {
                 return Response::NotOwner { owner: Some(table.member(index).node_id.get()), term }.into();
             }
-            (owner @ (Owner::Nobody | Owner::Frozen), term) => {
-                let slipped = planted(&self.plant, &self.store, call, true).filter(|_| owner == Owner::Frozen);
-                return slipped.map_or(Response::NotOwner { owner: None, term }, Response::Reply).into();
-            }
+            (Owner::Nobody | Owner::Frozen, term) => return Response::NotOwner { owner: None, term }.into(),
         };
-        if let Some(reply) = planted(&self.plant, &self.store, call, false) {
-            return Response::Reply(reply).into();
-        }
-        let dead = raise_dead(&self.plant, &self.store, call);
+
         let request = RequestId { stream: peer.stream, id };
         let degraded = !table.lease_holds(self.store.clock().now_ms());
         if self.lacks_bytes(call) {
@@ -75,10 +68,7 @@ impl Router {
                 if let Some(begun) = begun {
                     self.send_receipt(call, begun, &outcome);
                 }
-                if let (Some(mut dead), Some(now)) = (dead, self.store.state(call.key.as_key())) {
-                    (dead.state.term, dead.state.stamp) = (now.term, now.stamp + 1);
-                    self.store.apply_copy(&dead, false);
-                }
+
                 // This process may have been stopped meanwhile; what is conditional is confirmed, or refused, anyway.
                 let late = begun.is_none() && !self.still_speaks(slot, term);
                 Served { response: Response::Reply(Reply { outcome, state, degraded: degraded || late }), begun }
@@ -146,34 +136,4 @@ pub fn local_outcome(store: &Store, call: &Call, standing: Standing) -> Outcome 
         Op::Expire { ttl_ms } => done(store.expire(key, *ttl_ms, standing)),
         Op::Get { .. } => done(store.read(key, |_| ()).map(|held| held.is_some())),
     }
-}
-
-/// The answer of an owner that counts wrongly on purpose: as if counted, or the value as it stands.
-fn planted(plant: &Plant, store: &Store, call: &Call, frozen: bool) -> Option<Reply> {
-    let Op::Incr { deltas, .. } = &call.op else { return None };
-    let as_if_counted = if frozen { plant.strikes(Fault::Slip) } else { plant.strikes(Fault::Drop) };
-    if !as_if_counted && (frozen || !plant.strikes(Fault::Repeat)) {
-        return None;
-    }
-    let held = store.read(call.key.as_key(), |value| match value {
-        store::Value::Int(value) => value,
-        store::Value::Bytes(_) | store::Value::Elsewhere(_) => 0,
-    });
-    let mut value = held.ok().flatten()?;
-    let values = deltas
-        .iter()
-        .map(|delta| {
-            value += if as_if_counted { *delta } else { 0 };
-            Ok(value)
-        })
-        .collect();
-    Some(Reply { outcome: Outcome::Values(values), state: None, degraded: false })
-}
-
-/// What is deleted comes back as newer than its delete: only where that is planted.
-fn raise_dead(plant: &Plant, store: &Store, call: &Call) -> Option<Copy> {
-    let doomed = matches!(call.op, Op::Del) && plant.strikes(Fault::Resurrect);
-    let state = doomed.then(|| store.state(call.key.as_key())).flatten();
-    let state = state.filter(|state| !matches!(state.body, Body::Tombstone(_)))?;
-    Some(Copy { key: call.key.clone(), state })
 }

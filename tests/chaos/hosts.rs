@@ -328,7 +328,7 @@ impl Slot {
         let ini = ini.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let mut env = BTreeMap::new();
         if let Some(plant) = plant {
-            env.insert("EPHPM_KV_PLANT".to_owned(), plant.to_owned());
+            env.insert("EPHPM_KV_INJECT".to_owned(), plant.to_owned());
         }
         if number == plan.clock_host && Path::new(FAKETIME).exists() {
             let file = write_offset(dir, number, 0);

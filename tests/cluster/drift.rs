@@ -18,7 +18,7 @@ fn copies_that_were_lost_on_the_way_are_put_right_everywhere() {
         often(spec);
         if spec.name != "host0" {
             // Acknowledged, and forgotten.
-            spec.env.insert("EPHPM_KV_PLANT".into(), "lose:5".into());
+            spec.env.insert("EPHPM_KV_INJECT".into(), "lose:5".into());
         }
     });
     let names: Vec<String> = (0..200).map(|number| format!("drift:{number}")).collect();

@@ -11,7 +11,7 @@ fn verdict(plant: &str) -> Result<(), String> {
     let seed = seed();
     let mut cluster = Cluster::with(3, |spec| {
         if !plant.is_empty() {
-            spec.env.insert("EPHPM_KV_PLANT".into(), plant.into());
+            spec.env.insert("EPHPM_KV_INJECT".into(), plant.into());
         }
     });
     let dir = cluster.path().to_owned();
