@@ -11,8 +11,9 @@ use bytes::Bytes;
 use ephpm_kv::dataplane::Limits;
 use ephpm_kv::dataplane::link::{Link, LinkEvent, LinkTarget};
 use ephpm_kv::record::KeyBuf;
+use ephpm_kv::store::Op;
 use ephpm_kv::wire::hello::{LocalHello, Settings};
-use ephpm_kv::wire::message::{Call, Op, Request, Response};
+use ephpm_kv::wire::message::{Call, Request, Response};
 use tokio::sync::mpsc;
 
 const CLIENTS: usize = 50;

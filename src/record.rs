@@ -4,8 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::error::Refusal;
-use crate::ratelimit::{Decision, Hit, Rule};
+use crate::ratelimit::{Hit, Rule};
 
 /// Longest key in bytes, namespace not counted.
 pub const KEY_LEN_MAX: usize = 1024;
@@ -229,21 +228,6 @@ pub struct Limited {
     pub rule: Rule,
     /// The hit.
     pub hit: Hit,
-}
-
-/// The result of an operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// Increments: the value after each delta, or why that delta was refused. Append: the new length in bytes.
-    Values(Vec<Result<i64, Refusal>>),
-    /// Set: done. SetNx and Cas: whether it was done. Del and Expire: whether the key was there. Get: whether it is.
-    Done(bool),
-    /// What a rate limit says.
-    Decided(Decision),
-    /// What several say, in order.
-    DecidedAll(Vec<Decision>),
-    /// Refused as a whole: nothing changed.
-    Refused(Refusal),
 }
 
 /// The number of a request: at most one effect each.

@@ -25,6 +25,7 @@ const LAYERS: [&[&str]; 10] = [
 const SIDEWAYS: &[(&str, &str)] = &[
     ("store", "segment"),
     ("store", "placement"),
+    ("wire", "store"),
     ("config", "record"),
     ("record", "error"),
     ("record", "ratelimit"),

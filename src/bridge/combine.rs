@@ -11,7 +11,8 @@ use super::host::Open;
 use crate::dataplane::client_blocking::BlockingError;
 use crate::router::{Group, keep_answer, part_of};
 use crate::segment::calls::{Caller, Calls, Progress, REQUEST_MAX, RESPONSE_MAX, Ticket};
-use crate::wire::message::{Call, Op, Reply, Request, Response};
+use crate::store::Op;
+use crate::wire::message::{Call, Reply, Request, Response};
 use crate::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
 
 /// How often a thread lets others run before it sleeps, at most.

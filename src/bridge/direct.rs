@@ -18,9 +18,10 @@ use crate::node::{seals_of, settings_of};
 use crate::placement;
 use crate::router::{amount, direct_owner, estimate, keep_answer};
 use crate::segment::table::{MemberCell, Table};
+use crate::store::Op;
 use crate::wire::codec::encode_unanswered;
 use crate::wire::hello::LocalHello;
-use crate::wire::message::{Call, Op, Reply, Unanswered};
+use crate::wire::message::{Call, Reply, Unanswered};
 
 /// Calls of a thread to one owner before it connects to it: a short script is done sooner without.
 const CALLS_FIRST: u32 = 8;

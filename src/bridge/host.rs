@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use super::channel::Asked;
 use super::family::Family;
 use super::find::{Attempt, Source, attach_to_node, find};
@@ -21,15 +23,15 @@ use crate::node::{Job, LogSink};
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf, State, Window};
 use crate::router::{
-    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, op_kind, path_of, place, place_read,
+    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, path_of, place, place_read,
     standing_of_write, still_speaks,
 };
 use crate::segment::Segment;
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::NodeState;
-use crate::store::{Counted, Standing, Store, StoreOptions, Ttl, Value, counter_value};
-use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
+use crate::store::{Counted, Op, Outcome, Standing, Store, StoreOptions, Ttl, Value, counter_value};
+use crate::wire::message::{Call, Reply, Request, Response};
 
 /// How long a flush of all owners may take, in deadlines of one operation.
 const FLUSH_PATIENCE: u32 = 20;
@@ -222,6 +224,21 @@ impl Host {
         }
     }
 
+    /// Runs a write where its key's route leads. Increments, limits and reads have methods of their own.
+    pub fn call(&self, key: Key<'_>, op: Op) -> Outcome {
+        let outcome = self.open_host().and_then(|open| {
+            if op.is_conditional() {
+                return Ok(open.conditional(key, op));
+            }
+            let inline = |store: &Store, standing| match store.execute(key, &op, standing) {
+                Outcome::Refused(refusal) => Err(refusal),
+                outcome => Ok(outcome),
+            };
+            open.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+        });
+        outcome.unwrap_or_else(Outcome::Refused)
+    }
+
     /// Adds `by`; a counter that is created gets `ttl_ms`. The new value.
     #[inline]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
@@ -257,7 +274,7 @@ impl Host {
             Place::Node => {
                 let reply = open.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
                 remember(reply.state.as_ref().map(|state| state.window).unwrap_or_default());
-                value(reply)
+                reply.outcome.into_int()
             }
         }
     }
@@ -269,23 +286,14 @@ impl Host {
             return Err(Refusal::ValueTooLarge);
         }
         let inline = |store: &Store, standing| store.set(key, value, ttl_ms, standing);
-        let op = || Op::Set { value: bytes::Bytes::copy_from_slice(value), ttl_ms };
-        open.write(key, OpKind::Set, inline, op, |reply, _| done(reply).map(|_| ()))
+        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms };
+        open.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
     pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        let inline = |store: &Store, standing| store.set_nx(key, value, ttl_ms, standing);
-        let op = || Op::SetNx { value: bytes::Bytes::copy_from_slice(value), ttl_ms };
-        Ok(self.conditional(key, OpKind::SetNx, inline, op, done)?
+        Ok(self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms }).into_bool()?
             || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?)
-    }
-
-    /// Adds bytes at the end of the value; the new length. Without an owner: [`Refusal::NoOwner`], nothing changed.
-    pub fn append(&self, key: Key<'_>, more: &[u8]) -> Result<usize, Refusal> {
-        let inline = |store: &Store, standing| store.append(key, more, standing);
-        let op = || Op::Append { value: bytes::Bytes::copy_from_slice(more) };
-        self.conditional(key, OpKind::Append, inline, op, |reply| value(reply).map(|len| len as usize))
     }
 
     /// Replaces the value (`None`: deletes it) if it is the expected one (`None`: absent); whether it was. Without an
@@ -297,47 +305,22 @@ impl Host {
         new: Option<&[u8]>,
         ttl_ms: Option<u64>,
     ) -> Result<bool, Refusal> {
-        let inline = |store: &Store, standing| store.cas(key, expected, new, ttl_ms, standing);
-        let owned = |bytes: Option<&[u8]>| bytes.map(bytes::Bytes::copy_from_slice);
-        let op = || Op::Cas { expected: owned(expected), new: owned(new), ttl_ms };
-        self.conditional(key, OpKind::Cas, inline, op, done)
-    }
-
-    /// An operation whose effect depends on what is there. In a cluster the node decides it, also where this host owns the
-    /// key: its answer waits for other members.
-    fn conditional<T>(
-        &self,
-        key: Key<'_>,
-        kind: OpKind,
-        inline: impl FnOnce(&Store, Standing) -> Result<T, Refusal>,
-        op: impl FnOnce() -> Op,
-        result: impl FnOnce(Reply) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        let open = self.open_host()?;
-        match open.place(key) {
-            Place::Here(standing, speaks) if !open.clustered => {
-                open.record(kind, speaks);
-                inline(&open.store, standing)
-            }
-            Place::Here(_, false) => {
-                open.record(kind, false);
-                Err(Refusal::NoOwner)
-            }
-            Place::Here(_, true) | Place::Node => result(open.ask(key, op())),
-        }
+        let (expected, new) = (expected.map(Bytes::copy_from_slice), new.map(Bytes::copy_from_slice));
+        self.call(key, Op::Cas { expected, new, ttl_ms }).into_bool()
     }
 
     /// Deletes the key; whether it was there.
     pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
         let inline = |store: &Store, standing| store.del(key, standing);
-        let asked = |reply, was_there: Option<bool>| done(reply).map(|there| there || was_there == Some(true));
+        let asked = |reply: Reply, was_there: Option<bool>| {
+            reply.outcome.into_bool().map(|there| there || was_there == Some(true))
+        };
         self.open_host()?.write(key, OpKind::Del, inline, || Op::Del, asked)
     }
 
     /// Sets the deadline (`None` removes it); whether the key is there.
     pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        let inline = |store: &Store, standing| store.expire(key, ttl_ms, standing);
-        self.open_host()?.write(key, OpKind::Expire, inline, || Op::Expire { ttl_ms }, |reply, _| done(reply))
+        self.call(key, Op::Expire { ttl_ms }).into_bool()
     }
 
     /// Hands the value to `f`, outside of every lock; `None`: no such key.
@@ -410,7 +393,7 @@ impl Host {
                 matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Asked::Answered(true))
             }
             Some(None) => {
-                let request = Request::Flush { namespace: bytes::Bytes::copy_from_slice(namespace) };
+                let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
                 matches!(open.socket.ask(&request, deadline), Asked::Answered(Response::Done))
             }
             None => false,
@@ -473,23 +456,6 @@ fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<
 fn remember(window: Window) {
     if cfg!(feature = "testing") {
         WINDOW.set(window);
-    }
-}
-
-fn done(reply: Reply) -> Result<bool, Refusal> {
-    match reply.outcome {
-        Outcome::Done(done) => Ok(done),
-        Outcome::Refused(refusal) => Err(refusal),
-        Outcome::Values(_) | Outcome::Decided(_) | Outcome::DecidedAll(_) => Err(Refusal::NoOwner),
-    }
-}
-
-/// The value of a reply that has one.
-fn value(reply: Reply) -> Result<i64, Refusal> {
-    match reply.outcome {
-        Outcome::Values(values) => values.into_iter().next().unwrap_or(Err(Refusal::NoOwner)),
-        Outcome::Refused(refusal) => Err(refusal),
-        Outcome::Done(_) | Outcome::Decided(_) | Outcome::DecidedAll(_) => Err(Refusal::NoOwner),
     }
 }
 
@@ -574,6 +540,21 @@ impl Open {
         self.clustered && has_moved(self.segment.table(), placement::slot(key.name), standing)
     }
 
+    /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
+    fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
+        match self.place(key) {
+            Place::Here(standing, speaks) if !self.clustered => {
+                self.record(op.kind(), speaks);
+                self.store.execute(key, &op, standing)
+            }
+            Place::Here(_, false) => {
+                self.record(op.kind(), false);
+                Outcome::Refused(Refusal::NoOwner)
+            }
+            Place::Here(_, true) | Place::Node => self.ask(key, op).outcome,
+        }
+    }
+
     /// A set, delete or new deadline. `asked` makes the result of the node's reply, and of what was done here before, if
     /// anything was.
     fn write<T>(
@@ -624,7 +605,7 @@ impl Open {
         let call = Call { key: KeyBuf::new(key), op };
         let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
         let reply = self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline));
-        tally::record(self.segment.metrics(), op_kind(&call.op), path_of(&reply));
+        tally::record(self.segment.metrics(), call.op.kind(), path_of(&reply));
         reply
     }
 

@@ -10,8 +10,7 @@ use crate::placement;
 use crate::ratelimit::{Decision, Hit, Rule, all_or_none};
 use crate::record::{Key, Limited};
 use crate::router::{Place, standing_of_hit};
-use crate::store::Ask;
-use crate::wire::message::{Op, Outcome};
+use crate::store::{Ask, Op, Outcome};
 
 /// For how long an owner's no is believed, in milliseconds: news of the key may be missed.
 const DENIED_MS: u64 = 1_000;

@@ -14,8 +14,9 @@ use super::link::{Link, LinkEvent, LinkTarget};
 use super::*;
 use crate::record::{Body, Copy, KeyBuf, State, Window};
 use crate::seal::Seals;
+use crate::store::{Op, Outcome};
 use crate::wire::hello::{Hello, HelloAnswer, LocalHello, Settings, decode_answer, encode_hello};
-use crate::wire::message::{Call, Op, Outcome, Reply};
+use crate::wire::message::{Call, Reply};
 use crate::wire::{decode_frame, decode_response, encode_request};
 
 mod blocking;

@@ -13,8 +13,8 @@ use crate::dataplane::{Answer, Handler, Peer};
 use crate::placement;
 use crate::record::{Body, Copy, KeyBuf};
 use crate::segment::table::Owner;
-use crate::store::{Store, Value};
-use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
+use crate::store::{Op, Outcome, Store, Value};
+use crate::wire::message::{Call, Reply, Request, Response};
 
 /// The name of the fault, and N.
 static FAULT: LazyLock<Option<(String, u64)>> = LazyLock::new(|| {

@@ -11,7 +11,6 @@ use super::parts::Node;
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;
 use crate::record::RequestId;
-use crate::router::is_conditional;
 use crate::wire::message::{Request, Response};
 
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
@@ -46,7 +45,7 @@ impl PeerHandler {
         let node = &self.0;
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
-            Request::Call(call) if is_conditional(&call.op) => {
+            Request::Call(call) if call.op.is_conditional() => {
                 let (router, served) = (node.router.clone(), node.router.serve(peer, id, &call));
                 to_the_end(async move { router.confirm_served(&call, served).await })
             }

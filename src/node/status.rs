@@ -11,8 +11,9 @@ use crate::placement;
 use crate::record::{Key, KeyBuf};
 use crate::replicator::Synced;
 use crate::segment::table::{NodeState, Owner, SLOTS};
+use crate::store::Op;
 use crate::wire::hello::{protocol, speaks_with};
-use crate::wire::message::{Call, Op, Request, Response};
+use crate::wire::message::{Call, Request, Response};
 
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
 const MOVES_PATIENCE_MS: u64 = 2_000;

@@ -3,6 +3,7 @@
 use std::cell::UnsafeCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use bytes::Bytes;
 use ext_php_rs::ffi::{E_WARNING, HashTable, php_error_docref, zend_throw_error};
 use ext_php_rs::types::{ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
@@ -13,7 +14,7 @@ use super::text::{Shown, Text};
 use super::{ffi, host, info, ini};
 use crate::error::Refusal;
 use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
-use crate::store::{Ttl, Value};
+use crate::store::{Op, Ttl, Value};
 
 /// How PHP calls a function.
 pub type Handler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);
@@ -119,8 +120,8 @@ functions! {
     /// `ephpm_kv_append(string $key, string $value): int|false`
     fn append(args, result) {
         let (key, value) = args.key_and_value()?;
-        match host().append(in_namespace(key), value) {
-            Ok(len) => result.set_long(len as i64),
+        match host().call(in_namespace(key), Op::Append { value: Bytes::copy_from_slice(value) }).into_int() {
+            Ok(len) => result.set_long(len),
             Err(refusal) => refuse(result, key, refusal),
         }
     }

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::{Done, Router};
 use crate::error::Refusal;
 use crate::record::KeyBuf;
-use crate::wire::message::{Call, Op, Outcome, Reply};
+use crate::store::{Op, Outcome};
+use crate::wire::message::{Call, Reply};
 
 /// Most deltas in one frame.
 const DELTAS_MAX: usize = 512;

@@ -6,7 +6,8 @@ use super::{NEIGHBOURS_MAX, Router, is_unlock};
 use crate::placement;
 use crate::record::{RequestId, WriteId};
 use crate::segment::table::Owner;
-use crate::wire::message::{Call, Outcome, Receipt, Reply, Request};
+use crate::store::Outcome;
+use crate::wire::message::{Call, Receipt, Reply, Request};
 
 /// A conditional operation, before it is decided.
 #[derive(Clone, Copy, Debug)]

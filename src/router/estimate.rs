@@ -1,11 +1,10 @@
 //! What a caller is told while nobody knows whether its call was applied. Nothing is counted here.
 
-use super::local_outcome;
 use crate::error::Refusal;
 use crate::ratelimit::Hit;
 use crate::record::Limited;
-use crate::store::{Standing, Store, Value};
-use crate::wire::message::{Call, Op, Outcome, Reply};
+use crate::store::{Op, Outcome, Standing, Store, Value};
+use crate::wire::message::{Call, Reply};
 
 /// The degraded answer to an unresolved call: for increments, this host's copy plus the deltas, uncounted.
 pub fn estimate(store: &Store, call: &Call) -> Reply {
@@ -21,7 +20,7 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
             store.limit_all(&asked, |_| Standing::Degraded).map_or_else(Outcome::Refused, Outcome::DecidedAll)
         }
         // Repeating these does no harm, and the owner's state replaces what they leave here.
-        _ => local_outcome(store, call, Standing::Degraded),
+        _ => store.execute(call.key.as_key(), &call.op, Standing::Degraded),
     };
     Reply { outcome, state: super::window_state(store, call), degraded: true }
 }

@@ -14,7 +14,8 @@ use super::{Router, Target};
 use crate::placement;
 use crate::record::{Body, KeyBuf};
 use crate::segment::holder::{Holder, Process};
-use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
+use crate::store::{Op, Outcome};
+use crate::wire::message::{Call, Reply, Request, Response};
 
 /// Locks that are remembered of a process: its last ones. Each of its threads has one session open at a time.
 const LOCKS_MAX: usize = 4_096;

@@ -24,22 +24,21 @@ use tokio::time::Instant;
 
 use crate::dataplane::link::LinkLost;
 use crate::error::Refusal;
-use crate::metrics::{Lost, OpKind, Path};
+use crate::metrics::{Lost, Path};
 use crate::peers::Peers;
 use crate::placement;
 use crate::record::{Body, Copy, RequestId, State};
 use crate::replicator::{Keeps, Replicator};
 use crate::segment::Segment;
 use crate::segment::table::Owner;
-use crate::store::{Standing, Store};
-use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
+use crate::store::{Op, Outcome, Standing, Store};
+use crate::wire::message::{Call, Reply, Request, Response};
 
 pub use combine::{Group, part_of};
 pub use estimate::estimate;
 pub use place::{
     Look, Place, as_owner, direct_owner, has_moved, place, place_read, standing_of_hit, standing_of_write, still_speaks,
 };
-pub use serve::local_outcome;
 pub use undo::is_unlock;
 pub use unresolved::amount;
 
@@ -155,7 +154,7 @@ impl Router {
             self.release_session_lock(&call);
             return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
         }
-        if !is_conditional(&call.op) {
+        if !call.op.is_conditional() {
             return self.decide(call, deadline).await;
         }
         self.expect_lock(&call);
@@ -188,7 +187,7 @@ impl Router {
                         return self.degrade(&call, "the bytes of the value cannot be had");
                     }
                 }
-                Target::Here(term) if is_conditional(&call.op) => {
+                Target::Here(term) if call.op.is_conditional() => {
                     let begun = self.begin(*request.insert(self.own_request()), &call, term);
                     let reply = self.apply_here(&call, term);
                     self.send_receipt(&call, begun, &reply.outcome);
@@ -325,10 +324,10 @@ impl Router {
     /// This host owns the key (by now): the same as an inline operation.
     fn apply_here(&self, call: &Call, term: u64) -> Reply {
         let speaks = || self.peers.table().lease_holds(self.store.clock().now_ms());
-        if !speaks() && is_conditional(&call.op) {
+        if !speaks() && call.op.is_conditional() {
             return refused(call);
         }
-        let outcome = local_outcome(&self.store, call, standing_of(&call.op, term, speaks()));
+        let outcome = self.store.execute(call.key.as_key(), &call.op, standing_of(&call.op, term, speaks()));
         let degraded = !self.still_speaks(placement::slot(call.key.as_key().name), term);
         Reply { outcome, state: window_state(&self.store, call), degraded }
     }
@@ -347,7 +346,7 @@ impl Router {
 
 /// The degraded answer of a host that counts for itself.
 pub fn count_here(store: &Store, call: &Call) -> Reply {
-    let outcome = local_outcome(store, call, Standing::Degraded);
+    let outcome = store.execute(call.key.as_key(), &call.op, Standing::Degraded);
     Reply { outcome, state: window_state(store, call), degraded: true }
 }
 
@@ -359,16 +358,10 @@ pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
     }
 }
 
-/// Whether the effect depends on what is there: such an operation is decided by an owner that speaks for the cluster, or
-/// not at all.
-pub fn is_conditional(op: &Op) -> bool {
-    matches!(op, Op::SetNx { .. } | Op::Append { .. } | Op::Cas { .. })
-}
-
 /// Whether a PHP thread tells its node when it stops waiting for this call. It has answered a conditional call with
 /// `false`; it has written a session in its own copy, and a late write would replace newer ones.
 pub fn can_be_abandoned(call: &Call) -> bool {
-    is_conditional(&call.op) || call.writes_session()
+    call.op.is_conditional() || call.writes_session()
 }
 
 /// A PHP thread stops waiting for its node to decide the call with this ticket.
@@ -397,7 +390,7 @@ fn standing_of(op: &Op, term: u64, speaks: bool) -> Standing {
 
 /// The answer to a conditional operation that no owner has decided.
 fn refused(call: &Call) -> Reply {
-    debug_assert!(is_conditional(&call.op));
+    debug_assert!(call.op.is_conditional());
     Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
 }
 
@@ -408,21 +401,6 @@ fn window_state(store: &Store, call: &Call) -> Option<State> {
 
 /// Receives the reply of a submitted call.
 pub type Done = Box<dyn FnOnce(Reply) + Send>;
-
-/// The metric an operation counts under.
-pub fn op_kind(op: &Op) -> OpKind {
-    match op {
-        Op::Incr { .. } => OpKind::Incr,
-        Op::Set { .. } => OpKind::Set,
-        Op::Del => OpKind::Del,
-        Op::Expire { .. } => OpKind::Expire,
-        Op::Get { .. } => OpKind::Get,
-        Op::SetNx { .. } => OpKind::SetNx,
-        Op::Append { .. } => OpKind::Append,
-        Op::Cas { .. } => OpKind::Cas,
-        Op::Limit { .. } | Op::LimitAll(_) => OpKind::Limit,
-    }
-}
 
 /// The metric's path of a reply.
 pub fn path_of(reply: &Reply) -> Path {

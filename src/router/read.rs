@@ -9,23 +9,14 @@ use super::{Attempt, REDIRECTS_MAX, Router, Target};
 use crate::placement;
 use crate::record::{Body, Copy, KeyBuf, State};
 use crate::replicator::Keeps;
-use crate::wire::message::{Call, Op, Outcome, Reply, Request, Response};
+use crate::store::Outcome;
+use crate::wire::message::{Call, Reply, Request, Response};
 
 /// What the owner leaves of the time for asking others: one part in so many.
 const PART_FOR_OTHERS: u32 = 4;
 
 /// Most members that are asked for a key's bytes one after the other.
 const ASKED_MAX: usize = 8;
-
-/// Whether the operation needs the bytes of a value that is there.
-pub(super) fn needs_bytes(op: &Op) -> bool {
-    match op {
-        Op::Get { bytes } => *bytes,
-        Op::Append { .. } | Op::Cas { expected: Some(_), .. } => true,
-        Op::Limit { rule, .. } => !rule.policy.adds_up(),
-        _ => false,
-    }
-}
 
 /// The answer to a read that found this.
 pub(super) fn read_reply(state: Option<State>, degraded: bool) -> Reply {
@@ -47,11 +38,11 @@ impl Router {
         loop {
             match self.target(slot) {
                 Target::Here(_) => {
-                    if needs_bytes(&call.op) {
+                    if call.op.needs_bytes() {
                         self.complete(&call.key, slot, deadline).await;
                     }
                     let state = self.look_here(&call);
-                    if is_stub(&state) && needs_bytes(&call.op) {
+                    if is_stub(&state) && call.op.needs_bytes() {
                         return read_reply(None, true);
                     }
                     let speaks = self.peers.table().lease_holds(self.store.clock().now_ms());
@@ -73,20 +64,20 @@ impl Router {
 
     /// What this host has.
     pub(super) fn look_here(&self, call: &Call) -> Option<State> {
-        let whole_max = if needs_bytes(&call.op) { u32::MAX } else { 0 };
+        let whole_max = if call.op.needs_bytes() { u32::MAX } else { 0 };
         self.store.state_up_to(call.key.as_key(), whole_max)
     }
 
     /// Whether this host has a stub of a value whose bytes the operation needs.
     pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
-        needs_bytes(&call.op) && self.store.held(call.key.as_key()).is_some_and(|held| !held.whole)
+        call.op.needs_bytes() && self.store.held(call.key.as_key()).is_some_and(|held| !held.whole)
     }
 
     /// This host's copy where it keeps one, or that of a replica.
     async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
         let here = self.look_here(call);
         let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
-        let enough = here.is_some() && (!is_stub(&here) || !needs_bytes(&call.op));
+        let enough = here.is_some() && (!is_stub(&here) || !call.op.needs_bytes());
         if kept && (enough || self.peers.table().is_complete() && here.is_none()) {
             return read_reply(here, true);
         }

@@ -3,13 +3,12 @@
 use super::Router;
 use super::confirm::Begun;
 use crate::dataplane::Peer;
-use crate::error::Refusal;
 use crate::placement;
 use crate::ratelimit::Rule;
 use crate::record::Limited;
 use crate::segment::table::Owner;
-use crate::store::{self, Called, RequestId, Standing, Store};
-use crate::wire::message::{Call, Op, Outcome, Reply, Response};
+use crate::store::{Called, Op, Outcome, RequestId, Standing, Store};
+use crate::wire::message::{Call, Reply, Response};
 
 /// What this host has done as the owner of a key.
 pub struct Served {
@@ -54,16 +53,16 @@ impl Router {
             let degraded = degraded || !self.still_speaks(slot, term);
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
         }
-        let Some(op) = store_op(&call.op) else {
+        if matches!(call.op, Op::Get { .. }) {
             return Response::Reply(super::read::read_reply(self.look_here(call), degraded)).into();
-        };
-        let conditional = super::is_conditional(&call.op);
+        }
+        let conditional = call.op.is_conditional();
         if degraded && conditional {
             return Response::Reply(super::refused(call)).into();
         }
         let begun = conditional.then(|| self.begin(request, call, term));
         let standing = super::standing_of(&call.op, term, !degraded);
-        match self.store.call(call.key.as_key(), op, standing, request) {
+        match self.store.call(call.key.as_key(), &call.op, standing, request) {
             Called::Done { outcome, state } => {
                 if let Some(begun) = begun {
                     self.send_receipt(call, begun, &outcome);
@@ -89,51 +88,4 @@ impl Router {
 /// Hits that are all of one slot.
 fn limit_all(store: &Store, calls: &[Limited], standing: impl Fn(&Rule) -> Standing) -> Outcome {
     store.limit_all(calls, standing).map_or_else(Outcome::Refused, Outcome::DecidedAll)
-}
-
-/// The store's operation of a wire operation; `None`: there is none of that kind.
-fn store_op(op: &Op) -> Option<store::Op<'_>> {
-    Some(match op {
-        Op::Incr { deltas, ttl_ms } => store::Op::Incr { deltas, ttl_ms: *ttl_ms },
-        Op::Set { value, ttl_ms } => store::Op::Set { value, ttl_ms: *ttl_ms },
-        Op::SetNx { value, ttl_ms } => store::Op::SetNx { value, ttl_ms: *ttl_ms },
-        Op::Append { value } => store::Op::Append { value },
-        Op::Cas { expected, new, ttl_ms } => {
-            store::Op::Cas { expected: expected.as_deref(), new: new.as_deref(), ttl_ms: *ttl_ms }
-        }
-        Op::Limit { rule, hit } => store::Op::Limit { rule, hit: *hit },
-        Op::Del => store::Op::Del,
-        Op::Expire { ttl_ms } => store::Op::Expire { ttl_ms: *ttl_ms },
-        Op::Get { .. } | Op::LimitAll(_) => return None,
-    })
-}
-
-/// Applies `call` to this host's store, one delta after the other.
-pub fn local_outcome(store: &Store, call: &Call, standing: Standing) -> Outcome {
-    let key = call.key.as_key();
-    let done = |result: Result<bool, _>| result.map_or_else(Outcome::Refused, Outcome::Done);
-    match &call.op {
-        op if standing == Standing::Degraded && super::is_conditional(op) => Outcome::Refused(Refusal::NoOwner),
-        Op::Incr { deltas, ttl_ms } => Outcome::Values(
-            deltas
-                .iter()
-                .map(|delta| store.incr(key, *delta, *ttl_ms, standing).map(|counted| counted.value))
-                .collect(),
-        ),
-        Op::Set { value, ttl_ms } => done(store.set(key, value, *ttl_ms, standing).map(|()| true)),
-        Op::SetNx { value, ttl_ms } => done(store.set_nx(key, value, *ttl_ms, standing)),
-        Op::Append { value } => store
-            .append(key, value, standing)
-            .map_or_else(Outcome::Refused, |len| Outcome::Values(vec![Ok(len as i64)])),
-        Op::Cas { expected, new, ttl_ms } => {
-            done(store.cas(key, expected.as_deref(), new.as_deref(), *ttl_ms, standing))
-        }
-        Op::Limit { rule, hit } => {
-            store.limit(key, rule, *hit, standing).map_or_else(Outcome::Refused, Outcome::Decided)
-        }
-        Op::LimitAll(calls) => limit_all(store, calls, |_| standing),
-        Op::Del => done(store.del(key, standing)),
-        Op::Expire { ttl_ms } => done(store.expire(key, *ttl_ms, standing)),
-        Op::Get { .. } => done(store.read(key, |_| ()).map(|held| held.is_some())),
-    }
 }

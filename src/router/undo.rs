@@ -18,8 +18,8 @@ use super::{Router, as_owner, standing_of_write};
 use crate::cluster::membership::remember_ms;
 use crate::placement;
 use crate::record::{Body, Key, RequestId, State, WriteId, canonical_integer};
-use crate::store::{Standing, counter_value};
-use crate::wire::message::{Call, Op, Receipt, Request};
+use crate::store::{Op, Standing, counter_value};
+use crate::wire::message::{Call, Receipt, Request};
 
 /// How long a host looks for the write of a refused call: the write or its receipt may still be on the way.
 const WATCH_FOR: Duration = Duration::from_secs(10);

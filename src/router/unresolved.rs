@@ -11,7 +11,8 @@ use crate::cluster::membership::remember_ms;
 use crate::metrics::Lost;
 use crate::placement;
 use crate::record::{Fate, RequestId};
-use crate::wire::message::{Call, Op, Reply, Request, Response, Unanswered};
+use crate::store::Op;
+use crate::wire::message::{Call, Reply, Request, Response, Unanswered};
 
 /// How long a late answer is waited for before its call is asked after: over a partition it may never come.
 const REPLY_FOR: Duration = Duration::from_secs(2);
@@ -49,7 +50,7 @@ impl Router {
     }
 
     fn ask_after(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {
-        if super::is_conditional(&call.op) {
+        if call.op.is_conditional() {
             return self.undo_everywhere(RequestId { stream: pending.stream, id: pending.id }, &call);
         }
         // Only increments are counted: the other operations left this host's copy as the caller sees it.

@@ -9,7 +9,8 @@ use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Key, KeyBuf};
 use crate::router::leave_for_node;
 use crate::segment::holder::Holder;
-use crate::wire::message::{Call, Op, Request};
+use crate::store::Op;
+use crate::wire::message::{Call, Request};
 
 /// Pauses between two attempts, in milliseconds: from the first, twice as long each time, up to the second.
 const PAUSE_MS: (u64, u64) = (2, 25);

@@ -1,7 +1,7 @@
 //! Operations whose effect depends on the value that is there: only an owner can decide them.
 
+use super::change::Change;
 use super::item::{Item, Kind};
-use super::ops::Change;
 use super::shard::Locked;
 use super::{Fail, Standing, Store};
 use crate::error::Refusal;

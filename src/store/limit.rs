@@ -3,8 +3,8 @@
 //! A fixed window is a counter with a deadline, so its hits are exact wherever they are counted. What the other policies
 //! remember is a value, which has one writer: the owner.
 
+use super::change::Change;
 use super::item::Kind;
-use super::ops::Change;
 use super::shard::Locked;
 use super::{Fail, Standing, Store};
 use crate::error::Refusal;

@@ -8,6 +8,7 @@
 //! the entry, the others in a chain of pieces (`slab`). How two states of a key become one is `merge`'s business.
 
 mod applied;
+mod change;
 mod conditional;
 mod denied;
 mod digest;
@@ -19,7 +20,7 @@ mod item;
 mod layout;
 mod limit;
 mod merge;
-mod ops;
+mod op;
 mod replaced;
 mod replay;
 mod rescue;
@@ -38,16 +39,16 @@ use parking_lot::Mutex;
 
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
-use crate::ratelimit::{Hit, Rule};
 use crate::record::{Copy, State, Window};
 use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
-pub use crate::record::{Fate, Outcome, RequestId};
+pub use crate::record::{Fate, RequestId};
 pub use denied::Ask;
 pub use digest::Digests;
 pub use fold::FOLD_KEPT_S;
 pub use merge::counter_value;
+pub use op::{Op, Outcome};
 pub use stubs::Held;
 
 /// How long a tombstone is kept at the longest, in milliseconds: late copies of what it ended must not bring the key
@@ -112,60 +113,6 @@ pub enum Ttl {
     NoDeadline,
     /// Remaining milliseconds, at least 1.
     Ms(u64),
-}
-
-/// An operation that another host asks of the owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op<'a> {
-    /// Increments in order, each judged for itself; the TTL applies when the first creates the counter.
-    Incr {
-        /// The deltas.
-        deltas: &'a [i64],
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
-    /// Replaces the value.
-    Set {
-        /// The value.
-        value: &'a [u8],
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
-    /// Sets the value unless the key is there.
-    SetNx {
-        /// The value.
-        value: &'a [u8],
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
-    /// Adds bytes at the end of the value; a key that is there keeps its deadline.
-    Append {
-        /// The bytes.
-        value: &'a [u8],
-    },
-    /// Replaces the value if it is the expected one.
-    Cas {
-        /// `None`: no such key.
-        expected: Option<&'a [u8]>,
-        /// `None`: delete it.
-        new: Option<&'a [u8]>,
-        /// Milliseconds; of the new value.
-        ttl_ms: Option<u64>,
-    },
-    /// Decides a hit by a rate limit, and counts it if it is allowed.
-    Limit {
-        /// The limit.
-        rule: &'a Rule,
-        /// The hit.
-        hit: Hit,
-    },
-    /// Deletes.
-    Del,
-    /// Sets the deadline, or removes it.
-    Expire {
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
 }
 
 /// What became of a request at the owner.

@@ -1,9 +1,9 @@
 //! Changes that were made without an owner, replayed through one: applied if the key was not written since the state
 //! they were made over.
 
+use super::change::Change;
 use super::item::{Content, Item, Kind};
 use super::layout::Meta;
-use super::ops::Change;
 use super::shard::Locked;
 use super::{Fail, Replayed, Standing, Store};
 use crate::record::{Body, Copy, Diverged, Share, State};

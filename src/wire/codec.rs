@@ -12,11 +12,11 @@ use super::body::{
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
-    AppliedIds, Batch, Call, Fate, Homecoming, Op, Outcome, Receipt, Reply, Request, Response, SlotRange, Unanswered,
-    Wants,
+    AppliedIds, Batch, Call, Fate, Homecoming, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
 use crate::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{Copy, KeyBuf, Limited, RequestId, WriteId};
+use crate::store::{Op, Outcome};
 
 /// Most copies in a [`Request::Share`] or [`Request::Replay`] and most answers in its response, whose smallest takes one byte on the wire
 /// but a hundred in memory.

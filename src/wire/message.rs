@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::ratelimit::{Hit, Rule};
-use crate::record::{Copy, KeyBuf, Limited, RequestId, State, WriteId};
-pub use crate::record::{Fate, Outcome};
+pub use crate::record::Fate;
+use crate::record::{Copy, KeyBuf, RequestId, State, WriteId};
+use crate::store::{Op, Outcome};
 
 /// One operation on one key, ordered by the key's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,68 +20,6 @@ impl Call {
     pub fn writes_session(&self) -> bool {
         matches!(self.op, Op::Set { .. }) && self.key.as_key().is_session()
     }
-}
-
-/// The operations.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Op {
-    /// Increments that waited together, each judged for itself; the TTL applies when the first creates the counter.
-    Incr {
-        /// At least one delta, all of one sign.
-        deltas: Vec<i64>,
-        /// Milliseconds; `None`: no deadline on creation.
-        ttl_ms: Option<u64>,
-    },
-    /// Replaces the value. `None`: no deadline.
-    Set {
-        /// The new value.
-        value: Bytes,
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
-    /// Sets the value unless the key is there. Never degraded.
-    SetNx {
-        /// The value.
-        value: Bytes,
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
-    /// Adds bytes at the end of the value. Never degraded.
-    Append {
-        /// The bytes.
-        value: Bytes,
-    },
-    /// Replaces the value if it is the expected one. Never degraded.
-    Cas {
-        /// `None`: no such key.
-        expected: Option<Bytes>,
-        /// `None`: delete it.
-        new: Option<Bytes>,
-        /// Milliseconds; of the new value.
-        ttl_ms: Option<u64>,
-    },
-    /// Decides a hit by a rate limit, and counts it if it is allowed.
-    Limit {
-        /// The limit.
-        rule: Rule,
-        /// The hit.
-        hit: Hit,
-    },
-    /// Decides several hits, on keys of this key's slot, and counts all of them or none.
-    LimitAll(Vec<Limited>),
-    /// Deletes the key.
-    Del,
-    /// Sets the deadline; `None` removes it.
-    Expire {
-        /// Milliseconds.
-        ttl_ms: Option<u64>,
-    },
-    /// Reads the key's state.
-    Get {
-        /// With the bytes of a value. Without them the state may be a stub, which knows whether the key is there and
-        /// until when.
-        bytes: bool,
-    },
 }
 
 /// What became of a [`Call`].

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
 use ephpm_kv::record::{Key, KeyBuf};
+use ephpm_kv::store::Op;
 use ephpm_kv::wire::frame::time_of;
 use ephpm_kv::wire::hello::{HelloAnswer, LocalHello, PROTOCOL, Settings, decode_answer, encode_hello};
-use ephpm_kv::wire::message::{Call, Op, Request, Response};
+use ephpm_kv::wire::message::{Call, Request, Response};
 use ephpm_kv::wire::{decode_frame, decode_response, encode_request};
 
 use crate::support::cluster::Cluster;

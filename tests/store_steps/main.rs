@@ -304,7 +304,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
             act: |world| {
-                let op = Op::Incr { deltas: &[1, 2], ttl_ms: None };
+                let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None };
                 assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Called::AlreadyHandled);
             },
             happened: |world| {

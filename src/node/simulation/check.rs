@@ -10,7 +10,7 @@ use super::run::{Run, is_lossless};
 use crate::metrics::Lost;
 use crate::record::{Body, State};
 use crate::segment::table::Owner;
-use crate::wire::message::Op;
+use crate::store::Op;
 
 /// What a host had not sent when it was killed is younger than this, if its lines were whole: an interval of
 /// replication, a message, and steps of the simulation.

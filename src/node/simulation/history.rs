@@ -2,7 +2,7 @@
 
 use crate::error::Refusal;
 use crate::record::{KeyBuf, Window};
-use crate::wire::message::Op;
+use crate::store::Op;
 
 use super::network::Place;
 

@@ -15,11 +15,10 @@ use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::record::KeyBuf;
 use crate::router::{
-    Place as Where, abandon, amount, count_here, estimate, has_moved, is_conditional, local_outcome, op_kind, path_of,
-    place, standing_of_write, still_speaks,
+    Place as Where, abandon, amount, count_here, estimate, has_moved, path_of, place, standing_of_write, still_speaks,
 };
-use crate::store::{Standing, Store, StoreOptions};
-use crate::wire::message::{Call, Op, Outcome, Reply};
+use crate::store::{Op, Outcome, Standing, Store, StoreOptions};
+use crate::wire::message::{Call, Reply};
 
 /// How long a thread waits for its node.
 const TIMEOUT_MS: u64 = 50;
@@ -152,7 +151,7 @@ impl Thread {
         workload.records.push(record);
         let record = workload.records.len() - 1;
         match place(machine.segment.table(), workload.keys[key].slot, machine.now_ms()) {
-            Where::Here(_, true) if is_conditional(&workload.records[record].op) => {
+            Where::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask(now, record, host, workload)
             }
             Where::Here(standing, speaks) => {
@@ -213,7 +212,7 @@ impl Thread {
             return self.apply(now, record, standing, speaks, &unseen, machine, &call, workload);
         }
         let store = machine.store.clone();
-        if is_conditional(&call.op) && !speaks {
+        if call.op.is_conditional() && !speaks {
             return self.refuse(now, record, workload);
         }
         let standing = match call.op {
@@ -225,7 +224,7 @@ impl Thread {
         let is_write = matches!(call.op, Op::Set { .. } | Op::Del | Op::Expire { .. });
         if is_write && has_moved(table, slot, standing) && !matches!(workload.records[record].ret, Ret::Refused(_)) {
             self.ask(now, record, host, workload);
-        } else if !still_speaks(table, slot, standing, now_ms) && !is_conditional(&call.op) {
+        } else if !still_speaks(table, slot, standing, now_ms) && !call.op.is_conditional() {
             workload.records[record].degraded = true;
         }
     }
@@ -248,14 +247,14 @@ impl Thread {
         call: &Call,
         workload: &mut Workload,
     ) {
-        let outcome = local_outcome(store, call, standing);
+        let outcome = store.execute(call.key.as_key(), &call.op, standing);
         let state = store.state(call.key.as_key());
         let reply = Reply { outcome, state, degraded: !speaks };
         if let Standing::Owner { term } = standing {
             workload.note(now, record, term, &reply, machine);
         }
         let path = if speaks { Path::Local } else { Path::Degraded };
-        machine.segment.metrics().count(0, op_kind(&call.op), path, 1);
+        machine.segment.metrics().count(0, call.op.kind(), path, 1);
         self.finish(now, record, How::Inline, &reply, workload);
     }
 
@@ -268,7 +267,7 @@ impl Thread {
         machine: &Machine,
         workload: &mut Workload,
     ) {
-        let kind: OpKind = op_kind(&workload.records[record].op);
+        let kind: OpKind = workload.records[record].op.kind();
         machine.segment.metrics().count(0, kind, path_of(reply), 1);
         self.finish(now, record, how, reply, workload);
     }

@@ -12,8 +12,8 @@ use crate::node::parts::Node;
 use crate::node::serve::PeerHandler;
 use crate::placement;
 use crate::record::{Body, Copy, KeyBuf};
-use crate::store::Standing;
-use crate::wire::message::{Batch, Homecoming, Op, Outcome, Reply, Request, Response};
+use crate::store::{Op, Outcome, Standing};
+use crate::wire::message::{Batch, Homecoming, Reply, Request, Response};
 
 /// A fault planted on purpose, for the checker to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,11 +18,11 @@ use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf};
-use crate::router::{self, Look, count_here, estimate, is_conditional, local_outcome, standing_of_write};
+use crate::router::{self, Look, count_here, estimate, standing_of_write};
 use crate::segment::table::NodeState;
 use crate::session::{Calls, Opening, Session};
-use crate::store::Store;
-use crate::wire::message::{Call, Op, Outcome, Reply, Request};
+use crate::store::{Op, Outcome, Store};
+use crate::wire::message::{Call, Reply, Request};
 
 const TTL_MS: u64 = 600_000;
 
@@ -211,9 +211,9 @@ impl Thread {
     async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
         let call = Call { key: KeyBuf::new(key), op };
         let outcome = match router::place(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            router::Place::Here(standing, speaks) if !(speaks && is_conditional(&call.op)) => {
+            router::Place::Here(standing, speaks) if !(speaks && call.op.is_conditional()) => {
                 self.degraded.set(!speaks);
-                local_outcome(&self.store, &call, standing_of_write(standing, speaks))
+                self.store.execute(call.key.as_key(), &call.op, standing_of_write(standing, speaks))
             }
             _ => self.ask_node(&call).await.outcome,
         };

@@ -1,4 +1,4 @@
-//! The operations of scripts and of other hosts' requests.
+//! The basic reads and changes of one key: increment, replace, remove, set the expiry. `op` builds on them.
 
 use std::mem::MaybeUninit;
 use std::sync::atomic::Ordering;
@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering;
 use super::hit::Quick;
 use super::item::{Content, Item, Kind, clamped};
 use super::layout::{Meta, Shape, shard_of};
-use super::session;
 use super::shard::Locked;
 use super::sweep::Room;
-use super::{Called, Counted, Fail, Op, Outcome, RequestId, Standing, Store, Ttl, Value};
+use super::{Counted, Fail, RequestId, Standing, Store, Ttl, Value, session};
 use crate::error::Refusal;
 use crate::record::{Diverged, Key, State, Window, canonical_integer};
 use crate::segment::damage::guard;
@@ -272,47 +271,6 @@ impl Locked<'_> {
         Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
     }
 
-    fn carry_out(&mut self, change: &Change<'_>, op: Op<'_>) -> Result<Called, Fail> {
-        // The state as of the operation: a window that ends between the two is still the one that was counted in.
-        let mut at_ms = None;
-        let (outcome, reference) = match op {
-            Op::Incr { deltas, ttl_ms } => {
-                let mut values = Vec::with_capacity(deltas.len());
-                let (counted, reference) = self.increment(change, deltas, ttl_ms, |value| values.push(value))?;
-                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| self.load(reference).deadline - left);
-                (Outcome::Values(values), reference)
-            }
-            Op::Set { value, ttl_ms } => (Outcome::Done(true), Some(self.replace(change, value, ttl_ms)?)),
-            Op::SetNx { value, ttl_ms } => {
-                let (done, reference) = self.set_nx(change, value, ttl_ms)?;
-                (Outcome::Done(done), reference)
-            }
-            Op::Append { value } => {
-                let (len, reference) = self.append(change, value)?;
-                (Outcome::Values(vec![Ok(len as i64)]), Some(reference))
-            }
-            Op::Cas { expected, new, ttl_ms } => {
-                let (done, reference) = self.cas(change, expected, new, ttl_ms)?;
-                (Outcome::Done(done), reference)
-            }
-            Op::Limit { rule, hit } => {
-                let (decision, reference) = self.limit(change, rule, hit)?;
-                (Outcome::Decided(decision), reference)
-            }
-            Op::Del => {
-                let (was_there, reference) = self.remove(change)?;
-                (Outcome::Done(was_there), reference)
-            }
-            Op::Expire { ttl_ms } => {
-                let (was_there, reference) = self.redate(change, ttl_ms)?;
-                (Outcome::Done(was_there), reference)
-            }
-        };
-        let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());
-        let state = reference.and_then(|reference| self.answer_state(reference, at_ms));
-        Ok(Called::Done { outcome, state })
-    }
-
     /// The state of an entry at `now_ms`, for whoever asked for a change of it; `None`: expired. Long bytes are left out.
     pub fn answer_state(&self, reference: u32, now_ms: u64) -> Option<State> {
         let item = self.load(reference);
@@ -459,24 +417,6 @@ impl Store {
     pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, standing: Standing) -> Result<bool, Refusal> {
         let change = self.change(key, standing);
         self.run(change.hash, |locked| locked.redate(&change, ttl_ms).map(|(was_there, _)| was_there))
-    }
-
-    /// Carries out another host's request as the owner: the change and the mark of the request are one step. What
-    /// changes nothing (a refusal, the delete of an absent key) leaves no mark.
-    pub fn call(&self, key: Key<'_>, op: Op<'_>, standing: Standing, request: RequestId) -> Called {
-        let change = Change { request: Some(request), ..self.change(key, standing) };
-        match self.attempt(change.hash, |locked| locked.carry_out(&change, op)) {
-            Ok(called) => called,
-            Err(Fail::Handled) => Called::AlreadyHandled,
-            Err(fail) => {
-                let refusal = if let Fail::Refused(refusal) = fail { refusal } else { Refusal::MemoryFull };
-                let state = self.inner.lock(shard_of(change.hash)).ok().and_then(|locked| {
-                    let reference = locked.find(key, change.hash)?;
-                    locked.answer_state(reference, self.inner.clock.now_ms())
-                });
-                Called::Done { outcome: Outcome::Refused(refusal), state }
-            }
-        }
     }
 
     /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
