@@ -1,10 +1,9 @@
 //! Counters and key-value for PHP that are right on a whole cluster, inside PHP.
 //!
-//! Layers, each importing only what stands below it (`tests/layers.rs` holds the code to this):
-//! `php` > `bridge` > `node` > `session` > `router`, `handoff` > `replicator` > `peers` > `cluster`, `dataplane` >
-//! `segment`, `store`, `placement`, `wire`, `requests` > `record`, `error`, `clock`, `quiet`, `config`, `metrics`.
+//! `docs/ARCHITECTURE.md` has the glossary and the source map. A module imports only from lower layers: see `tests/layers.rs`.
 
 pub mod bridge;
+pub mod caller;
 pub mod clock;
 pub mod cluster;
 pub mod config;

@@ -11,7 +11,7 @@ use sources::{files, root};
 const LAYERS: [&[&str]; 10] = [
     &["record", "error", "clock", "quiet", "config", "metrics", "ratelimit"],
     &["segment", "store", "placement", "wire", "seal", "requests"],
-    &["cluster", "dataplane"],
+    &["cluster", "dataplane", "caller"],
     &["peers"],
     &["replicator"],
     &["router", "handoff"],
@@ -178,7 +178,8 @@ fn only_the_edges_touch_sockets() {
 #[test]
 fn the_pure_layers_never_await() {
     none("waiting in a pure layer", |line| {
-        let pure = ["store", "placement", "ratelimit", "requests", "wire", "seal"].contains(&line.module.as_str());
+        let pure =
+            ["caller", "store", "placement", "ratelimit", "requests", "wire", "seal"].contains(&line.module.as_str());
         pure && (line.text.contains(".await") || line.text.contains("async "))
     });
 }

@@ -8,8 +8,8 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::direct::Connection;
 use super::host::Open;
+use crate::caller::{Group, keep_answer, part_of};
 use crate::dataplane::client_blocking::BlockingError;
-use crate::router::{Group, keep_answer, part_of};
 use crate::segment::calls::{Caller, Calls, Progress, REQUEST_MAX, RESPONSE_MAX, Ticket};
 use crate::store::Op;
 use crate::wire::message::{Call, Reply, Request, Response};

@@ -14,6 +14,10 @@ use super::sapi::Sapi;
 use super::socket::HostSocket;
 use super::starter::Starter;
 use super::tally;
+use crate::caller::{
+    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, standing_of_write,
+    still_speaks,
+};
 use crate::clock::Clock;
 use crate::config::secret::Keyring;
 use crate::config::{Config, LogTarget, Runtime};
@@ -22,10 +26,6 @@ use crate::metrics::{Lost, OpKind, Path};
 use crate::node::{Job, LogSink};
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf, State, Window};
-use crate::router::{
-    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, path_of, place, place_read,
-    standing_of_write, still_speaks,
-};
 use crate::segment::Segment;
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
@@ -605,7 +605,11 @@ impl Open {
         let call = Call { key: KeyBuf::new(key), op };
         let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
         let reply = self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline));
-        tally::record(self.segment.metrics(), call.op.kind(), path_of(&reply));
+        tally::record(
+            self.segment.metrics(),
+            call.op.kind(),
+            if reply.degraded { Path::Degraded } else { Path::Remote },
+        );
         reply
     }
 

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 
 use super::host::{Host, Open};
 use super::tally;
+use crate::caller::{Place, standing_of_hit};
 use crate::error::Refusal;
 use crate::metrics::OpKind;
 use crate::placement;
 use crate::ratelimit::{Decision, Hit, Rule, all_or_none};
 use crate::record::{Key, Limited};
-use crate::router::{Place, standing_of_hit};
 use crate::store::{Ask, Op, Outcome};
 
 /// For how long an owner's no is believed, in milliseconds: news of the key may be missed.

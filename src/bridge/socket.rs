@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use super::channel::Asked;
 use super::fork::OfProcess;
+use crate::caller::abandon;
 use crate::config::Config;
 use crate::dataplane::client_blocking::{Blocking, BlockingError};
 use crate::dataplane::{Limits, UnixAddr};
 use crate::node::{calls_address, settings_of};
 use crate::record::RequestId;
-use crate::router::abandon;
 use crate::segment::Segment;
 use crate::wire::hello::LocalHello;
 use crate::wire::message::{Request, Response};

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::caller::can_be_abandoned;
 use crate::cluster::{Me, Membership, View};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
@@ -18,7 +19,7 @@ use crate::peers::{PeerEvent, Peers};
 use crate::record::RequestId;
 use crate::replicator::Replicator;
 use crate::replicator::scope::Rules;
-use crate::router::{Done, Router, can_be_abandoned};
+use crate::router::{Done, Router};
 use crate::segment::Segment;
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::Store;

@@ -8,33 +8,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Done, Router};
-use crate::error::Refusal;
-use crate::record::KeyBuf;
-use crate::store::{Op, Outcome};
-use crate::wire::message::{Call, Reply};
+use crate::caller::{Group, part_of};
+use crate::store::Op;
+use crate::wire::message::Call;
 
 /// Most deltas in one frame.
 const DELTAS_MAX: usize = 512;
-
-/// What increments must have in common to travel together.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Group {
-    key: KeyBuf,
-    ttl_ms: Option<u64>,
-    negative: bool,
-}
-
-impl Group {
-    /// The group of a call of one delta; `None` for everything else.
-    pub fn of(call: &Call) -> Option<Self> {
-        match &call.op {
-            Op::Incr { deltas, ttl_ms } if deltas.len() == 1 => {
-                Some(Self { key: call.key.clone(), ttl_ms: *ttl_ms, negative: deltas[0] < 0 })
-            }
-            _ => None,
-        }
-    }
-}
 
 struct Waiter {
     delta: i64,
@@ -88,24 +67,10 @@ impl Router {
         let deltas: Vec<i64> = batch.iter().map(|waiter| waiter.delta).collect();
         // The latest: those whose own deadline comes first give up by themselves, and what they are told then is safe.
         let deadline = batch.iter().map(|waiter| waiter.deadline).max().unwrap_or_else(Instant::now);
-        let call = Call { key: group.key.clone(), op: Op::Incr { deltas, ttl_ms: group.ttl_ms } };
-        let reply = self.decide(call, deadline).await;
+
+        let reply = self.decide(group.call(deltas), deadline).await;
         for (index, waiter) in batch.into_iter().enumerate() {
             (waiter.done)(part_of(&reply, index));
         }
     }
-}
-
-/// The answer to one of the increments that have travelled together. The key's state is not in it: it is kept once.
-pub fn part_of(reply: &Reply, index: usize) -> Reply {
-    let outcome = match &reply.outcome {
-        Outcome::Values(values) => match values.get(index) {
-            Some(value) => Outcome::Values(vec![*value]),
-            None => Outcome::Refused(Refusal::NoOwner),
-        },
-        other => other.clone(),
-    };
-    // The window is for the test build, which reports it.
-    let state = if cfg!(any(test, feature = "testing")) { reply.state.clone() } else { None };
-    Reply { outcome, state, degraded: reply.degraded }
 }

@@ -5,9 +5,7 @@
 
 mod combine;
 mod confirm;
-mod estimate;
 mod locks;
-mod place;
 mod read;
 mod recent;
 mod reconcile;
@@ -22,25 +20,21 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::caller::{
+    Group, can_be_abandoned, count_here, standing_of_hit, standing_of_write, still_speaks, window_state,
+};
 use crate::dataplane::link::LinkLost;
 use crate::error::Refusal;
-use crate::metrics::{Lost, Path};
+use crate::metrics::Lost;
 use crate::peers::Peers;
 use crate::placement;
-use crate::record::{Body, Copy, RequestId, State};
+use crate::record::{Body, Copy, RequestId};
 use crate::replicator::{Keeps, Replicator};
-use crate::segment::Segment;
 use crate::segment::table::Owner;
 use crate::store::{Op, Outcome, Standing, Store};
 use crate::wire::message::{Call, Reply, Request, Response};
 
-pub use combine::{Group, part_of};
-pub use estimate::estimate;
-pub use place::{
-    Look, Place, as_owner, direct_owner, has_moved, place, place_read, standing_of_hit, standing_of_write, still_speaks,
-};
 pub use undo::is_unlock;
-pub use unresolved::amount;
 
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;
@@ -135,7 +129,7 @@ impl Router {
     /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
     /// `ticket` is the caller's name for the call, see [`Router::abandon`].
     pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
-        match combine::Group::of(&call) {
+        match Group::of(&call) {
             Some(group) => self.submit_combined(group, call, deadline, done),
             None => {
                 let router = self.clone();
@@ -344,40 +338,6 @@ impl Router {
     }
 }
 
-/// The degraded answer of a host that counts for itself.
-pub fn count_here(store: &Store, call: &Call) -> Reply {
-    let outcome = store.execute(call.key.as_key(), &call.op, Standing::Degraded);
-    Reply { outcome, state: window_state(store, call), degraded: true }
-}
-
-/// Read your writes of a thread that has asked the owner itself: where every host has every key, this host's copy is up to date
-/// before the call returns.
-pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
-    if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
-        store.apply_copy(&Copy { key: call.key.clone(), state: state.clone() }, true);
-    }
-}
-
-/// Whether a PHP thread tells its node when it stops waiting for this call. It has answered a conditional call with
-/// `false`; it has written a session in its own copy, and a late write would replace newer ones.
-pub fn can_be_abandoned(call: &Call) -> bool {
-    call.op.is_conditional() || call.writes_session()
-}
-
-/// A PHP thread stops waiting for its node to decide the call with this ticket.
-pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
-    if can_be_abandoned(call) {
-        leave_for_node(segment, &Request::Abandon(ticket));
-    }
-}
-
-/// Leaves a request for this host's node, or for the next one. A full mailbox drops it.
-pub fn leave_for_node(segment: &Segment, request: &Request) {
-    let mut message = bytes::BytesMut::new();
-    crate::wire::encode_request(0, request, &mut message);
-    segment.mailbox().leave(&message);
-}
-
 /// As whom the owner of `term` carries out an operation.
 fn standing_of(op: &Op, term: u64, speaks: bool) -> Standing {
     let owner = Standing::Owner { term };
@@ -394,15 +354,5 @@ fn refused(call: &Call) -> Reply {
     Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
 }
 
-/// The state whose window the test build reports.
-fn window_state(store: &Store, call: &Call) -> Option<State> {
-    if cfg!(any(test, feature = "testing")) { store.state(call.key.as_key()) } else { None }
-}
-
 /// Receives the reply of a submitted call.
 pub type Done = Box<dyn FnOnce(Reply) + Send>;
-
-/// The metric's path of a reply.
-pub fn path_of(reply: &Reply) -> Path {
-    if reply.degraded { Path::Degraded } else { Path::Remote }
-}

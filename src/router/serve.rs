@@ -2,6 +2,7 @@
 
 use super::Router;
 use super::confirm::Begun;
+use crate::caller::standing_of_hit;
 use crate::dataplane::Peer;
 use crate::placement;
 use crate::ratelimit::Rule;
@@ -49,7 +50,7 @@ impl Router {
             }
             // Not marked as applied: nobody asks after hits.
             let outcome =
-                limit_all(&self.store, calls, |rule| super::standing_of_hit(rule, Standing::Owner { term }, !degraded));
+                limit_all(&self.store, calls, |rule| standing_of_hit(rule, Standing::Owner { term }, !degraded));
             let degraded = degraded || !self.still_speaks(slot, term);
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
         }

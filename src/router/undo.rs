@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::Router;
 use super::recent::Recent;
-use super::{Router, as_owner, standing_of_write};
+use crate::caller::{as_owner, standing_of_write};
 use crate::cluster::membership::remember_ms;
 use crate::placement;
 use crate::record::{Body, Key, RequestId, State, WriteId, canonical_integer};

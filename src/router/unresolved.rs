@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Attempt, Pending, Router};
+use crate::caller::{amount, estimate};
 use crate::cluster::membership::remember_ms;
 use crate::metrics::Lost;
 use crate::placement;
@@ -28,7 +29,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 impl Router {
     /// Answers the caller now and finds out in the background what became of its call.
     pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
-        let reply = super::estimate(&self.store, &call);
+        let reply = estimate(&self.store, &call);
         let told = self.store.segment().hlc(self.store.clock());
         self.ask_after(call, pending, Since { asked_at: Instant::now(), told });
         reply
@@ -152,14 +153,6 @@ impl Router {
         if !self.gave_up.load(Ordering::Relaxed) {
             self.store.segment().metrics().lose(reason, amount(call));
         }
-    }
-}
-
-/// What a call would add, signs apart: the unit of `ephpm_kv_lost_total`.
-pub fn amount(call: &Call) -> u64 {
-    match &call.op {
-        Op::Incr { deltas, .. } => deltas.iter().map(|delta| delta.unsigned_abs()).sum(),
-        _ => 0,
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::Calls;
+use crate::caller::leave_for_node;
 use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Key, KeyBuf};
-use crate::router::leave_for_node;
 use crate::segment::holder::Holder;
 use crate::store::Op;
 use crate::wire::message::{Call, Request};

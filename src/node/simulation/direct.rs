@@ -11,11 +11,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::dial::SimulatedDialer;
 use super::host::{Answers, submit};
+use crate::caller::{direct_owner, estimate, keep_answer};
 use crate::dataplane::link::{Dialer, LinkTarget, PeerLink};
 use crate::node::parts::Node;
 use crate::node::serve::deadline_of;
 use crate::placement;
-use crate::router::{direct_owner, estimate, keep_answer};
 use crate::segment::table::MemberCell;
 use crate::wire::codec::encode_unanswered;
 use crate::wire::message::{Call, Request, Response, Unanswered};

@@ -11,12 +11,12 @@ use super::host::{Host, Machine, ticket};
 use super::network::Place;
 use super::plant::Plant;
 use super::random::Random;
+use crate::caller::{
+    Place as Where, abandon, amount, count_here, estimate, has_moved, place, standing_of_write, still_speaks,
+};
 use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::record::KeyBuf;
-use crate::router::{
-    Place as Where, abandon, amount, count_here, estimate, has_moved, path_of, place, standing_of_write, still_speaks,
-};
 use crate::store::{Op, Outcome, Standing, Store, StoreOptions};
 use crate::wire::message::{Call, Reply};
 
@@ -268,7 +268,7 @@ impl Thread {
         workload: &mut Workload,
     ) {
         let kind: OpKind = workload.records[record].op.kind();
-        machine.segment.metrics().count(0, kind, path_of(reply), 1);
+        machine.segment.metrics().count(0, kind, if reply.degraded { Path::Degraded } else { Path::Remote }, 1);
         self.finish(now, record, how, reply, workload);
     }
 

@@ -14,11 +14,11 @@ use super::network::{Life, Place};
 use super::php::Workload;
 use super::plant::Plant;
 use super::random::Random;
+use crate::caller::{self, Look, count_here, estimate, standing_of_write};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf};
-use crate::router::{self, Look, count_here, estimate, standing_of_write};
 use crate::segment::table::NodeState;
 use crate::session::{Calls, Opening, Session};
 use crate::store::{Op, Outcome, Store};
@@ -200,7 +200,7 @@ impl Thread {
         let reply = match self.ask(Request::Call(call.clone())).await {
             Some(reply) => reply.unwrap_or_else(|| count_here(&self.store, call)),
             None => {
-                router::abandon(self.store.segment(), ticket(self.number.get()), call);
+                caller::abandon(self.store.segment(), ticket(self.number.get()), call);
                 estimate(&self.store, call)
             }
         };
@@ -210,8 +210,8 @@ impl Thread {
 
     async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
         let call = Call { key: KeyBuf::new(key), op };
-        let outcome = match router::place(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            router::Place::Here(standing, speaks) if !(speaks && call.op.is_conditional()) => {
+        let outcome = match caller::place(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+            caller::Place::Here(standing, speaks) if !(speaks && call.op.is_conditional()) => {
                 self.degraded.set(!speaks);
                 self.store.execute(call.key.as_key(), &call.op, standing_of_write(standing, speaks))
             }
@@ -241,7 +241,7 @@ impl Calls for Thread {
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let is_stub = self.store.held(key).is_some_and(|held| !held.whole);
-        let state = match router::place_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+        let state = match caller::place_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
             Look::Here { speaks } if !(is_stub && self.can_ask()) => {
                 self.degraded.set(!speaks || is_stub);
                 self.store.state(key)

@@ -1,8 +1,8 @@
-//! What a caller is told while nobody knows whether its call was applied. Nothing is counted here.
+//! Degraded replies: this host applies a call that no owner will apply, and estimates one whose result is unknown.
 
 use crate::error::Refusal;
 use crate::ratelimit::Hit;
-use crate::record::Limited;
+use crate::record::{Limited, State};
 use crate::store::{Op, Outcome, Standing, Store, Value};
 use crate::wire::message::{Call, Reply};
 
@@ -22,7 +22,7 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
         // Repeating these does no harm, and the owner's state replaces what they leave here.
         _ => store.execute(call.key.as_key(), &call.op, Standing::Degraded),
     };
-    Reply { outcome, state: super::window_state(store, call), degraded: true }
+    Reply { outcome, state: window_state(store, call), degraded: true }
 }
 
 fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i64, Refusal>> {
@@ -44,6 +44,25 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
             Ok(next)
         })
         .collect()
+}
+
+/// The degraded answer of a host that counts for itself.
+pub fn count_here(store: &Store, call: &Call) -> Reply {
+    let outcome = store.execute(call.key.as_key(), &call.op, Standing::Degraded);
+    Reply { outcome, state: window_state(store, call), degraded: true }
+}
+
+/// The state whose window the test build reports.
+pub fn window_state(store: &Store, call: &Call) -> Option<State> {
+    if cfg!(any(test, feature = "testing")) { store.state(call.key.as_key()) } else { None }
+}
+
+/// What a call would add, signs apart: the unit of `ephpm_kv_lost_total`.
+pub fn amount(call: &Call) -> u64 {
+    match &call.op {
+        Op::Incr { deltas, .. } => deltas.iter().map(|delta| delta.unsigned_abs()).sum(),
+        _ => 0,
+    }
 }
 
 #[cfg(test)]

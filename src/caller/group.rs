@@ -1,0 +1,45 @@
+//! Increments of one key that travel as one request.
+
+use crate::error::Refusal;
+use crate::record::KeyBuf;
+use crate::store::{Op, Outcome};
+use crate::wire::message::{Call, Reply};
+
+/// What increments must have in common to travel together.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    key: KeyBuf,
+    ttl_ms: Option<u64>,
+    negative: bool,
+}
+
+impl Group {
+    /// The group of a call of one delta; `None` for everything else.
+    pub fn of(call: &Call) -> Option<Self> {
+        match &call.op {
+            Op::Incr { deltas, ttl_ms } if deltas.len() == 1 => {
+                Some(Self { key: call.key.clone(), ttl_ms: *ttl_ms, negative: deltas[0] < 0 })
+            }
+            _ => None,
+        }
+    }
+
+    /// One call for these deltas of the group.
+    pub fn call(&self, deltas: Vec<i64>) -> Call {
+        Call { key: self.key.clone(), op: Op::Incr { deltas, ttl_ms: self.ttl_ms } }
+    }
+}
+
+/// The answer to one of the increments that have travelled together. The key's state is not in it: it is kept once.
+pub fn part_of(reply: &Reply, index: usize) -> Reply {
+    let outcome = match &reply.outcome {
+        Outcome::Values(values) => match values.get(index) {
+            Some(value) => Outcome::Values(vec![*value]),
+            None => Outcome::Refused(Refusal::NoOwner),
+        },
+        other => other.clone(),
+    };
+    // The window is for the test build, which reports it.
+    let state = if cfg!(any(test, feature = "testing")) { reply.state.clone() } else { None };
+    Reply { outcome, state, degraded: reply.degraded }
+}

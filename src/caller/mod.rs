@@ -1,0 +1,60 @@
+//! What a PHP thread decides and does without the node: the route of a call, and the reply when no owner answers.
+//!
+//! These functions use only the segment. They never wait and open no connection. The bridge, the router and the simulation share them.
+//!
+//! # Why a call is degraded
+//!
+//! | cause | decided in |
+//! |---|---|
+//! | the host has not joined, and the slot has no owner | [`place`] |
+//! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`place`] |
+//! | this host's node is dead or paused | [`place`] |
+//! | the owner holds no lease (`node::status`), or the slot moved during the call | [`still_speaks`], on the owner's host |
+//! | the call got no reply: see [`NoReply`](crate::error::NoReply) | `Router::decide_as`, `Open::ask_node`, `Open::ask_on` |
+//! | no quorum confirmed a conditional operation | `Router::confirm` |
+//! | a read used a copy, or found no bytes | [`place_read`], `Router::read` |
+//!
+//! With `ephpm_kv.log_level=debug` the router logs the cause of each write that it degrades.
+
+mod degraded;
+mod group;
+mod route;
+
+use crate::record::{Copy, RequestId};
+use crate::segment::Segment;
+use crate::store::Store;
+use crate::wire::message::{Call, Reply, Request};
+
+pub use degraded::{amount, count_here, estimate, window_state};
+pub use group::{Group, part_of};
+pub use route::{
+    Look, Place, as_owner, direct_owner, has_moved, place, place_read, standing_of_hit, standing_of_write, still_speaks,
+};
+
+/// Read your writes of a thread that has asked the owner itself: where every host has every key, this host's copy is up to date
+/// before the call returns.
+pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
+    if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
+        store.apply_copy(&Copy { key: call.key.clone(), state: state.clone() }, true);
+    }
+}
+
+/// Whether a PHP thread tells its node when it stops waiting for this call. It has answered a conditional call with
+/// `false`; it has written a session in its own copy, and a late write would replace newer ones.
+pub fn can_be_abandoned(call: &Call) -> bool {
+    call.op.is_conditional() || call.writes_session()
+}
+
+/// A PHP thread stops waiting for its node to decide the call with this ticket.
+pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
+    if can_be_abandoned(call) {
+        leave_for_node(segment, &Request::Abandon(ticket));
+    }
+}
+
+/// Leaves a request for this host's node, or for the next one. A full mailbox drops it.
+pub fn leave_for_node(segment: &Segment, request: &Request) {
+    let mut message = bytes::BytesMut::new();
+    crate::wire::encode_request(0, request, &mut message);
+    segment.mailbox().leave(&message);
+}
