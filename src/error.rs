@@ -1,4 +1,4 @@
-//! Refusals: every one says what it means for the state, which is always unchanged.
+//! Errors: refusals, which leave the state unchanged, and calls without a reply.
 
 /// Why the store or the owner refused an operation. The key's state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,4 +81,40 @@ impl SetupError {
     pub fn new(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
         Self { what: what.into(), why: why.to_string() }
     }
+}
+
+/// What became of a call, in every layer: it was applied, with this reply, or it has [no reply](NoReply).
+pub type CallResult<T = ()> = Result<T, NoReply>;
+
+/// A call without a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoReply {
+    /// The call was not applied and never will be. The caller may apply it itself, or send it elsewhere.
+    #[error("not applied: {0}")]
+    NotApplied(Cause),
+    /// The call may have been applied, or still may be. The caller must not count it again.
+    #[error("result unknown: {0}")]
+    Unknown(Cause),
+}
+
+/// Why a call has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each message says it")]
+pub enum Cause {
+    #[error("there is no connection, or it was lost")]
+    Disconnected,
+    #[error("too many requests wait")]
+    QueueFull,
+    #[error("the request is too long for a frame")]
+    TooLarge,
+    #[error("the timeout has passed")]
+    TimedOut,
+    #[error("another node owns the key")]
+    Redirected,
+    #[error("the slot is changing its owner")]
+    SlotMoving,
+    #[error("the receiver rejected the request, or has voided its id")]
+    Rejected,
+    #[error("no host has a record of the request")]
+    Forgotten,
 }

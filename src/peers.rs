@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use crate::cluster::{Member, Phase, Suspect, View};
 use crate::dataplane::Peer;
-use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, NotSent, PeerLink};
+use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
 use crate::segment::Segment;
 use crate::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
 use crate::wire::message::{Request, Response};
@@ -25,17 +27,6 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Time between two lines about a peer that refuses us for one reason.
 const REFUSED_WARN_EVERY: Duration = Duration::from_secs(60);
-
-/// Why [`Peers::ask`] has no answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoAnswer {
-    /// Nothing was sent: no link, or it is down or full.
-    NotSent,
-    /// Sent; the connection was lost before the answer.
-    Lost,
-    /// Sent; no answer in time.
-    TimedOut,
-}
 
 /// News of a link.
 #[derive(Debug)]
@@ -217,31 +208,26 @@ impl Peers {
     }
 
     /// Sends `request` to `node_id` without waiting.
-    pub fn send(&self, node_id: &str, request: Request) -> Result<InFlight, NotSent> {
+    pub fn send(&self, node_id: &str, request: Request) -> CallResult<InFlight> {
         let link = self.inner.lock().link(node_id).cloned();
-        link.map_or(Err(NotSent::Down), |link| link.call(&request))
+        link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
 
     /// The same, to the member at `index` of the table.
-    pub fn send_to(&self, index: u16, request: Request) -> Result<InFlight, NotSent> {
+    pub fn send_to(&self, index: u16, request: Request) -> CallResult<InFlight> {
         let link = self.inner.lock().links.get(&index).map(|(_, link)| link.clone());
-        link.map_or(Err(NotSent::Down), |link| link.call(&request))
+        link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
 
     /// Sends `request` to `node_id` and waits for the answer.
-    pub async fn ask(&self, node_id: &str, request: Request, timeout: Duration) -> Result<Response, NoAnswer> {
+    pub async fn ask(&self, node_id: &str, request: Request, timeout: Duration) -> CallResult<Response> {
         let sent = Instant::now();
-        let in_flight = self.send(node_id, request).map_err(|_| NoAnswer::NotSent)?;
-        match tokio::time::timeout(timeout, in_flight.answer()).await {
-            Ok(Ok(response)) => {
-                if response == (Response::Pong { vouches: true }) {
-                    self.note_answer(node_id, sent);
-                }
-                Ok(response)
-            }
-            Ok(Err(_)) => Err(NoAnswer::Lost),
-            Err(_) => Err(NoAnswer::TimedOut),
+        let answer = self.send(node_id, request)?.answer();
+        let response = tokio::time::timeout(timeout, answer).await.map_err(|_| Unknown(Cause::TimedOut))??;
+        if response == (Response::Pong { vouches: true }) {
+            self.note_answer(node_id, sent);
         }
+        Ok(response)
     }
 
     /// `node_id`, which has this node in its view, has answered a request that was sent then.

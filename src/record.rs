@@ -248,17 +248,6 @@ pub struct WriteId {
     pub deleted_at: u64,
 }
 
-/// What an owner knows of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// It was applied.
-    Applied,
-    /// It was not, and never will be: asking has voided it.
-    NotApplied,
-    /// Too long ago to tell.
-    Unknown,
-}
-
 /// A term: how often a slot changed owner (upper 32 bits) and, to break ties after a split, a hash of the claimant.
 pub fn term_after(previous: u64, claimant: u64) -> u64 {
     (((previous >> 32) + 1) << 32) | (claimant & 0xffff_ffff)

@@ -212,9 +212,7 @@ fn kill_worker(store: &Store, ledger: &Ledger, seed: u64, ids: &AtomicU64) -> ! 
                 ledger.intended.0[slot].fetch_add(3, Ordering::SeqCst);
                 let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None };
                 match store.call(key(name.as_bytes()), op, OWNER, request) {
-                    ephpm_kv::store::Called::Done { outcome: ephpm_kv::store::Outcome::Values(_), .. } => {
-                        ledger.done.0[slot].fetch_add(3, Ordering::SeqCst)
-                    }
+                    Ok((ephpm_kv::store::Outcome::Values(_), _)) => ledger.done.0[slot].fetch_add(3, Ordering::SeqCst),
                     _ => ledger.intended.0[slot].fetch_sub(3, Ordering::SeqCst),
                 };
             }

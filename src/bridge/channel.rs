@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::error::SetupError;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause, SetupError};
 use crate::node::Job;
 use crate::record::RequestId;
 
@@ -18,18 +19,6 @@ const JOBS_MAX: usize = 1_024;
 pub(super) struct Channel {
     jobs: Sender<Job>,
     bell: OwnedFd,
-}
-
-/// What came of a question to the node.
-pub(super) enum Asked<T> {
-    /// Decided.
-    Answered(T),
-    /// Not taken: nothing was decided, the caller may count for itself.
-    NotTaken,
-    /// Taken, not decided in time: the node will decide, the caller must not.
-    Undecided,
-    /// Taken by a node that died over it: nobody can tell.
-    Lost,
 }
 
 impl Channel {
@@ -66,11 +55,11 @@ impl Channel {
         &self,
         deadline: Instant,
         make: impl FnOnce(Box<dyn FnOnce(T) + Send>) -> Job,
-    ) -> Asked<T> {
+    ) -> CallResult<T> {
         let slot = Arc::new(Slot { state: Mutex::new(State::Waiting), filled: Condvar::new() });
         let answer = Answer(Some(slot.clone()));
         if !self.post(make(Box::new(move |value| answer.give(value)))) {
-            return Asked::NotTaken;
+            return Err(NotApplied(Cause::Rejected));
         }
         slot.wait(deadline)
     }
@@ -89,17 +78,17 @@ struct Slot<T> {
 }
 
 impl<T> Slot<T> {
-    fn wait(&self, deadline: Instant) -> Asked<T> {
+    fn wait(&self, deadline: Instant) -> CallResult<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             match std::mem::replace(&mut *state, State::Waiting) {
-                State::Filled(value) => return Asked::Answered(value),
-                State::Dropped => return Asked::NotTaken,
+                State::Filled(value) => return Ok(value),
+                State::Dropped => return Err(NotApplied(Cause::Rejected)),
                 State::Waiting => {}
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left == Duration::ZERO {
-                return Asked::Undecided;
+                return Err(Unknown(Cause::TimedOut));
             }
             (state, _) = self.filled.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
         }
@@ -149,7 +138,7 @@ mod tests {
             Job::Flush { done, .. } => done(true),
             _ => unreachable!("only a flush was posted"),
         });
-        assert!(matches!(channel.ask(soon(), flush), Asked::Answered(true)));
+        assert!(matches!(channel.ask(soon(), flush), Ok(true)));
         node.join().unwrap();
     }
 
@@ -157,15 +146,18 @@ mod tests {
     fn a_job_that_is_dropped_was_not_taken() {
         let (channel, jobs) = Channel::new().unwrap();
         let node = std::thread::spawn(move || drop(jobs.recv()));
-        assert!(matches!(channel.ask(soon(), flush), Asked::NotTaken));
+        assert!(matches!(channel.ask(soon(), flush), Err(NotApplied(_))));
         node.join().unwrap();
-        assert!(matches!(channel.ask(soon(), flush), Asked::NotTaken), "the node has ended");
+        assert!(matches!(channel.ask(soon(), flush), Err(NotApplied(_))), "the node has ended");
     }
 
     #[test]
     fn silence_ends_at_the_deadline_undecided() {
         let (channel, _jobs) = Channel::new().unwrap();
-        assert!(matches!(channel.ask(Instant::now() + Duration::from_millis(20), flush), Asked::Undecided));
+        assert!(matches!(
+            channel.ask(Instant::now() + Duration::from_millis(20), flush),
+            Err(Unknown(Cause::TimedOut))
+        ));
     }
 
     #[test]

@@ -9,8 +9,10 @@ use bytes::{Buf, BufMut, BytesMut};
 use super::direct::Connection;
 use super::host::Open;
 use crate::caller::{Group, keep_answer, part_of};
-use crate::dataplane::client_blocking::BlockingError;
-use crate::segment::calls::{Caller, Calls, Progress, REQUEST_MAX, RESPONSE_MAX, Ticket};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
+use crate::record::RequestId;
+use crate::segment::calls::{Caller, Calls, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
 use crate::store::Op;
 use crate::wire::message::{Call, Reply, Request, Response};
 use crate::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
@@ -20,16 +22,6 @@ const TURNS: u32 = 100;
 
 /// Those who let it wait for so long compute.
 const COMPUTES: Duration = Duration::from_millis(2);
-
-/// How a call to an owner ended.
-pub(super) enum Ended {
-    /// The owner has answered.
-    Answered(Reply),
-    /// Nobody has applied it, or will.
-    NotApplied,
-    /// It was sent and not answered: stream and id of the request.
-    Unanswered(u64, u64),
-}
 
 /// How a call waits among many that are made at the same moment: it lets others run, which costs less than to fall asleep and to be
 /// woken, and has their requests travel together.
@@ -54,7 +46,7 @@ impl Crowd {
     /// Waits until no more requests come.
     fn gather(&mut self, calls: &Calls, caller: &Caller<'_>) {
         let mut before = 0;
-        while self.awake && caller.progress() == Progress::Waiting {
+        while self.awake && caller.progress() == CellState::Waiting {
             self.let_others_run();
             if calls.waiting() <= before {
                 return;
@@ -64,10 +56,10 @@ impl Crowd {
     }
 
     /// Waits until the call has ended, or gives it up; how far it was.
-    fn wait(&mut self, caller: &Caller<'_>, until: Instant) -> Progress {
+    fn wait(&mut self, caller: &Caller<'_>, until: Instant) -> CellState {
         loop {
             match caller.progress() {
-                Progress::Taken | Progress::Sent => {}
+                CellState::Taken | CellState::Sent => {}
                 ended => return ended,
             }
             match until.saturating_duration_since(self.now) {
@@ -91,13 +83,19 @@ struct Frame {
 
 impl Open {
     /// Has the owner at the other end of `connection` decide `call`. Another thread may ask for this one, or this one for
-    /// others. Requests have to fit into [`REQUEST_MAX`].
-    pub(super) fn ask_together(&self, connection: &mut Connection, call: &Call, until: Instant) -> Ended {
+    /// others. Requests have to fit into [`REQUEST_MAX`]. If the result is unknown, `sent` gets the request's id.
+    pub(super) fn ask_together(
+        &self,
+        connection: &mut Connection,
+        call: &Call,
+        sent: &mut Option<RequestId>,
+        until: Instant,
+    ) -> CallResult<Reply> {
         let calls = self.segment.calls();
         let mut request = BytesMut::new();
         encode_request(0, &Request::Call(call.clone()), &mut request);
         let caller = calls.enter(connection.cell).filter(|_| request.len() <= REQUEST_MAX);
-        let Some(caller) = caller else { return Ended::NotApplied };
+        let Some(caller) = caller else { return Err(NotApplied(Cause::QueueFull)) };
         connection.cell = caller.cell();
         let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
         let many = calls.asking() as usize > processors();
@@ -109,11 +107,11 @@ impl Open {
         // Who has little time left does not ask for others, who may have more.
         let in_time = until.saturating_duration_since(crowd.now) > until.saturating_duration_since(begun) / 2;
         let progress = match caller.progress() {
-            Progress::Waiting if !in_time => caller.give_up(),
-            Progress::Waiting => {
+            CellState::Waiting if !in_time => caller.give_up(),
+            CellState::Waiting => {
                 self.combine(connection, &caller, until);
                 let progress = crowd.wait(&caller, until);
-                if progress == Progress::Answered && !many {
+                if progress == CellState::Answered && !many {
                     connection.blocking.learn(begun.elapsed());
                 }
                 progress
@@ -123,13 +121,14 @@ impl Open {
         if crowd.late {
             calls.fall_asleep(self.store.clock().now_ms());
         }
-        let response = if progress == Progress::Answered { caller.response() } else { None };
+        let response = if progress == CellState::Answered { caller.response() } else { None };
         match (progress, response) {
-            (Progress::Waiting | Progress::Taken, _) => Ended::NotApplied,
-            (_, Some(response)) => self.read_reply(&response).map_or(Ended::NotApplied, Ended::Answered),
+            (CellState::Waiting | CellState::Taken, _) => Err(NotApplied(Cause::TimedOut)),
+            (_, Some(response)) => self.read_reply(&response).ok_or(NotApplied(Cause::Rejected)),
             (_, None) => {
                 let (stream, id) = caller.name();
-                Ended::Unanswered(stream, id)
+                *sent = Some(RequestId { stream, id });
+                Err(Unknown(Cause::TimedOut))
             }
         }
     }
@@ -158,7 +157,7 @@ impl Open {
             Ok(()) if all_wait => return,
             // Somebody asks what became of his request: the owner knows that as long as no others follow.
             Ok(()) => {}
-            Err(BlockingError::NotSent(_)) => tickets().for_each(|ticket| _ = calls.answer(ticket, &[])),
+            Err(NotApplied(_)) => tickets().for_each(|ticket| _ = calls.answer(ticket, &[])),
             Err(_) => tickets().for_each(|ticket| calls.lose(ticket)),
         }
         connection.blocking.give_up();

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
-use super::combine::Ended;
 use super::fork::{OfProcess, pid};
 use super::host::{Open, node_deadline};
 use crate::caller::{amount, direct_owner, estimate, keep_answer};
@@ -17,6 +16,7 @@ use crate::dataplane::client_blocking::{Blocking, ConnectError, Far};
 use crate::metrics::Lost;
 use crate::node::{seals_of, settings_of};
 use crate::placement;
+use crate::record::RequestId;
 use crate::segment::table::{MemberCell, Table};
 use crate::store::Op;
 use crate::wire::codec::encode_unanswered;
@@ -107,22 +107,20 @@ impl Open {
         let connection = self.connection(line, member, Instant::now(), deadline)?;
         let sent_ms = self.store.clock().since_boot_ms();
         let until = node_deadline(deadline, self.config.timeout_ms);
-        let ended = self.ask_together(connection, call, until);
-        let of = matches!(ended, Ended::Unanswered(..)).then(|| connection.of.clone());
+        let mut sent = None;
+        let result = self.ask_together(connection, call, &mut sent, until);
+        let unanswered = sent.map(|request| (request, connection.of.clone()));
         if connection.blocking.is_lost() {
             line.rest(Instant::now());
-        } else if matches!(ended, Ended::Answered(_)) {
+        } else if result.is_ok() {
             line.pause = Duration::ZERO;
         }
-        let reply = match (ended, of) {
-            (Ended::Answered(reply), _) => reply,
-            (Ended::Unanswered(stream, id), Some(of)) => {
-                let told = self.segment.hlc(self.store.clock());
-                self.leave_unanswered(&Unanswered { call: call.clone(), of, stream, id, sent_ms, told });
-                return Some(estimate(&self.store, call));
-            }
-            _ => return None,
-        };
+        if let Some((RequestId { stream, id }, of)) = unanswered {
+            let told = self.segment.hlc(self.store.clock());
+            self.leave_unanswered(&Unanswered { call: call.clone(), of, stream, id, sent_ms, told });
+            return Some(estimate(&self.store, call));
+        }
+        let reply = result.ok()?;
         if member.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
             member.timeouts_in_a_row.store(0, Ordering::Relaxed);
         }

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::channel::Asked;
 use super::host::Host;
 use crate::wire::message::{Request, Response};
 
@@ -17,8 +16,8 @@ impl Host {
             return Err("no cluster is configured".to_owned());
         }
         match open.socket.ask(&Request::Forget(node_ids), Instant::now() + TIMEOUT) {
-            Asked::Answered(Response::Done) => Ok(()),
-            Asked::Answered(Response::Error(why)) => Err(why),
+            Ok(Response::Done) => Ok(()),
+            Ok(Response::Error(why)) => Err(why),
             _ => Err("this host's node does not answer".to_owned()),
         }
     }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::channel::Asked;
 use super::family::Family;
 use super::find::{Attempt, Source, attach_to_node, find};
 use super::sapi::Sapi;
@@ -21,7 +20,8 @@ use crate::caller::{
 use crate::clock::Clock;
 use crate::config::secret::Keyring;
 use crate::config::{Config, LogTarget, Runtime};
-use crate::error::{Refusal, SetupError};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{Cause, Refusal, SetupError};
 use crate::metrics::{Lost, OpKind, Path};
 use crate::node::{Job, LogSink};
 use crate::placement;
@@ -390,11 +390,11 @@ impl Host {
         let flushed = match open.starter.as_ref().map(Starter::channel) {
             Some(Some(channel)) => {
                 let namespace = namespace.to_vec();
-                matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Asked::Answered(true))
+                matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
             }
             Some(None) => {
                 let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
-                matches!(open.socket.ask(&request, deadline), Asked::Answered(Response::Done))
+                matches!(open.socket.ask(&request, deadline), Ok(Response::Done))
             }
             None => false,
         };
@@ -621,27 +621,28 @@ impl Open {
                 let ticket = channel.ticket();
                 let asked =
                     channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
-                if matches!(asked, Asked::Undecided) {
+                if matches!(asked, Err(Unknown(Cause::TimedOut))) {
                     abandon(&self.segment, ticket, call);
                 }
                 asked
             }
             None => match self.socket.ask(&Request::Call(call.clone()), deadline) {
-                Asked::Answered(Response::Reply(reply)) => Asked::Answered(reply),
+                Ok(Response::Reply(reply)) => Ok(reply),
                 // The node is ending: it has decided nothing.
-                Asked::Answered(_) | Asked::NotTaken => Asked::NotTaken,
-                Asked::Undecided => Asked::Undecided,
-                Asked::Lost => Asked::Lost,
+                Ok(_) => Err(NotApplied(Cause::Rejected)),
+                Err(no_reply) => Err(no_reply),
             },
         };
         match asked {
-            Asked::Answered(reply) => reply,
-            Asked::NotTaken => {
+            Ok(reply) => reply,
+            Err(NotApplied(_)) => {
                 self.ensure_node(self.store.clock().now_ms());
                 count_here(&self.store, call)
             }
-            Asked::Undecided => estimate(&self.store, call),
-            Asked::Lost => {
+            // The node has the call, and will decide it.
+            Err(Unknown(Cause::TimedOut)) => estimate(&self.store, call),
+            // The node has died with the call.
+            Err(Unknown(_)) => {
                 self.segment.metrics().lose(Lost::Unresolved, amount(call));
                 estimate(&self.store, call)
             }

@@ -111,7 +111,7 @@ impl Calls for BlockingCalls<'_> {
     async fn reconcile(&self, key: &KeyBuf) {
         if self.open.can_ask() {
             let deadline = Instant::now() + Duration::from_millis(self.open.config.timeout_ms);
-            self.open.socket.ask(&Request::Reconcile(key.clone()), deadline);
+            let _ = self.open.socket.ask(&Request::Reconcile(key.clone()), deadline);
         }
     }
 

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::channel::Asked;
 use super::fork::OfProcess;
 use crate::caller::abandon;
 use crate::config::Config;
-use crate::dataplane::client_blocking::{Blocking, BlockingError};
+use crate::dataplane::client_blocking::Blocking;
 use crate::dataplane::{Limits, UnixAddr};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
 use crate::node::{calls_address, settings_of};
 use crate::record::RequestId;
 use crate::segment::Segment;
@@ -56,9 +57,11 @@ impl HostSocket {
     }
 
     /// Asks the segment's node and waits until `deadline`.
-    pub(super) fn ask(&self, request: &Request, deadline: Instant) -> Asked<Response> {
+    pub(super) fn ask(&self, request: &Request, deadline: Instant) -> CallResult<Response> {
         // A thread that is being torn down has no connection any more: it counts for itself.
-        CONNECTION.try_with(|connection| self.ask_on(connection, request, deadline)).unwrap_or(Asked::NotTaken)
+        CONNECTION
+            .try_with(|connection| self.ask_on(connection, request, deadline))
+            .unwrap_or(Err(NotApplied(Cause::Disconnected)))
     }
 
     fn ask_on(
@@ -66,8 +69,8 @@ impl HostSocket {
         connection: &RefCell<Option<OfProcess<Connection>>>,
         request: &Request,
         deadline: Instant,
-    ) -> Asked<Response> {
-        let Ok(mut connection) = connection.try_borrow_mut() else { return Asked::NotTaken };
+    ) -> CallResult<Response> {
+        let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
         // A node that is not there refuses at once; one that is busy is waited for as its answer would be.
         let patience = deadline.saturating_duration_since(Instant::now());
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
@@ -77,27 +80,19 @@ impl HostSocket {
             // In a child this closes the child's end of the parent's connection, and takes nothing from the parent.
             *connection = None;
             if node_pid == 0 {
-                return Asked::NotTaken;
+                return Err(NotApplied(Cause::Disconnected));
             }
             let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, patience);
-            let Ok(blocking) = blocking else { return Asked::NotTaken };
+            let Ok(blocking) = blocking else { return Err(NotApplied(Cause::Disconnected)) };
             *connection = Some(OfProcess::new(Connection { origin, node_pid, blocking }));
         }
-        let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else { return Asked::NotTaken };
-        match held.blocking.call(request, deadline) {
-            Ok(response) => Asked::Answered(response),
-            Err(BlockingError::NotSent(_)) => Asked::NotTaken,
-            Err(BlockingError::TimedOut) => {
-                if let Request::Call(call) = request {
-                    abandon(
-                        &self.segment,
-                        RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() },
-                        call,
-                    );
-                }
-                Asked::Undecided
-            }
-            Err(BlockingError::Lost(_)) => Asked::Lost,
+        let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else {
+            return Err(NotApplied(Cause::Disconnected));
+        };
+        let result = held.blocking.call(request, deadline);
+        if let (Err(Unknown(Cause::TimedOut)), Request::Call(call)) = (&result, request) {
+            abandon(&self.segment, RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() }, call);
         }
+        result
     }
 }

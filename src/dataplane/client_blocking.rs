@@ -20,6 +20,8 @@ use super::io::tune;
 use super::{UnixAddr, stream_of_process};
 use crate::clock::Clock;
 use crate::config::secret::SecretKey;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
 use crate::seal::Unopened;
 use crate::seal::channel::{ANSWER_LEN, Opening, Session};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
@@ -52,21 +54,6 @@ pub struct Far {
     pub node_id: String,
     /// What connections are sealed with; `None`: nothing.
     pub key: Option<SecretKey>,
-}
-
-/// A call without an answer.
-#[derive(Debug, thiserror::Error)]
-pub enum BlockingError {
-    /// Not sent, or not read to its end: nothing was applied. Unless it was too long the connection is over when
-    /// [`Blocking::is_lost`] says so.
-    #[error("not sent: {0}")]
-    NotSent(io::Error),
-    /// Sent, but not answered in time: perhaps applied. The connection stays usable.
-    #[error("sent, but not answered in time")]
-    TimedOut,
-    /// Sent, then the connection was lost: perhaps applied.
-    #[error("sent, but the connection was lost: {0}")]
-    Lost(io::Error),
 }
 
 /// A connection that has been idle for longer may have been closed by the other side meanwhile.
@@ -224,12 +211,12 @@ impl Blocking {
 
     /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
     /// are skipped. A signal does not end the wait.
-    pub fn call(&mut self, request: &Request, deadline: Instant) -> Result<Response, BlockingError> {
+    pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
         let (mut answer, begun) = (None, Instant::now());
         self.begin(None);
         self.call_all([request], deadline, |_, response| answer = Some(response))?;
         self.learn(begun.elapsed());
-        answer.ok_or_else(|| BlockingError::Lost(io::ErrorKind::InvalidData.into()))
+        answer.ok_or(Unknown(Cause::Disconnected))
     }
 
     /// Decides whether the next call waits awake; `None`: as has been quicker here.
@@ -244,17 +231,17 @@ impl Blocking {
 
     /// As [`Blocking::call`], for several requests that are sent at once with the ids that follow the last one's. `answered` gets
     /// each response with its request's place. Of several that were sent to another host nobody can say how many have arrived:
-    /// then it is never [`BlockingError::NotSent`].
+    /// then it is never [`NotApplied`].
     pub fn call_all<'r>(
         &mut self,
         requests: impl IntoIterator<Item = &'r Request>,
         deadline: Instant,
         mut answered: impl FnMut(usize, Response),
-    ) -> Result<(), BlockingError> {
+    ) -> CallResult {
         if self.lost {
-            return Err(BlockingError::NotSent(io::ErrorKind::NotConnected.into()));
+            return Err(NotApplied(Cause::Disconnected));
         }
-        left(deadline).map_err(BlockingError::NotSent)?;
+        left(deadline).map_err(|_| NotApplied(Cause::TimedOut))?;
         self.write.clear();
         if let Some(far) = &mut self.far {
             far.stamper.stamp(Clock::System.since_boot_ms(), &mut self.write);
@@ -265,13 +252,12 @@ impl Blocking {
             let start = self.write.len();
             encode_request(next, request, &mut self.write);
             if self.write.len() - start - 4 > self.frame_max {
-                let error = io::Error::new(io::ErrorKind::InvalidInput, "the request is longer than a frame may be");
-                return Err(BlockingError::NotSent(error));
+                return Err(NotApplied(Cause::TooLarge));
             }
             next += 1;
         }
         let several = next - first > 1;
-        let unsent = |error| if several { BlockingError::Lost(error) } else { BlockingError::NotSent(error) };
+        let unsent = |_| if several { Unknown(Cause::Disconnected) } else { NotApplied(Cause::Disconnected) };
         self.send(deadline).map_err(unsent)?;
         (self.id_last, self.used) = (next - 1, Instant::now());
         let mut unanswered = next - first;
@@ -289,12 +275,9 @@ impl Blocking {
                     unanswered -= 1;
                     answered((id - first) as usize, response);
                 }
-                answer => {
+                _ => {
                     self.lost = true;
-                    return Err(match answer {
-                        Ok(other) => BlockingError::Lost(io::Error::other(format!("unasked: {other:?}"))),
-                        Err(error) => senseless(error),
-                    });
+                    return Err(Unknown(Cause::Disconnected));
                 }
             }
         }
@@ -302,18 +285,17 @@ impl Blocking {
     }
 
     /// The next frame, and for how many milliseconds it was on the way beyond the usual.
-    fn next_answer(&mut self, deadline: Instant) -> Result<(Frame, u64), BlockingError> {
+    fn next_answer(&mut self, deadline: Instant) -> CallResult<(Frame, u64)> {
         loop {
             let frame = match self.receive(self.frame_max, deadline) {
                 Ok(Waited::Frame(frame)) => frame,
-                Ok(Waited::TimedOut) => return Err(BlockingError::TimedOut),
+                Ok(Waited::TimedOut) => return Err(Unknown(Cause::TimedOut)),
                 // What a Unix socket reports when the other side has gone and left something unread: that is this
                 // request, the last that was sent.
                 Ok(Waited::Lost(error)) if self.far.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
-                    return Err(BlockingError::NotSent(error));
+                    return Err(NotApplied(Cause::Disconnected));
                 }
-                Ok(Waited::Lost(error)) => return Err(BlockingError::Lost(error)),
-                Err(error) => return Err(senseless(error)),
+                Ok(Waited::Lost(_)) | Err(_) => return Err(Unknown(Cause::Disconnected)),
             };
             let Some(far) = &mut self.far else { return Ok((frame, 0)) };
             let now_ms = Clock::System.since_boot_ms();
@@ -323,7 +305,7 @@ impl Blocking {
         }
     }
 
-    /// Whether the connection is over: every further call is [`BlockingError::NotSent`].
+    /// Whether the connection is over: every further call is [`NotApplied`].
     pub fn is_lost(&self) -> bool {
         self.lost
     }
@@ -504,10 +486,6 @@ impl Blocking {
             io::Error::new(io::ErrorKind::InvalidData, error)
         })
     }
-}
-
-fn senseless(error: WireError) -> BlockingError {
-    BlockingError::Lost(io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// The time left. Error: none.

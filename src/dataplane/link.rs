@@ -19,6 +19,8 @@ use super::io::{Broken, Stream, poll_read, poll_write, read_hello, tune, write_a
 use super::sealed::{Channel, Unsealed};
 use super::{Limits, Peer, random, stream_of_node};
 use crate::clock::Clock;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
@@ -63,25 +65,6 @@ pub enum LinkEvent {
     },
 }
 
-/// The request was not sent and will not be: nothing was applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotSent {
-    /// There is no connection.
-    #[error("not connected")]
-    Down,
-    /// Too many requests are unanswered, or too many bytes unsent.
-    #[error("too many requests are unanswered")]
-    Full,
-    /// The request is longer than a frame may be.
-    #[error("the request is longer than a frame may be")]
-    TooLarge,
-}
-
-/// The connection was lost before the answer came: whether the request was applied is unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, thiserror::Error)]
-#[error("the connection was lost before the answer")]
-pub struct LinkLost;
-
 /// A request under way. Dropping it does not take the request back.
 #[derive(Debug)]
 pub struct InFlight {
@@ -89,21 +72,21 @@ pub struct InFlight {
     pub stream: u64,
     /// Its id.
     pub id: u64,
-    /// Its answer. That the sender is dropped means the same as [`LinkLost`].
-    pub reply: oneshot::Receiver<Result<Response, LinkLost>>,
+    /// Its answer. A dropped sender means that the connection was lost.
+    pub reply: oneshot::Receiver<CallResult<Response>>,
 }
 
 impl InFlight {
     /// Waits for the answer.
-    pub async fn answer(self) -> Result<Response, LinkLost> {
-        self.reply.await.unwrap_or(Err(LinkLost))
+    pub async fn answer(self) -> CallResult<Response> {
+        self.reply.await.unwrap_or(Err(Unknown(Cause::Disconnected)))
     }
 }
 
 /// A lasting connection to one peer, as callers see it.
 pub trait PeerLink: Send + Sync {
     /// See [`Link::call`].
-    fn call(&self, request: &Request) -> Result<InFlight, NotSent>;
+    fn call(&self, request: &Request) -> CallResult<InFlight>;
 
     /// Whether there is a connection.
     fn is_up(&self) -> bool;
@@ -132,7 +115,7 @@ impl Dialer for TcpDialer {
 }
 
 impl PeerLink for Link {
-    fn call(&self, request: &Request) -> Result<InFlight, NotSent> {
+    fn call(&self, request: &Request) -> CallResult<InFlight> {
         Link::call(self, request)
     }
 
@@ -141,7 +124,7 @@ impl PeerLink for Link {
     }
 }
 
-type Reply = oneshot::Sender<Result<Response, LinkLost>>;
+type Reply = oneshot::Sender<CallResult<Response>>;
 
 #[derive(Default)]
 struct State {
@@ -172,7 +155,7 @@ impl Shared {
         let pending = std::mem::take(&mut state.pending);
         drop(state);
         for reply in pending.into_values() {
-            let _ = reply.send(Err(LinkLost));
+            let _ = reply.send(Err(Unknown(Cause::Disconnected)));
         }
     }
 }
@@ -202,14 +185,14 @@ impl Link {
     /// Sends a request. Requests of one link reach the peer in the order of these calls, with rising ids.
     ///
     /// A request that gets no answer ([`super::Answer::Nothing`]) counts as unanswered until the connection ends.
-    pub fn call(&self, request: &Request) -> Result<InFlight, NotSent> {
+    pub fn call(&self, request: &Request) -> CallResult<InFlight> {
         let limits = &self.shared.limits;
         let mut state = self.shared.state.lock();
         let Some(stream) = state.peer.as_ref().map(|peer| peer.stream) else {
-            return Err(NotSent::Down);
+            return Err(NotApplied(Cause::Disconnected));
         };
         if state.pending.len() >= limits.pending_max || state.out.len() >= limits.write_buffer_max {
-            return Err(NotSent::Full);
+            return Err(NotApplied(Cause::QueueFull));
         }
         let id = state.id_last + 1;
         let State { out, stamper, .. } = &mut *state;
@@ -218,7 +201,7 @@ impl Link {
         encode_request(id, request, out);
         if out.len() - start - 4 > limits.frame_max {
             state.out.truncate(start);
-            return Err(NotSent::TooLarge);
+            return Err(NotApplied(Cause::TooLarge));
         }
         state.id_last = id;
         let (sender, reply) = oneshot::channel();

@@ -16,7 +16,7 @@ use super::bytes::Missing;
 use super::shares::Homeward;
 use crate::cluster::membership::View;
 use crate::dataplane::Peer;
-use crate::peers::{NoAnswer, Peers, TAKEOVER_MAX};
+use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{Copy, term_after};
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
@@ -425,7 +425,7 @@ impl Ownership {
                     claims.kept = true;
                 }
                 Ok(_) => claims.kept = true,
-                Err(NoAnswer::NotSent | NoAnswer::Lost | NoAnswer::TimedOut) => claims.silent.push(node_id),
+                Err(_) => claims.silent.push(node_id),
             }
         }
         // Who owns slots by another's word has to say so itself, or be gone from that one's view, too: a member that this

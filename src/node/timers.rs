@@ -16,7 +16,9 @@ use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
 use crate::cluster::{Phase, Snapshot, View, Voice};
 use crate::config::Config;
-use crate::peers::{NoAnswer, PeerEvent};
+use crate::error::Cause;
+use crate::error::NoReply::Unknown;
+use crate::peers::PeerEvent;
 use crate::placement;
 use crate::segment::table::NodeState;
 use crate::wire::message::Request;
@@ -206,7 +208,8 @@ async fn ping_members(node: Arc<Node>) {
                 tokio::spawn(async move {
                     if open {
                         node.peers.ping(&node_id, node.patience()).await;
-                    } else if let Err(NoAnswer::TimedOut) = node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
+                    } else if let Err(Unknown(Cause::TimedOut)) =
+                        node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
                         && let Some(index) = node.peers.index_of(&node_id)
                     {
                         // Nothing may be on its way to it but this: what it has written meanwhile is not here.

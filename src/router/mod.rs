@@ -23,8 +23,8 @@ use tokio::time::Instant;
 use crate::caller::{
     Group, can_be_abandoned, count_here, standing_of_hit, standing_of_write, still_speaks, window_state,
 };
-use crate::dataplane::link::LinkLost;
-use crate::error::Refusal;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::Lost;
 use crate::peers::Peers;
 use crate::placement;
@@ -73,19 +73,6 @@ enum Target {
     Unreachable,
 }
 
-/// What one attempt at the owner came to.
-enum Attempt {
-    Answered(Reply),
-    /// Not applied and never will be: the caller may count it itself.
-    NotApplied,
-    /// Sent; whether it was applied is not known (yet).
-    Unresolved(Pending),
-    /// Not applied: another node owns the key, by news that this host had not.
-    Redirected,
-    /// Not applied: the slot is changing hands.
-    Moving,
-}
-
 /// A request whose fate is open.
 struct Pending {
     node_id: String,
@@ -93,7 +80,7 @@ struct Pending {
     stream: u64,
     id: u64,
     /// Still connected: the late reply may come.
-    reply: Option<oneshot::Receiver<Result<Response, LinkLost>>>,
+    reply: Option<oneshot::Receiver<CallResult<Response>>>,
 }
 
 impl Router {
@@ -188,17 +175,21 @@ impl Router {
                     return self.confirm(&call, begun, reply).await;
                 }
                 Target::Here(term) => return self.apply_here(&call, term),
-                Target::Peer(index) => match self.attempt(index, slot, &call, request, deadline).await {
-                    Attempt::Answered(reply) => return reply,
-                    Attempt::NotApplied => return self.degrade(&call, "the owner could not be asked"),
-                    Attempt::Unresolved(pending) => return self.leave_unresolved(call, pending),
-                    Attempt::Redirected if redirects < REDIRECTS_MAX => redirects += 1,
-                    Attempt::Redirected => return self.degrade(&call, "too many redirections"),
-                    Attempt::Moving if !self.owner_may_come(deadline).await => {
-                        return self.degrade(&call, "the slot is changing hands");
+                Target::Peer(index) => {
+                    let mut sent = None;
+                    let result = self.attempt(index, slot, &call, &mut sent, deadline).await;
+                    *request = sent.as_ref().map(|sent| RequestId { stream: sent.stream, id: sent.id });
+                    match (result, sent) {
+                        (Ok(reply), _) => return reply,
+                        (Err(why @ Unknown(_)), Some(pending)) => {
+                            tracing::debug!(slot, %why, "degraded");
+                            return self.leave_unresolved(call, pending);
+                        }
+                        (Err(NotApplied(Cause::Redirected)), _) if redirects < REDIRECTS_MAX => redirects += 1,
+                        (Err(NotApplied(Cause::SlotMoving)), _) if self.owner_may_come(deadline).await => {}
+                        (Err(why), _) => return self.degrade(&call, why),
                     }
-                    Attempt::Moving => {}
-                },
+                }
                 Target::NobodyYet if !self.owner_may_come(deadline).await => {
                     return self.degrade(&call, "the slot has no owner yet");
                 }
@@ -239,57 +230,56 @@ impl Router {
         }
     }
 
-    /// One attempt at a peer.
+    /// Sends `call` to the member at `index`, once. `sent` gets the request, so that an unknown result can be resolved later.
     async fn attempt(
         self: &Arc<Self>,
         index: u16,
         slot: u16,
         call: &Call,
-        request: &mut Option<RequestId>,
+        sent: &mut Option<Pending>,
         deadline: Instant,
-    ) -> Attempt {
-        let Ok(in_flight) = self.peers.send_to(index, Request::Call(call.clone())) else {
-            return Attempt::NotApplied;
-        };
+    ) -> CallResult<Reply> {
+        let in_flight = self.peers.send_to(index, Request::Call(call.clone()))?;
         let started = Instant::now();
         let (stream, id, mut reply) = (in_flight.stream, in_flight.id, in_flight.reply);
-        *request = Some(RequestId { stream, id });
+
         let cell = self.peers.table().member(index);
         // As they are now: when the answer is overdue the cell may be another life's, or another node's.
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
-        let pending = |reply| Pending { node_id, origin, stream, id, reply };
+        let pending = sent.insert(Pending { node_id, origin, stream, id, reply: None });
         match tokio::time::timeout_at(deadline, &mut reply).await {
             Ok(Ok(Ok(response))) => {
                 self.peers.answered(index);
                 let attempt = self.understand(response, slot, call);
-                if let Attempt::Answered(reply) = &attempt
+                if let Ok(reply) = &attempt
                     && !reply.degraded
                 {
                     self.store.segment().metrics().remote(started.elapsed().as_micros() as u64);
                 }
                 attempt
             }
-            Ok(_) => Attempt::Unresolved(pending(None)),
+            Ok(_) => Err(Unknown(Cause::Disconnected)),
             Err(_) => {
                 self.peers.timed_out(index);
-                Attempt::Unresolved(pending(Some(reply)))
+                pending.reply = Some(reply);
+                Err(Unknown(Cause::TimedOut))
             }
         }
     }
 
     /// What a peer's response to a call means.
-    fn understand(&self, response: Response, slot: u16, call: &Call) -> Attempt {
+    fn understand(&self, response: Response, slot: u16, call: &Call) -> CallResult<Reply> {
         match response {
             Response::Reply(reply) => {
                 self.keep_copy(call, &reply);
-                Attempt::Answered(reply)
+                Ok(reply)
             }
             Response::NotOwner { owner, term } => {
                 let index = owner.and_then(|owner| self.peers.index_of(&owner));
                 let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
-                if news { Attempt::Redirected } else { Attempt::Moving }
+                Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
-            _ => Attempt::NotApplied,
+            _ => Err(NotApplied(Cause::Rejected)),
         }
     }
 
@@ -332,8 +322,8 @@ impl Router {
     }
 
     /// No owner to be had: counted in this host's share.
-    fn degrade(&self, call: &Call, why: &str) -> Reply {
-        tracing::debug!(slot = placement::slot(call.key.as_key().name), why, "degraded");
+    fn degrade(&self, call: &Call, why: impl std::fmt::Display) -> Reply {
+        tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
         count_here(&self.store, call)
     }
 }

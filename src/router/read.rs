@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Attempt, REDIRECTS_MAX, Router, Target};
+use super::{REDIRECTS_MAX, Router, Target};
+use crate::error::Cause;
+use crate::error::NoReply::NotApplied;
 use crate::placement;
 use crate::record::{Body, Copy, KeyBuf, State};
 use crate::replicator::Keeps;
@@ -49,9 +51,9 @@ impl Router {
                     return read_reply(state, !speaks);
                 }
                 Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
-                    Attempt::Answered(reply) => return reply,
-                    Attempt::Redirected if redirects < REDIRECTS_MAX => redirects += 1,
-                    Attempt::Moving if self.owner_may_come(for_owner).await => {}
+                    Ok(reply) => return reply,
+                    Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
+                    Err(NotApplied(Cause::SlotMoving)) if self.owner_may_come(for_owner).await => {}
                     _ => return self.read_without_owner(&call, slot, deadline).await,
                 },
                 Target::NobodyYet if self.owner_may_come(for_owner).await => {}

@@ -7,7 +7,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{NEIGHBOURS_MAX, Router};
-use crate::peers::NoAnswer;
+use crate::error::Cause;
+use crate::error::NoReply::Unknown;
 use crate::placement;
 use crate::record::{Copy, KeyBuf};
 use crate::wire::message::{Request, Response};
@@ -40,7 +41,7 @@ impl Router {
                 (Ok(Response::Page { copies, .. }), _) => {
                     copies.iter().for_each(|copy| _ = self.replicator.take_session(copy))
                 }
-                (Err(NoAnswer::TimedOut), Some(index)) => self.peers.timed_out(index),
+                (Err(Unknown(Cause::TimedOut)), Some(index)) => self.peers.timed_out(index),
                 _ => {}
             }
         }

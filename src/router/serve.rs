@@ -8,7 +8,7 @@ use crate::placement;
 use crate::ratelimit::Rule;
 use crate::record::Limited;
 use crate::segment::table::Owner;
-use crate::store::{Called, Op, Outcome, RequestId, Standing, Store};
+use crate::store::{Op, Outcome, RequestId, Standing, Store};
 use crate::wire::message::{Call, Reply, Response};
 
 /// What this host has done as the owner of a key.
@@ -64,7 +64,7 @@ impl Router {
         let begun = conditional.then(|| self.begin(request, call, term));
         let standing = super::standing_of(&call.op, term, !degraded);
         match self.store.call(call.key.as_key(), &call.op, standing, request) {
-            Called::Done { outcome, state } => {
+            Ok((outcome, state)) => {
                 if let Some(begun) = begun {
                     self.send_receipt(call, begun, &outcome);
                 }
@@ -73,7 +73,7 @@ impl Router {
                 let late = begun.is_none() && !self.still_speaks(slot, term);
                 Served { response: Response::Reply(Reply { outcome, state, degraded: degraded || late }), begun }
             }
-            Called::AlreadyHandled => Response::Voided.into(),
+            Err(_) => Response::Voided.into(),
         }
     }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Attempt, Pending, Router};
+use super::{Pending, Router};
 use crate::caller::{amount, estimate};
 use crate::cluster::membership::remember_ms;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Fate, RequestId};
+use crate::record::RequestId;
 use crate::store::Op;
 use crate::wire::message::{Call, Reply, Request, Response, Unanswered};
 
@@ -73,7 +75,7 @@ impl Router {
             && let Ok(Ok(Ok(response))) = tokio::time::timeout(REPLY_FOR, reply).await
         {
             let slot = placement::slot(call.key.as_key().name);
-            if !matches!(self.understand(response, slot, &call), Attempt::Answered(_)) {
+            if self.understand(response, slot, &call).is_err() {
                 self.count_late(&call, since);
             }
             return;
@@ -82,9 +84,9 @@ impl Router {
         let ask_for = Duration::from_millis(remember_ms());
         while since.asked_at.elapsed() < ask_for {
             match self.ask_fate(&call, &pending).await {
-                Some(Fate::Applied) => return,
-                Some(Fate::NotApplied) => return self.count_late(&call, since),
-                Some(Fate::Unknown) => break,
+                Some(Ok(())) => return,
+                Some(Err(NotApplied(_))) => return self.count_late(&call, since),
+                Some(Err(Unknown(_))) => break,
                 None if since.asked_at.elapsed() < ASK_OFTEN_FOR => tokio::time::sleep(ASK_EVERY).await,
                 None => tokio::time::sleep(ASK_LATER_EVERY).await,
             }
@@ -96,7 +98,7 @@ impl Router {
     /// travels with the copy), but a node that is merely cut off may have applied the call, and will bring its share home.
     /// Once that segment is gone for good all members are asked. If none of them has the mark and it has left in order, as
     /// one of them knows (this one may have been cut off then), the call was not applied. If it was killed nobody can tell: a copy may have come by a pull, whose marks come later.
-    async fn ask_fate(&self, call: &Call, pending: &Pending) -> Option<Fate> {
+    async fn ask_fate(&self, call: &Call, pending: &Pending) -> Option<CallResult> {
         let cell = self.peers.cell(&pending.node_id)?;
         let same_segment = cell.origin.load(Ordering::Acquire) == pending.origin;
         let present = cell.presence.load(Ordering::Acquire) == 1;
@@ -107,18 +109,18 @@ impl Router {
         let known = self.fate_at(&owner, pending).await?;
         let killed = present && !same_segment;
         let view = self.peers.view();
-        if known.fate == Fate::Applied || !(known.left || killed) || !view.quorum {
-            return (known.fate == Fate::Applied).then_some(known.fate);
+        if known.fate.is_ok() || !(known.left || killed) || !view.quorum {
+            return known.fate.is_ok().then_some(known.fate);
         }
-        let (mut left, mut unknown) = (known.left, known.fate == Fate::Unknown);
+        let (mut left, mut unknown) = (known.left, matches!(known.fate, Err(Unknown(_))));
         for member in view.members.iter().filter(|member| !member.client && member.node_id != owner) {
             let known = self.fate_at(&member.node_id, pending).await?;
-            if known.fate == Fate::Applied {
-                return Some(Fate::Applied);
+            if known.fate.is_ok() {
+                return Some(Ok(()));
             }
-            (left, unknown) = (left || known.left, unknown || known.fate == Fate::Unknown);
+            (left, unknown) = (left || known.left, unknown || matches!(known.fate, Err(Unknown(_))));
         }
-        Some(if left && !unknown { Fate::NotApplied } else { Fate::Unknown })
+        Some(if left && !unknown { Err(NotApplied(Cause::Rejected)) } else { Err(Unknown(Cause::Forgotten)) })
     }
 
     /// What a member knows of the call, and of who was asked.
@@ -166,7 +168,7 @@ struct Since {
 
 /// What somebody knows of a call.
 struct Known {
-    fate: Fate,
+    fate: CallResult,
     /// Who was asked has left in order.
     left: bool,
 }

@@ -40,9 +40,9 @@ const LOST: u32 = 5;
 const SLEEPS: u32 = 0b1000;
 const NUMBER: u32 = 0b1_0000;
 
-/// How far a call is.
+/// The state of a cell. It says which thread acts next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum CellState {
     /// Nobody has seen it, or its caller has given it up.
     Waiting,
     /// A combiner has it and has not sent it.
@@ -55,7 +55,7 @@ pub enum Progress {
     Lost,
 }
 
-impl Progress {
+impl CellState {
     fn of(state: u32) -> Self {
         match state & PHASE {
             TAKEN => Self::Taken,
@@ -304,26 +304,26 @@ impl Caller<'_> {
     }
 
     /// How far the call is.
-    pub fn progress(&self) -> Progress {
-        Progress::of(self.state().load(Ordering::Acquire))
+    pub fn progress(&self) -> CellState {
+        CellState::of(self.state().load(Ordering::Acquire))
     }
 
     /// Sleeps until the call has ended, or something else, or `most` is over.
     pub fn sleep(&self, most: Duration) {
         let state = self.state().fetch_or(SLEEPS, Ordering::AcqRel) | SLEEPS;
-        if !matches!(Progress::of(state), Progress::Answered | Progress::Lost) {
+        if !matches!(CellState::of(state), CellState::Answered | CellState::Lost) {
             let most = futex::Timespec { tv_sec: most.as_secs() as _, tv_nsec: most.subsec_nanos().into() };
             let _ = futex::wait(self.state(), futex::Flags::empty(), state, Some(&most));
         }
     }
 
     /// Gives the call up, unless it has ended; how far it was. What had not been sent will not be.
-    pub fn give_up(&self) -> Progress {
-        let open = |state| !matches!(Progress::of(state), Progress::Answered | Progress::Lost);
+    pub fn give_up(&self) -> CellState {
+        let open = |state| !matches!(CellState::of(state), CellState::Answered | CellState::Lost);
         let update = |state| open(state).then_some(state & !PHASE);
         self.calls.waiting.fetch_and(!(1 << self.cell), Ordering::Relaxed);
         match self.state().fetch_update(Ordering::AcqRel, Ordering::Acquire, update) {
-            Ok(state) | Err(state) => Progress::of(state),
+            Ok(state) | Err(state) => CellState::of(state),
         }
     }
 
@@ -378,15 +378,15 @@ mod tests {
         let asked = taken(&second);
         assert_eq!([&asked[0].1[..], &asked[1].1], [b"one", &[9; REQUEST_MAX][..]]);
         assert!(taken(&first).is_empty() && calls.waiting() == 1);
-        assert_eq!(first.progress(), Progress::Taken);
+        assert_eq!(first.progress(), CellState::Taken);
         assert!(!calls.answer(asked[0].0, b"not sent yet"));
         assert!(calls.name(asked[0].0, u64::MAX, 12) && calls.name(asked[1].0, u64::MAX, 13));
-        assert_eq!((first.progress(), first.name()), (Progress::Sent, (u64::MAX, 12)));
+        assert_eq!((first.progress(), first.name()), (CellState::Sent, (u64::MAX, 12)));
         assert!(calls.answer(asked[0].0, &[7; RESPONSE_MAX]));
         calls.lose(asked[1].0);
-        assert_eq!((first.progress(), first.response()), (Progress::Answered, Some(vec![7; RESPONSE_MAX])));
-        assert_eq!((second.give_up(), second.name()), (Progress::Lost, (u64::MAX, 13)));
-        assert_eq!(other.progress(), Progress::Waiting);
+        assert_eq!((first.progress(), first.response()), (CellState::Answered, Some(vec![7; RESPONSE_MAX])));
+        assert_eq!((second.give_up(), second.name()), (CellState::Lost, (u64::MAX, 13)));
+        assert_eq!(other.progress(), CellState::Waiting);
     }
 
     #[test]
@@ -394,16 +394,16 @@ mod tests {
         let calls = calls();
         let caller = calls.enter(0).unwrap();
         caller.ask(OWNER, 0, b"given up at once");
-        assert_eq!(caller.give_up(), Progress::Waiting);
+        assert_eq!(caller.give_up(), CellState::Waiting);
         assert!(taken(&caller).is_empty());
         caller.ask(OWNER, 0, b"given up before it is sent");
         let late = taken(&caller)[0].0;
-        assert_eq!(caller.give_up(), Progress::Taken);
+        assert_eq!(caller.give_up(), CellState::Taken);
         assert!(!calls.name(late, 1, 1));
         caller.ask(OWNER, 0, b"given up on its way");
         let late = taken(&caller)[0].0;
         assert!(calls.name(late, 1, 2));
-        assert_eq!((caller.give_up(), caller.name()), (Progress::Sent, (1, 2)));
+        assert_eq!((caller.give_up(), caller.name()), (CellState::Sent, (1, 2)));
         assert!(!calls.answer(late, b"too late"));
         caller.ask(OWNER, 0, b"new");
         assert!(!calls.answer(late, b"too late"));
@@ -460,7 +460,7 @@ mod tests {
                             let request = u64::from_le_bytes(request.try_into().unwrap());
                             assert!(calls.answer(ticket, &(!request).to_le_bytes()));
                         }
-                        while caller.progress() != Progress::Answered {
+                        while caller.progress() != CellState::Answered {
                             caller.sleep(Duration::from_secs(1));
                         }
                         assert_eq!(caller.response(), Some((!request).to_le_bytes().to_vec()));

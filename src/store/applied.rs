@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::layout::{IDS_KEPT, LINE_WAYS, Line, SIDE_SHARD, Stream};
 use super::shard::Locked;
-use super::{Fate, RequestId, Store};
-use crate::error::Refusal;
+use super::{RequestId, Store};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause, Refusal};
 use crate::record::PROCESS_STREAM;
 
 /// Larger ids (nobody counts that far) are refused, so that arithmetic on ids cannot overflow.
@@ -30,13 +31,13 @@ impl Line {
     }
 
     /// What became of request `id`. One that has not come has not been applied, yet.
-    fn fate(&self, id: u64) -> Fate {
+    fn fate(&self, id: u64) -> CallResult {
         let (last, bits) = (self.last.load(Ordering::Relaxed), self.bits.load(Ordering::Relaxed));
         match last.checked_sub(id) {
-            _ if id < self.first.load(Ordering::Relaxed) => Fate::Unknown,
-            Some(LINE_IDS..) => Fate::Unknown,
-            Some(ago) if bits >> ago & 1 != 0 => Fate::Applied,
-            _ => Fate::NotApplied,
+            _ if id < self.first.load(Ordering::Relaxed) => Err(Unknown(Cause::Forgotten)),
+            Some(LINE_IDS..) => Err(Unknown(Cause::Forgotten)),
+            Some(ago) if bits >> ago & 1 != 0 => Ok(()),
+            _ => Err(NotApplied(Cause::Rejected)),
         }
     }
 
@@ -44,7 +45,7 @@ impl Line {
     fn applied(&self) -> Vec<u64> {
         let last = self.last.load(Ordering::Relaxed);
         let ids = (last + 1).saturating_sub(LINE_IDS).max(1)..=last;
-        ids.filter(|id| self.fate(*id) == Fate::Applied).collect()
+        ids.filter(|id| self.fate(*id).is_ok()).collect()
     }
 }
 
@@ -184,12 +185,14 @@ impl Locked<'_> {
 
     /// What became of a process's request. One that has not come is voided. Where its stream's place may be another's by now
     /// that cannot be told.
-    fn fate_on_line(&mut self, stream: u64, id: u64) -> Fate {
-        let Some(line) = self.line(stream, None).filter(|_| id <= ID_MAX) else { return Fate::Unknown };
+    fn fate_on_line(&mut self, stream: u64, id: u64) -> CallResult {
+        let Some(line) = self.line(stream, None).filter(|_| id <= ID_MAX) else {
+            return Err(Unknown(Cause::Forgotten));
+        };
         let known = self.area.line(line);
         if id > self.get(&known.last) {
             self.note(line, id, false);
-            return Fate::NotApplied;
+            return Err(NotApplied(Cause::Rejected));
         }
         known.fate(id)
     }
@@ -198,11 +201,11 @@ impl Locked<'_> {
 impl Store {
     /// What became of a request. Asking voids it if it was not applied: a late original will be refused. When a
     /// stopped process holds the table the answer is Unknown, and nothing is voided.
-    pub fn resolve(&self, stream: u64, id: u64) -> Fate {
-        self.try_resolve(stream, id).unwrap_or(Fate::Unknown)
+    pub fn resolve(&self, stream: u64, id: u64) -> CallResult {
+        self.try_resolve(stream, id).unwrap_or(Err(Unknown(Cause::Forgotten)))
     }
 
-    fn try_resolve(&self, stream: u64, id: u64) -> Result<Fate, Refusal> {
+    fn try_resolve(&self, stream: u64, id: u64) -> Result<CallResult, Refusal> {
         let mut locked = self.inner.lock(SIDE_SHARD)?;
         locked.take_global()?;
         if stream & PROCESS_STREAM != 0 {
@@ -210,21 +213,21 @@ impl Store {
             locked.commit();
             return Ok(fate);
         }
-        let Some(index) = locked.stream(stream, true) else { return Ok(Fate::Unknown) };
+        let Some(index) = locked.stream(stream, true) else { return Ok(Err(Unknown(Cause::Forgotten))) };
         let cell = locked.area.stream(index);
         let last = locked.get(&cell.last);
         let (word, bit) = Locked::bit(id);
         let fate = if id > ID_MAX {
-            Fate::NotApplied
+            Err(NotApplied(Cause::Rejected))
         } else if id > last {
             locked.raise(index, id);
-            Fate::NotApplied
+            Err(NotApplied(Cause::Rejected))
         } else if last - id >= IDS_KEPT {
-            Fate::Unknown
+            Err(Unknown(Cause::Forgotten))
         } else if locked.get(&cell.bits[word]) & bit != 0 {
-            Fate::Applied
+            Ok(())
         } else {
-            Fate::NotApplied
+            Err(NotApplied(Cause::Rejected))
         };
         locked.commit();
         Ok(fate)

@@ -43,7 +43,7 @@ use crate::record::{Copy, State, Window};
 use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
-pub use crate::record::{Fate, RequestId};
+pub use crate::record::RequestId;
 pub use denied::Ask;
 pub use digest::Digests;
 pub use fold::FOLD_KEPT_S;
@@ -113,20 +113,6 @@ pub enum Ttl {
     NoDeadline,
     /// Remaining milliseconds, at least 1.
     Ms(u64),
-}
-
-/// What became of a request at the owner.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Called {
-    /// It was carried out (or refused).
-    Done {
-        /// Its result.
-        outcome: Outcome,
-        /// The key's state afterwards, a tombstone's too; `None`: no such key. Of more than 4 KiB a stub.
-        state: Option<State>,
-    },
-    /// The request was handled before, or voided by [`Store::resolve`]: nothing changed.
-    AlreadyHandled,
 }
 
 /// What became of a copy.

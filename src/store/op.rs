@@ -5,11 +5,12 @@ use bytes::Bytes;
 use super::change::Change;
 use super::layout::shard_of;
 use super::shard::Locked;
-use super::{Called, Fail, Standing, Store};
-use crate::error::Refusal;
+use super::{Fail, Standing, Store};
+use crate::error::NoReply::NotApplied;
+use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Rule};
-use crate::record::{Key, Limited, RequestId};
+use crate::record::{Key, Limited, RequestId, State};
 
 /// The operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,9 +212,17 @@ impl Store {
 
     /// Applies another host's request at most once: one transaction makes the change and records the request id. It records no id
     /// for a request that changes nothing, or for [`Op::LimitAll`].
-    pub fn call(&self, key: Key<'_>, op: &Op, standing: Standing, request: RequestId) -> Called {
+    ///
+    /// Returns the outcome and the key's state afterwards. Error: the id was used before, or [`Store::resolve`] has voided it.
+    pub fn call(
+        &self,
+        key: Key<'_>,
+        op: &Op,
+        standing: Standing,
+        request: RequestId,
+    ) -> CallResult<(Outcome, Option<State>)> {
         if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
-            return Called::Done { outcome: self.execute(key, op, standing), state: None };
+            return Ok((self.execute(key, op, standing), None));
         }
         let change = Change { request: Some(request), ..self.change(key, standing) };
         let applied = self.attempt(change.hash, |locked| {
@@ -222,8 +231,8 @@ impl Store {
             Ok((outcome, reference.and_then(|reference| locked.answer_state(reference, at_ms))))
         });
         let refusal = match applied {
-            Ok((outcome, state)) => return Called::Done { outcome, state },
-            Err(Fail::Handled) => return Called::AlreadyHandled,
+            Ok(reply) => return Ok(reply),
+            Err(Fail::Handled) => return Err(NotApplied(Cause::Rejected)),
             Err(Fail::Refused(refusal)) => refusal,
             Err(Fail::Need { .. }) => Refusal::MemoryFull,
         };
@@ -231,6 +240,6 @@ impl Store {
             let reference = locked.find(key, change.hash)?;
             locked.answer_state(reference, self.inner.clock.now_ms())
         });
-        Called::Done { outcome: Outcome::Refused(refusal), state }
+        Ok((Outcome::Refused(refusal), state))
     }
 }

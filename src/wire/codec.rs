@@ -12,8 +12,10 @@ use super::body::{
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
-    AppliedIds, Batch, Call, Fate, Homecoming, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
+    AppliedIds, Batch, Call, Homecoming, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
+use crate::error::Cause;
+use crate::error::NoReply::{NotApplied, Unknown};
 use crate::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{Copy, KeyBuf, Limited, RequestId, WriteId};
 use crate::store::{Op, Outcome};
@@ -344,9 +346,9 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
             out.put_u8((*left).into());
             put_list(out, fates, |out, fate| {
                 out.put_u8(match fate {
-                    Fate::Applied => 0,
-                    Fate::NotApplied => 1,
-                    Fate::Unknown => 2,
+                    Ok(()) => 0,
+                    Err(NotApplied(_)) => 1,
+                    Err(Unknown(_)) => 2,
                 });
             });
         }),
@@ -386,9 +388,9 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::FATES => {
             let left = r.flag()?;
             let fates = r.list(1, |r| match r.u8()? {
-                0 => Ok(Fate::Applied),
-                1 => Ok(Fate::NotApplied),
-                2 => Ok(Fate::Unknown),
+                0 => Ok(Ok(())),
+                1 => Ok(Err(NotApplied(Cause::Rejected))),
+                2 => Ok(Err(Unknown(Cause::Forgotten))),
                 _ => Err(r.invalid("fate")),
             })?;
             Response::Fates { fates, left }

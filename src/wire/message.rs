@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-pub use crate::record::Fate;
+use crate::error::CallResult;
 use crate::record::{Copy, KeyBuf, RequestId, State, WriteId};
 use crate::store::{Op, Outcome};
 
@@ -263,7 +263,7 @@ pub enum Response {
     /// To Resolve.
     Fates {
         /// In order.
-        fates: Vec<Fate>,
+        fates: Vec<CallResult>,
         /// Who was asked is known to have left in order.
         left: bool,
     },

@@ -109,8 +109,8 @@ fn work(store: &Store, round: u64) -> Seen {
     let node: [&dyn Fn(); 8] = [
         &|| {
             let request = RequestId { stream: 9, id: round + 1 };
-            store.call(key(b"key 0"), &Op::Incr { deltas: vec![1, 2], ttl_ms: None }, OWNER, request);
-            store.resolve(9, round + 9);
+            let _ = store.call(key(b"key 0"), &Op::Incr { deltas: vec![1, 2], ttl_ms: None }, OWNER, request);
+            let _ = store.resolve(9, round + 9);
             store.merge_applied(11, &[1, 3, round + 70]);
             store.applied_lately(64);
         },

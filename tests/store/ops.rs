@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
-use ephpm_kv::error::Refusal;
-use ephpm_kv::record::{Body, Key, PROCESS_STREAM};
+use ephpm_kv::error::NoReply::{NotApplied, Unknown};
+use ephpm_kv::error::{CallResult, Cause, Refusal};
+use ephpm_kv::record::{Body, Key, PROCESS_STREAM, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{
-    Called, Drained, Fate, Op, Outcome, RequestId, Standing, Store, StoreOptions, TOMBSTONE_GRACE_MS,
-    TOMBSTONE_GRACE_SHORT_MS, Ttl, Value,
+    Drained, Op, Outcome, RequestId, Standing, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl,
+    Value,
 };
 
 const OWNER: Standing = Standing::Owner { term: 1 << 32 };
@@ -251,39 +252,39 @@ fn byte_values_make_room_for_counters_and_for_each_other() {
     store.verify().unwrap();
 }
 
-fn incr_by(store: &Store, name: &[u8], deltas: &[i64], stream: u64, id: u64) -> Called {
+fn incr_by(store: &Store, name: &[u8], deltas: &[i64], stream: u64, id: u64) -> CallResult<(Outcome, Option<State>)> {
     store.call(key(name), &Op::Incr { deltas: deltas.to_vec(), ttl_ms: None }, OWNER, RequestId { stream, id })
 }
 
 #[test]
 fn a_request_is_applied_once_or_voided() {
     let (store, _) = store(4 << 20, true);
-    let values = |called: Called| match called {
-        Called::Done { outcome: Outcome::Values(values), state } => (values, state.is_some()),
+    let values = |called: CallResult<(Outcome, Option<State>)>| match called {
+        Ok((Outcome::Values(values), state)) => (values, state.is_some()),
         other => panic!("{other:?}"),
     };
     assert_eq!(values(incr_by(&store, b"k", &[1, 2, 3], 9, 1)), (vec![Ok(1), Ok(3), Ok(6)], true));
-    assert_eq!(incr_by(&store, b"k", &[1], 9, 1), Called::AlreadyHandled);
-    assert_eq!(store.resolve(9, 1), Fate::Applied);
-    assert_eq!(store.resolve(9, 2), Fate::NotApplied);
-    assert_eq!(incr_by(&store, b"k", &[1], 9, 2), Called::AlreadyHandled);
+    assert_eq!(incr_by(&store, b"k", &[1], 9, 1), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(9, 1), Ok(()));
+    assert_eq!(store.resolve(9, 2), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(incr_by(&store, b"k", &[1], 9, 2), Err(NotApplied(Cause::Rejected)));
     assert_eq!(values(incr_by(&store, b"k", &[1], 9, 5)).0, vec![Ok(7)]);
-    assert_eq!(store.resolve(9, 3), Fate::NotApplied);
-    assert_eq!(store.resolve(9, 5), Fate::Applied);
+    assert_eq!(store.resolve(9, 3), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(9, 5), Ok(()));
     assert_eq!(values(incr_by(&store, b"k", &[i64::MAX, 1], 9, 6)).0, vec![Err(Refusal::Overflow), Ok(8)]);
     assert_eq!(values(incr_by(&store, b"k", &[1], 9, 5_000)).0, vec![Ok(9)]);
-    assert_eq!(store.resolve(9, 6), Fate::Unknown);
-    assert_eq!(store.resolve(9, 4_999), Fate::NotApplied);
-    assert_eq!(store.resolve(9, 5_000), Fate::Applied);
+    assert_eq!(store.resolve(9, 6), Err(Unknown(Cause::Forgotten)));
+    assert_eq!(store.resolve(9, 4_999), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(9, 5_000), Ok(()));
     // A stream that nobody has heard of is known from then on.
-    assert_eq!(store.resolve(10, 7), Fate::NotApplied);
-    assert_eq!(incr_by(&store, b"k", &[1], 10, 7), Called::AlreadyHandled);
+    assert_eq!(store.resolve(10, 7), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(incr_by(&store, b"k", &[1], 10, 7), Err(NotApplied(Cause::Rejected)));
     assert!(store.merge_applied(11, &[3, 1, 70]));
     assert_eq!(store.applied(11), Some((70, vec![1, 3, 70])));
     assert!(store.applied_lately(68).unwrap().contains(&(11, vec![3, 70])));
     assert!(store.applied_lately(u64::MAX).unwrap().contains(&(11, vec![1, 3, 70])));
-    assert_eq!(store.resolve(11, 2), Fate::NotApplied);
-    assert_eq!(store.resolve(11, 3), Fate::Applied);
+    assert_eq!(store.resolve(11, 2), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(11, 3), Ok(()));
     assert_eq!(get(&store, b"k").unwrap(), b"9");
     store.verify().unwrap();
 }
@@ -293,11 +294,11 @@ fn streams_beyond_the_table_replace_the_least_recently_used() {
     let (store, hand) = store(4 << 20, true);
     for stream in 1..=300 {
         hand.fetch_add(1, Ordering::Relaxed);
-        incr_by(&store, b"k", &[1], stream, 1);
-        incr_by(&store, b"k", &[1], 1, stream + 1);
+        incr_by(&store, b"k", &[1], stream, 1).unwrap();
+        incr_by(&store, b"k", &[1], 1, stream + 1).unwrap();
     }
-    assert_eq!(store.resolve(1, 301), Fate::Applied);
-    assert_eq!(store.resolve(300, 1), Fate::Applied);
+    assert_eq!(store.resolve(1, 301), Ok(()));
+    assert_eq!(store.resolve(300, 1), Ok(()));
     assert_eq!(store.applied(2), None);
     assert_eq!(get(&store, b"k").unwrap(), b"600");
 }
@@ -306,23 +307,26 @@ fn streams_beyond_the_table_replace_the_least_recently_used() {
 fn a_request_of_a_process_is_applied_once_or_voided() {
     let (store, _) = store(4 << 20, true);
     let stream = PROCESS_STREAM | 9;
-    let done = |called| matches!(called, Called::Done { .. });
+    let done = |called: CallResult<_>| called.is_ok();
     assert!(done(incr_by(&store, b"k", &[1], stream, 1)));
-    assert_eq!(incr_by(&store, b"k", &[1], stream, 1), Called::AlreadyHandled);
-    assert_eq!(store.resolve(stream, 1), Fate::Applied);
-    assert_eq!(store.resolve(stream, 2), Fate::NotApplied);
-    assert_eq!(incr_by(&store, b"k", &[1], stream, 2), Called::AlreadyHandled, "voided");
+    assert_eq!(incr_by(&store, b"k", &[1], stream, 1), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(stream, 1), Ok(()));
+    assert_eq!(store.resolve(stream, 2), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(incr_by(&store, b"k", &[1], stream, 2), Err(NotApplied(Cause::Rejected)), "voided");
     assert!(done(incr_by(&store, b"k", &[1], stream, 3)));
     assert!(store.applied_lately(1).unwrap().contains(&(stream, vec![1, 3])));
     // What another host has heard from the owner, in whatever order.
     assert!(store.merge_applied(stream + 1, &[7, 4, 66]));
     let fates = |ids: [u64; 6]| ids.map(|id| store.resolve(stream + 1, id));
-    let (yes, no) = (Fate::Applied, Fate::NotApplied);
-    assert_eq!(fates([66, 7, 4, 3, 5, 2]), [yes, yes, yes, no, no, Fate::Unknown]);
+    let (yes, no) = (Ok(()), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(fates([66, 7, 4, 3, 5, 2]), [yes, yes, yes, no, no, Err(Unknown(Cause::Forgotten))]);
     assert!(store.merge_applied(stream + 1, &[1_000]));
-    assert_eq!(fates([66, 937, 999, 1_000, 1_001, 936]), [Fate::Unknown, no, no, yes, no, Fate::Unknown]);
-    assert_eq!(store.resolve(stream + 2, 1), Fate::NotApplied);
-    assert_eq!(incr_by(&store, b"k", &[1], stream + 2, 1), Called::AlreadyHandled);
+    assert_eq!(
+        fates([66, 937, 999, 1_000, 1_001, 936]),
+        [Err(Unknown(Cause::Forgotten)), no, no, yes, no, Err(Unknown(Cause::Forgotten))]
+    );
+    assert_eq!(store.resolve(stream + 2, 1), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(incr_by(&store, b"k", &[1], stream + 2, 1), Err(NotApplied(Cause::Rejected)));
     assert_eq!(get(&store, b"k").unwrap(), b"2");
     store.verify().unwrap();
 }
@@ -332,21 +336,21 @@ fn of_thousands_of_processes_none_is_told_that_its_request_was_not_applied_when_
     let (store, hand) = store(4 << 20, true);
     let stream = |number: u64| PROCESS_STREAM | number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     // A node's own requests are remembered all the same.
-    incr_by(&store, b"k", &[1], 1, 1);
+    incr_by(&store, b"k", &[1], 1, 1).unwrap();
     for number in 1..=20_000 {
         hand.fetch_add(1, Ordering::Relaxed);
-        incr_by(&store, b"k", &[1], stream(number), 1);
+        incr_by(&store, b"k", &[1], stream(number), 1).unwrap();
     }
-    let fates: Vec<Fate> = (1..=20_000).map(|number| store.resolve(stream(number), 1)).collect();
-    assert!(!fates.contains(&Fate::NotApplied));
-    assert!(fates.iter().rev().take(1_000).all(|fate| *fate == Fate::Applied), "the latest are known");
-    assert_eq!(store.resolve(1, 1), Fate::Applied);
+    let fates: Vec<CallResult> = (1..=20_000).map(|number| store.resolve(stream(number), 1)).collect();
+    assert!(!fates.contains(&Err(NotApplied(Cause::Rejected))));
+    assert!(fates.iter().rev().take(1_000).all(|fate| fate.is_ok()), "the latest are known");
+    assert_eq!(store.resolve(1, 1), Ok(()));
     // Nor of one whose first requests were forgotten, when the next one comes.
-    incr_by(&store, b"k", &[1], stream(1), 2);
-    assert_eq!((store.resolve(stream(1), 1), store.resolve(stream(1), 2)), (Fate::Unknown, Fate::Applied));
+    incr_by(&store, b"k", &[1], stream(1), 2).unwrap();
+    assert_eq!((store.resolve(stream(1), 1), store.resolve(stream(1), 2)), (Err(Unknown(Cause::Forgotten)), Ok(())));
     // Ten minutes later nobody asks any more, and there is room again.
     hand.fetch_add(700_000, Ordering::Relaxed);
-    assert_eq!(store.resolve(stream(30_000), 1), Fate::NotApplied);
+    assert_eq!(store.resolve(stream(30_000), 1), Err(NotApplied(Cause::Rejected)));
 }
 
 #[test]
@@ -361,7 +365,7 @@ fn draining_hands_out_each_change_once_with_its_requests() {
     for i in 0..1_000_u32 {
         store.incr(key(&i.to_le_bytes()), 1, None, OWNER).unwrap();
     }
-    incr_by(&store, b"called", &[4], 9, 1);
+    incr_by(&store, b"called", &[4], 9, 1).unwrap();
     let mut copies = Vec::new();
     let mut rounds = 0;
     let applied = loop {

@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
+use ephpm_kv::error::Cause;
+use ephpm_kv::error::NoReply::NotApplied;
 use ephpm_kv::record::{Body, Copy, Diverged, Key, KeyBuf, Share, State, Window};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::{Owner, SLOTS};
-use ephpm_kv::store::{Called, Fate, Op, RequestId, Standing, Store, StoreOptions, Value};
+use ephpm_kv::store::{Op, RequestId, Standing, Store, StoreOptions, Value};
 use tracer::{Path, Stop, Traced};
 
 const OWNER: Standing = Standing::Owner { term: 1 << 32 };
@@ -305,16 +307,12 @@ fn cases() -> Vec<Case> {
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
             act: |world| {
                 let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None };
-                assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Called::AlreadyHandled);
+                assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Err(NotApplied(Cause::Rejected)));
             },
             happened: |world| {
                 let happened = either(world, Some(b"5"), Some(b"8"))?;
                 let fate = world.store.resolve(5, world.request().id);
-                if happened == (fate == Fate::Applied) {
-                    Ok(happened)
-                } else {
-                    Err(format!("{happened}, but {fate:?}"))
-                }
+                if happened == fate.is_ok() { Ok(happened) } else { Err(format!("{happened}, but {fate:?}")) }
             },
         },
         Case {

@@ -6,7 +6,9 @@ use std::time::Instant;
 use super::*;
 use crate::config::secret::{SecretKey, keys};
 use crate::dataplane::UnixAddr;
-use crate::dataplane::client_blocking::{Blocking, BlockingError, ConnectError, Far};
+use crate::dataplane::client_blocking::{Blocking, ConnectError, Far};
+use crate::error::Cause;
+use crate::error::NoReply::{NotApplied, Unknown};
 use crate::wire::hello::RefusalCode;
 
 /// A node on a Unix socket, in a thread with a runtime of its own.
@@ -165,7 +167,7 @@ fn after_a_timeout_the_next_call_gets_its_own_answer() {
     let mut blocking = host.connect();
     let (start, timeout) = (Instant::now(), Duration::from_millis(40));
     let outcome = blocking.call(&get("slow"), start + timeout);
-    assert!(matches!(outcome, Err(BlockingError::TimedOut)), "{outcome:?}");
+    assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
     assert!(start.elapsed() >= timeout);
     assert_eq!(blocking.id_last(), 1);
     // Before the late answer is there, and after it.
@@ -186,9 +188,9 @@ fn a_deadline_that_has_passed_sends_nothing() {
     let host = Host::start();
     let mut blocking = host.connect();
     let outcome = blocking.call(&incr(1), Instant::now());
-    assert!(matches!(outcome, Err(BlockingError::NotSent(_))), "{outcome:?}");
+    assert!(matches!(outcome, Err(NotApplied(_))), "{outcome:?}");
     let large = call("k", Op::Set { value: vec![7; 3 << 20].into(), ttl_ms: None });
-    assert!(matches!(blocking.call(&large, soon()), Err(BlockingError::NotSent(_))));
+    assert!(matches!(blocking.call(&large, soon()), Err(NotApplied(_))));
     assert!(!blocking.is_lost());
     assert_eq!(blocking.call(&incr(1), soon()).unwrap(), value(1));
     assert_eq!(blocking.id_last(), 1);
@@ -215,7 +217,7 @@ fn what_a_node_that_ends_has_not_read_counts_as_not_sent() {
             }
         };
         stopper.join().unwrap();
-        assert!(matches!(end, BlockingError::NotSent(_)), "{end:?}");
+        assert!(matches!(end, NotApplied(_)), "{end:?}");
         assert_eq!(*host.handler.total.lock(), answered);
     }
 }
@@ -235,10 +237,10 @@ fn a_lost_connection_is_told_from_one_that_never_sent() {
         stop.send(true).unwrap();
     });
     let outcome = blocking.call(&get("never"), soon());
-    assert!(matches!(outcome, Err(BlockingError::Lost(_))), "{outcome:?}");
+    assert!(matches!(outcome, Err(Unknown(Cause::Disconnected))), "{outcome:?}");
     stopper.join().unwrap();
     assert!(blocking.is_lost());
-    assert!(matches!(blocking.call(&incr(1), soon()), Err(BlockingError::NotSent(_))));
+    assert!(matches!(blocking.call(&incr(1), soon()), Err(NotApplied(_))));
 
     // Gone between two calls: a write to it fails (and raises no SIGPIPE), so nothing can have been applied.
     let host = Host::start();
@@ -246,7 +248,7 @@ fn a_lost_connection_is_told_from_one_that_never_sent() {
     blocking.call(&incr(1), soon()).unwrap();
     drop(host);
     let outcome = blocking.call(&incr(1), soon());
-    assert!(matches!(outcome, Err(BlockingError::NotSent(_))), "{outcome:?}");
+    assert!(matches!(outcome, Err(NotApplied(_))), "{outcome:?}");
     assert!(blocking.is_lost());
 }
 
@@ -310,7 +312,7 @@ fn a_process_calls_another_hosts_node() {
         assert_eq!((peer.node_id.as_str(), peer.stream), ("near", blocking.stream()));
         // A late answer is nobody else's here, either.
         let outcome = blocking.call(&get("slow"), Instant::now() + Duration::from_millis(20));
-        assert!(matches!(outcome, Err(BlockingError::TimedOut)), "{outcome:?}");
+        assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
         host.handler.release("slow", value(-1));
         assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(105));
         // Closed while nobody looked.
@@ -320,7 +322,7 @@ fn a_process_calls_another_hosts_node() {
             assert!(Instant::now() < gone);
             std::thread::sleep(Duration::from_millis(15));
         }
-        assert!(matches!(blocking.call(&incr(1), soon()), Err(BlockingError::NotSent(_))));
+        assert!(matches!(blocking.call(&incr(1), soon()), Err(NotApplied(_))));
     }
 }
 
@@ -376,7 +378,7 @@ fn signals_do_not_end_the_wait_nor_make_it_longer() {
     let sent = pest.join().unwrap();
     release.join().unwrap();
     assert_eq!(answered.unwrap(), value(7));
-    assert!(matches!(timed_out, Err(BlockingError::TimedOut)), "{timed_out:?}");
+    assert!(matches!(timed_out, Err(Unknown(Cause::TimedOut))), "{timed_out:?}");
     assert!(took >= timeout && took < timeout * 10, "{took:?}");
     assert!(sent > 20, "only {sent} signals");
 }

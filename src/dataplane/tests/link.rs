@@ -1,5 +1,6 @@
 use super::*;
-use crate::dataplane::link::{LinkLost, NotSent};
+use crate::error::Cause;
+use crate::error::NoReply::{NotApplied, Unknown};
 use crate::wire::hello::RefusalCode;
 
 #[tokio::test]
@@ -32,11 +33,11 @@ async fn a_lost_connection_fails_what_is_unanswered_and_comes_back_on_a_new_stre
     until(|| node.handler.waiting() == 1).await;
     node.stop().await;
     for unanswered in unanswered {
-        assert_eq!(in_time(unanswered.answer()).await, Err(LinkLost));
+        assert_eq!(in_time(unanswered.answer()).await, Err(Unknown(Cause::Disconnected)));
     }
     let Some(LinkEvent::Down { was_up: true, .. }) = in_time(events.recv()).await else { panic!("not down") };
     assert!(!link.is_up());
-    assert_eq!(link.call(&Request::Ping).err(), Some(NotSent::Down));
+    assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
     let Some(LinkEvent::Down { was_up: false, reason }) = in_time(events.recv()).await else { panic!("not down") };
     assert!(reason.contains("refused"), "{reason}");
 
@@ -88,14 +89,14 @@ async fn even_the_first_request_is_refused_when_the_line_has_held_it_for_long() 
 async fn what_cannot_be_sent_is_refused_at_once() {
     let node = Node::sealed("node", limits()).await;
     let (link, mut events) = node.link_as(local("caller"), Limits { pending_max: 2, ..limits() }, None);
-    assert_eq!(link.call(&Request::Ping).err(), Some(NotSent::Down));
+    assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
     up(&mut events).await;
     let large = call("k", Op::Set { value: vec![0; 3 << 20].into(), ttl_ms: None });
-    assert_eq!(link.call(&large).err(), Some(NotSent::TooLarge));
+    assert_eq!(link.call(&large).err(), Some(NotApplied(Cause::TooLarge)));
     let first = link.call(&get("first")).unwrap();
     // Giving up does not make a request answered.
     drop(link.call(&get("nothing")).unwrap());
-    assert_eq!(link.call(&Request::Ping).err(), Some(NotSent::Full));
+    assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::QueueFull)));
     until(|| node.handler.waiting() == 1).await;
     node.handler.release("first", value(1));
     assert_eq!((first.id, in_time(first.answer()).await), (1, Ok(value(1))));
@@ -185,9 +186,9 @@ async fn closing_loses_what_is_unanswered_and_hangs_up() {
     let unanswered = link.call(&get("nothing")).unwrap();
     link.close();
     assert!(!link.is_up());
-    assert_eq!(in_time(unanswered.answer()).await, Err(LinkLost));
+    assert_eq!(in_time(unanswered.answer()).await, Err(Unknown(Cause::Disconnected)));
     until(|| node.handler.gone.lock().len() == 1).await;
-    assert_eq!(link.call(&Request::Ping).err(), Some(NotSent::Down));
+    assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
     let dropped = node.linked().await;
     drop(dropped);
     until(|| node.handler.gone.lock().len() == 2).await;
@@ -210,7 +211,7 @@ async fn nonsense_from_the_peer_loses_the_connection() {
     crate::wire::encode_response(77, &Response::Pong { vouches: true }, &mut out);
     out.extend_from_slice(b"\xff\xff\xff\xff");
     socket.write_all(&out).await.unwrap();
-    assert_eq!(in_time(unanswered.answer()).await, Err(LinkLost));
+    assert_eq!(in_time(unanswered.answer()).await, Err(Unknown(Cause::Disconnected)));
     let Some(LinkEvent::Down { reason, was_up: true }) = in_time(received.recv()).await else { panic!("not down") };
     assert!(reason.starts_with("a frame of 4294967295 bytes"), "{reason}");
 }

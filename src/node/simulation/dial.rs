@@ -13,7 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::network::{ConnId, Life, Network, Packet, Place, Way};
 use crate::dataplane::Peer;
 use crate::dataplane::age::{Ages, Stamper};
-use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkLost, LinkTarget, NotSent, PeerLink};
+use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
 use crate::record::PROCESS_STREAM;
 use crate::wire::message::{Request, Response};
 use crate::wire::{decode_frame, decode_response, encode_request, frame_cap};
@@ -85,7 +87,7 @@ struct Inner {
     id_last: u64,
     stamper: Stamper,
     ages: Ages,
-    pending: BTreeMap<u64, oneshot::Sender<Result<Response, LinkLost>>>,
+    pending: BTreeMap<u64, oneshot::Sender<CallResult<Response>>>,
     /// Told what became of the attempt under way.
     answered: Option<oneshot::Sender<Option<Peer>>>,
     /// Dropped when the connection is gone.
@@ -119,9 +121,9 @@ impl Dialer for SimulatedDialer {
 }
 
 impl PeerLink for SimulatedLink {
-    fn call(&self, request: &Request) -> Result<InFlight, NotSent> {
+    fn call(&self, request: &Request) -> CallResult<InFlight> {
         let mut inner = self.me.state.0.lock();
-        let Some(conn) = inner.conn else { return Err(NotSent::Down) };
+        let Some(conn) = inner.conn else { return Err(NotApplied(Cause::Disconnected)) };
         inner.id_last += 1;
         let (stream, id) = (inner.stream, inner.id_last);
         let mut bytes = BytesMut::new();
@@ -160,7 +162,7 @@ impl State {
             (std::mem::take(&mut inner.pending), inner.lost.take())
         };
         for reply in pending.into_values() {
-            let _ = reply.send(Err(LinkLost));
+            let _ = reply.send(Err(Unknown(Cause::Disconnected)));
         }
     }
 

@@ -5,7 +5,8 @@ use proptest::prelude::*;
 
 use super::super::frame::{HEADER_LEN, decode_frame};
 use super::*;
-use crate::error::Refusal;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{Cause, Refusal};
 use crate::record::{Body, Copy, Diverged, Share, State, Window};
 
 const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
@@ -143,7 +144,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         Just(Homecoming::NotOwner),
         Just(Homecoming::Full),
     ];
-    let fate = prop_oneof![Just(Fate::Applied), Just(Fate::NotApplied), Just(Fate::Unknown)];
+    let fate = prop_oneof![Just(Ok(())), Just(Err(NotApplied(Cause::Rejected))), Just(Err(Unknown(Cause::Forgotten)))];
     prop_oneof![
         any::<bool>().prop_map(|vouches| Response::Pong { vouches }),
         (outcome, option::of(arb_state()), any::<bool>())
@@ -373,7 +374,7 @@ fn byte_counts_are_pinned() {
         Batch { position: 1, after: 0, copies: vec![copy], applied: vec![AppliedIds { stream: 1, ids: vec![1, 2] }] };
     assert_eq!(request_len(Request::Replicate(batch)), 8 + 8 + 4 + COPY_LEN_MIN + 4 + 12 + 16);
     assert_eq!(response_len(Response::Acked { position: 1, full: vec![3], vouches: true }), 8 + 4 + 4 + 1);
-    assert_eq!(response_len(Response::Fates { fates: vec![Fate::Applied; 3], left: true }), 1 + 4 + 3);
+    assert_eq!(response_len(Response::Fates { fates: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
     assert_eq!(response_len(Response::Shares(vec![Homecoming::Full])), 4 + 1);
 }
 
