@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::cluster::{Member, Phase, Suspect, View};
+use crate::cluster::{Member, NodeInfo, Phase, View};
 use crate::dataplane::Peer;
 use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -128,17 +128,20 @@ impl Peers {
                 cell.presence.store(2, Ordering::Release);
             }
         }
-        let indices: BTreeMap<String, u16> =
-            view.members.iter().filter_map(|member| Some((member.node_id.clone(), publish(table, member)?))).collect();
+        let indices: BTreeMap<String, u16> = view
+            .members
+            .iter()
+            .filter_map(|member| Some((member.info.node_id.clone(), publish(table, member)?)))
+            .collect();
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
         let mut inner = self.inner.lock();
         inner.note_departures(&view);
         let mut links = std::mem::take(&mut inner.links);
         for member in view.members.iter().filter(|member| !member.is_me) {
-            let Some(index) = indices.get(&member.node_id) else { continue };
-            let kept = links.remove(index).filter(|(generation, _)| *generation == member.generation);
-            let link = kept.unwrap_or_else(|| (member.generation, self.dial(member)));
+            let Some(index) = indices.get(&member.info.node_id) else { continue };
+            let kept = links.remove(index).filter(|(generation, _)| *generation == member.info.generation);
+            let link = kept.unwrap_or_else(|| (member.info.generation, self.dial(member)));
             inner.links.insert(*index, link);
         }
         inner.indices = indices;
@@ -151,9 +154,9 @@ impl Peers {
 
     fn dial(&self, member: &Member) -> Arc<dyn PeerLink> {
         let (link_events, mut link_news) = mpsc::unbounded_channel();
-        let target = LinkTarget { address: member.address, expected_node_id: Some(member.node_id.clone()) };
+        let target = LinkTarget { address: member.info.address, expected_node_id: Some(member.info.node_id.clone()) };
         let link = self.dialer.dial(target, link_events);
-        let (node_id, events) = (member.node_id.clone(), self.events.clone());
+        let (node_id, events) = (member.info.node_id.clone(), self.events.clone());
         tokio::spawn(async move {
             let mut refused: Option<(String, Instant)> = None;
             while let Some(news) = link_news.recv().await {
@@ -262,8 +265,8 @@ impl Peers {
     /// started anew, comes too late: others may have taken over what it owned, and have asked everybody for copies before.
     pub fn index_of_life(&self, peer: &Peer) -> Option<u16> {
         let inner = self.inner.lock();
-        let member = inner.view.member(&peer.node_id).filter(|member| member.generation == peer.generation)?;
-        inner.indices.get(&member.node_id).copied()
+        let member = inner.view.member(&peer.node_id).filter(|member| member.info.generation == peer.generation)?;
+        inner.indices.get(&member.info.node_id).copied()
     }
 
     /// Whether the view shows this very life of `peer`.
@@ -324,7 +327,7 @@ impl Peers {
         let peer = cell.node_id.get();
         let mut inner = self.inner.lock();
         // One that leaves in order, or owns nothing, takes nobody's calls with it.
-        if inner.view.member(&peer).is_none_or(|member| member.client || member.phase.leaves()) {
+        if inner.view.member(&peer).is_none_or(|member| member.info.client || member.phase.leaves()) {
             return;
         }
         let warned = inner.warned.insert(peer.clone(), Instant::now());
@@ -356,7 +359,7 @@ impl Peers {
     }
 
     /// Whether the node that `suspect` was answers at its address, on a connection made for the question.
-    pub async fn still_there(&self, suspect: &Suspect, timeout: Duration) -> bool {
+    pub async fn still_there(&self, suspect: &NodeInfo, timeout: Duration) -> bool {
         let (events, mut news) = mpsc::unbounded_channel();
         let target = LinkTarget { address: suspect.address, expected_node_id: Some(suspect.node_id.clone()) };
         let _link = self.dialer.dial(target, events);
@@ -410,16 +413,17 @@ impl Peers {
 impl Inner {
     /// Remembers members that have gone after they said that others know all that was asked of them.
     fn note_departures(&mut self, view: &View) {
-        let is_there = |node_id: &str, origin: u64| view.member(node_id).is_some_and(|member| member.origin == origin);
+        let is_there =
+            |node_id: &str, origin: u64| view.member(node_id).is_some_and(|member| member.info.origin == origin);
         let gone = |member: &&Member| {
-            member.phase == Phase::Gone && !member.client && !is_there(&member.node_id, member.origin)
+            member.phase == Phase::Gone && !member.info.client && !is_there(&member.info.node_id, member.info.origin)
         };
         let before = self.view.clone();
         for member in before.members.iter().filter(gone) {
             if self.left.len() >= MEMBERS_MAX {
                 self.left.clear();
             }
-            self.left.insert(member.node_id.clone(), member.origin);
+            self.left.insert(member.info.node_id.clone(), member.info.origin);
         }
         self.left.retain(|node_id, origin| !is_there(node_id, *origin));
     }
@@ -431,19 +435,19 @@ impl Inner {
 
 /// Writes `member` to its cell, taking a free one (or one of a node that is gone and owns nothing) when it has none.
 fn publish(table: &Table, member: &Member) -> Option<u16> {
-    let known = table.index_of(&member.node_id);
+    let known = table.index_of(&member.info.node_id);
     let index = known.or_else(|| table.free_cell());
     let Some(index) = index else {
-        tracing::error!(peer = %member.node_id, max = MEMBERS_MAX, "more members than the table holds: not a member here");
+        tracing::error!(peer = %member.info.node_id, max = MEMBERS_MAX, "more members than the table holds: not a member here");
         return None;
     };
     let cell = table.member(index);
-    let same_life = known.is_some() && cell.generation.load(Ordering::Acquire) == member.generation;
-    cell.node_id.set(&member.node_id);
-    cell.address.set(&member.address.to_string());
-    cell.origin.store(member.origin, Ordering::Release);
-    cell.generation.store(member.generation, Ordering::Release);
-    cell.client.store(u32::from(member.client), Ordering::Release);
+    let same_life = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
+    cell.node_id.set(&member.info.node_id);
+    cell.address.set(&member.info.address.to_string());
+    cell.origin.store(member.info.origin, Ordering::Release);
+    cell.generation.store(member.info.generation, Ordering::Release);
+    cell.client.store(u32::from(member.info.client), Ordering::Release);
     if !same_life {
         // A peer is called only once its connection stands: `Up` closes the breaker after a ping.
         cell.breaker_open.store(u32::from(!member.is_me), Ordering::Relaxed);

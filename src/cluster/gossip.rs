@@ -251,7 +251,7 @@ impl Supervisor {
             self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.sighting.live).collect();
             self.carried_until = Instant::now() + self.interval() * 10;
             for seen in &self.carried {
-                life.greet(seen.sighting.address);
+                life.greet(seen.sighting.info.address);
             }
         }
     }
@@ -350,13 +350,13 @@ impl Supervisor {
 
     fn greet_all(&self, life: &Life) {
         for seen in self.seen.iter().filter(|seen| seen.sighting.live) {
-            life.greet(seen.sighting.address);
+            life.greet(seen.sighting.info.address);
         }
     }
 
     /// Whether a live node has this address.
     fn hears(&self, address: SocketAddr) -> bool {
-        self.seen.iter().any(|seen| seen.sighting.live && seen.sighting.address == address)
+        self.seen.iter().any(|seen| seen.sighting.live && seen.sighting.info.address == address)
     }
 
     /// Addresses seeds that are not heard: all at each tick while nobody is, or while this node joins (hosts that start
@@ -378,7 +378,8 @@ impl Supervisor {
         if Instant::now() < self.carried_until {
             for old in &self.carried {
                 let is_same = |s: &&Seen| {
-                    s.sighting.node_id == old.sighting.node_id && s.sighting.address == old.sighting.address
+                    s.sighting.info.node_id == old.sighting.info.node_id
+                        && s.sighting.info.address == old.sighting.info.address
                 };
                 if !self.seen.iter().filter(is_same).any(|seen| seen.sighting.live) {
                     self.seen.push(old.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::sighting::{Phase, Sighting};
+use super::sighting::{NodeInfo, Phase, Sighting};
 use super::vote::Vote;
 
 /// A [`Phase`].
@@ -50,13 +50,15 @@ pub fn introduced<'a>(
         }
     }
     Some(Sighting {
-        node_id: node_id.to_owned(),
-        generation: generation?,
-        address,
+        info: NodeInfo {
+            node_id: node_id.to_owned(),
+            generation: generation?,
+            address,
+            client: client?,
+            origin: origin?,
+            protocol: protocol?,
+        },
         phase: phase?,
-        client: client?,
-        origin: origin?,
-        protocol: protocol?,
         live,
         numbers,
         vote,

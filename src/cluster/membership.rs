@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::election::{Election, ON_ITS_WAY_MS};
 use super::quorum::Voters;
-use super::sighting::{Phase, Sighting, Snapshot};
+use super::sighting::{NodeInfo, Phase, Sighting, Snapshot};
 use crate::config::testing_number;
 
 mod voters;
@@ -24,40 +24,13 @@ pub fn remember_ms() -> u64 {
 /// is not.
 const NAMESAKE_PATIENCE_MS: u64 = 2_000;
 
-/// This node, as its own view shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Me {
-    /// Stable identity.
-    pub node_id: String,
-    /// Boot time in nanoseconds.
-    pub generation: u64,
-    /// Where peers dial it.
-    pub address: SocketAddr,
-    /// It owns nothing.
-    pub client: bool,
-    /// The origin of its segment.
-    pub origin: u64,
-    /// The protocol version it speaks.
-    pub protocol: u16,
-}
-
 /// One member of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Stable identity.
-    pub node_id: String,
-    /// Boot time in nanoseconds: another number means that the node was started anew.
-    pub generation: u64,
-    /// Where to dial it.
-    pub address: SocketAddr,
-    /// How far it is.
+    /// Its identity.
+    pub info: NodeInfo,
+    /// Its phase.
     pub phase: Phase,
-    /// It owns nothing, whatever its phase.
-    pub client: bool,
-    /// The origin of its segment.
-    pub origin: u64,
-    /// The protocol version it speaks.
-    pub protocol: u16,
     /// It is this node.
     pub is_me: bool,
     /// When gossip or a ping last said that it lives (the caller's clock). A change makes no new epoch.
@@ -91,7 +64,7 @@ impl View {
     /// The members that may own slots: ready, not clients. A refused node is not among them.
     pub fn owners_eligible(&self) -> Vec<&Member> {
         let may_own = |member: &&Member| {
-            member.phase == Phase::Ready && !member.client && !(member.is_me && self.refused.is_some())
+            member.phase == Phase::Ready && !member.info.client && !(member.is_me && self.refused.is_some())
         };
         self.members.iter().filter(may_own).collect()
     }
@@ -103,7 +76,7 @@ impl View {
 
     /// Whether `node_id` is this node's.
     pub fn is_me(&self, node_id: &str) -> bool {
-        self.me().node_id == node_id
+        self.me().info.node_id == node_id
     }
 
     /// Whether a settled member is away, which may come back.
@@ -113,22 +86,9 @@ impl View {
 
     /// The member with this node id.
     pub fn member(&self, node_id: &str) -> Option<&Member> {
-        let index = self.members.binary_search_by(|member| member.node_id.as_str().cmp(node_id)).ok()?;
+        let index = self.members.binary_search_by(|member| member.info.node_id.as_str().cmp(node_id)).ok()?;
         self.members.get(index)
     }
-}
-
-/// A node to be pinged over TCP; the result goes to [`Membership::ping`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Suspect {
-    /// Its node id; for a namesake this node's own.
-    pub node_id: String,
-    /// Its boot time.
-    pub generation: u64,
-    /// Where to ping it.
-    pub address: SocketAddr,
-    /// The origin it is known by: a ping succeeds only if the answer carries it.
-    pub origin: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +121,7 @@ impl Known {
     /// Takes over what the node says of itself. `founding`: see [`Membership::is_founding`].
     fn learn(&mut self, sighting: &Sighting, founding: bool) {
         self.settled = match sighting.phase {
-            _ if sighting.client => false,
+            _ if sighting.info.client => false,
             Phase::Ready => true,
             // A settled member that was started anew is expected back.
             Phase::Joining => self.settled || founding,
@@ -183,7 +143,7 @@ struct Namesake {
 /// The state behind the view.
 #[derive(Debug)]
 pub struct Membership {
-    me: Me,
+    me: NodeInfo,
     phase: Phase,
     joined: bool,
     known: BTreeMap<String, Known>,
@@ -199,7 +159,7 @@ pub struct Membership {
 impl Membership {
     /// A membership that knows only this node, joining. `seeds_others`: there is somebody to join
     /// (see [`names_others`](super::names_others)).
-    pub fn new(me: Me, seeds_others: bool) -> Self {
+    pub fn new(me: NodeInfo, seeds_others: bool) -> Self {
         Self {
             me,
             phase: Phase::Joining,
@@ -225,8 +185,8 @@ impl Membership {
         self.joined |= snapshot.seeds_are_me;
         self.observe_namesakes(&snapshot.namesakes, now_ms);
         let mut by_id: BTreeMap<&str, Vec<&Sighting>> = BTreeMap::new();
-        for sighting in snapshot.sightings.iter().filter(|sighting| sighting.node_id != self.me.node_id) {
-            by_id.entry(&sighting.node_id).or_default().push(sighting);
+        for sighting in snapshot.sightings.iter().filter(|sighting| sighting.info.node_id != self.me.node_id) {
+            by_id.entry(&sighting.info.node_id).or_default().push(sighting);
         }
         // Those gossip has forgotten, too, are not live.
         for known in self.known.values_mut() {
@@ -236,7 +196,7 @@ impl Membership {
         for (node_id, sightings) in by_id {
             let Some(chosen) = choose(self.known.get(node_id), &sightings) else { continue };
             // A client that has not joined may be as lost as this node: scripts come in crowds.
-            let knows_more = !chosen.client || chosen.phase == Phase::Ready && !self.me.client;
+            let knows_more = !chosen.info.client || chosen.phase == Phase::Ready && !self.me.client;
             self.joined |= chosen.live && knows_more;
             let known = self.known.entry(node_id.to_owned()).or_insert_with(|| Known {
                 sighting: chosen.clone(),
@@ -245,9 +205,9 @@ impl Membership {
                 settled: false,
                 left_ms: None,
             });
-            let moved = known.sighting.address != chosen.address;
+            let moved = known.sighting.info.address != chosen.info.address;
             if moved && known.in_view() {
-                tracing::warn!(node_id, from = %known.sighting.address, to = %chosen.address, "a member has moved");
+                tracing::warn!(node_id, from = %known.sighting.info.address, to = %chosen.info.address, "a member has moved");
             }
             known.learn(chosen, founding);
         }
@@ -270,7 +230,7 @@ impl Membership {
     /// quorum, so that a cut before they are ready does not make several clusters of them. Where there is a cluster,
     /// only its members count: one that starts and fails again and again must not outvote them.
     fn is_founding(&self, sightings: &BTreeMap<&str, Vec<&Sighting>>) -> bool {
-        let is_ready = |sighting: &Sighting| sighting.phase == Phase::Ready && !sighting.client;
+        let is_ready = |sighting: &Sighting| sighting.phase == Phase::Ready && !sighting.info.client;
         let seen = sightings.values().flatten().copied();
         let mut all = seen.chain(self.known.values().map(|known| &known.sighting));
         self.phase == Phase::Joining && !all.any(is_ready)
@@ -290,9 +250,9 @@ impl Membership {
 
     fn observe_namesakes(&mut self, sightings: &[Sighting], now_ms: u64) {
         // At our address, or with our segment, it is this host's previous life, which gossip does not know dead yet.
-        let is_other = |s: &&Sighting| s.live && s.address != self.me.address && s.origin != self.me.origin;
+        let is_other = |s: &&Sighting| s.live && s.info.address != self.me.address && s.info.origin != self.me.origin;
         let others: BTreeMap<SocketAddr, &Sighting> =
-            sightings.iter().filter(is_other).map(|sighting| (sighting.address, sighting)).collect();
+            sightings.iter().filter(is_other).map(|sighting| (sighting.info.address, sighting)).collect();
         self.namesakes.retain(|address, _| others.contains_key(address));
         for (address, sighting) in others {
             if let Some(namesake) = self.namesakes.get_mut(&address) {
@@ -303,7 +263,7 @@ impl Membership {
             let precedes = match (sighting.phase == Phase::Ready, self.phase == Phase::Ready) {
                 (true, false) => true,
                 (false, true) => false,
-                _ => (sighting.generation, sighting.address) < (self.me.generation, self.me.address),
+                _ => (sighting.info.generation, sighting.info.address) < (self.me.generation, self.me.address),
             };
             tracing::error!(node_id = %self.me.node_id, %address, stays = !precedes,
                 "another node has this node's id (ephpm_kv.node_id)");
@@ -334,16 +294,20 @@ impl Membership {
 
     /// Nodes to be pinged now: members that gossip calls dead while no ping has failed since (they stay members until
     /// one does), and nodes that have our id and were there before us.
-    pub fn suspects(&self) -> Vec<Suspect> {
+    pub fn suspects(&self) -> Vec<NodeInfo> {
         let silent = self.known.values().filter(|known| known.standing == Standing::Suspect);
         let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
-        silent.map(|known| &known.sighting).chain(namesakes.map(|n| &n.sighting)).map(suspect).collect()
+        silent
+            .map(|known| &known.sighting)
+            .chain(namesakes.map(|n| &n.sighting))
+            .map(|sighting| sighting.info.clone())
+            .collect()
     }
 
     /// Members that are gone and remembered. A ping now and then brings one back that TCP reaches and gossip does not.
-    pub fn lost(&self) -> Vec<Suspect> {
+    pub fn lost(&self) -> Vec<NodeInfo> {
         let dead = self.known.values().filter(|known| known.standing == Standing::Dead && known.settled);
-        dead.map(|known| suspect(&known.sighting)).collect()
+        dead.map(|known| known.sighting.info.clone()).collect()
     }
 
     /// Whether a settled member is away: it may come back with copies of what is deleted meanwhile.
@@ -354,7 +318,7 @@ impl Membership {
 
     /// The segments of this node and of all that it knows, those included that are gone and remembered.
     pub fn origins(&self) -> BTreeSet<u64> {
-        self.known.values().map(|known| known.sighting.origin).chain([self.me.origin]).collect()
+        self.known.values().map(|known| known.sighting.info.origin).chain([self.me.origin]).collect()
     }
 
     /// Sets this node's own phase.
@@ -366,20 +330,10 @@ impl Membership {
     pub fn view(&mut self, now_ms: u64) -> Arc<View> {
         let refused = self.refused(now_ms);
         let mut members: Vec<Member> = self.known.values().filter(|known| known.in_view()).map(member).collect();
-        members.push(Member {
-            node_id: self.me.node_id.clone(),
-            generation: self.me.generation,
-            address: self.me.address,
-            phase: self.phase,
-            client: self.me.client,
-            origin: self.me.origin,
-            protocol: self.me.protocol,
-            is_me: true,
-            last_heard_ms: now_ms,
-        });
-        members.sort_by(|a, b| a.node_id.cmp(&b.node_id));
+        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true, last_heard_ms: now_ms });
+        members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let voters = self.voters(now_ms);
-        let majority = voters.is_quorum(|node_id| members.iter().any(|member| member.node_id == node_id));
+        let majority = voters.is_quorum(|node_id| members.iter().any(|member| member.info.node_id == node_id));
         let quorum = self.joined && refused.is_none() && majority;
         let (outdated, anyone_away) = (self.outdated(), self.anyone_away(now_ms));
         let mut view = View { epoch: 1, members, voters, outdated, anyone_away, joined: self.joined, quorum, refused };
@@ -396,7 +350,7 @@ impl Membership {
         self.namesakes.values().find(certain).map(|namesake| {
             format!(
                 "node id \"{}\" is already that of the node at {}: ephpm_kv.node_id must differ between hosts",
-                self.me.node_id, namesake.sighting.address
+                self.me.node_id, namesake.sighting.info.address
             )
         })
     }
@@ -406,28 +360,23 @@ impl Membership {
 /// look alike at first; whoever is in the view stays until it is dead, as it would itself (`observe_namesakes`).
 /// `None`: nothing to take in, such as a node that was never seen live.
 fn choose<'a>(known: Option<&Known>, sightings: &[&'a Sighting]) -> Option<&'a Sighting> {
-    let seated = known.and_then(|known| sightings.iter().find(|s| s.address == known.sighting.address));
+    let seated = known.and_then(|known| sightings.iter().find(|s| s.info.address == known.sighting.info.address));
     if known.is_some_and(Known::in_view) || seated.is_some_and(|sighting| sighting.live) {
         return seated.copied();
     }
     let live = sightings.iter().filter(|sighting| sighting.live);
-    let first = live.min_by_key(|sighting| (sighting.phase != Phase::Ready, sighting.generation, sighting.address));
+    let first =
+        live.min_by_key(|sighting| (sighting.phase != Phase::Ready, sighting.info.generation, sighting.info.address));
     first.or(seated).copied()
 }
 
-fn suspect(sighting: &Sighting) -> Suspect {
-    Suspect {
-        node_id: sighting.node_id.clone(),
-        generation: sighting.generation,
-        address: sighting.address,
-        origin: sighting.origin,
-    }
-}
-
 fn member(known: &Known) -> Member {
-    let Sighting { node_id, generation, address, phase, client, origin, protocol, .. } = known.sighting.clone();
-    let last_heard_ms = known.last_heard_ms;
-    Member { node_id, generation, address, phase, client, origin, protocol, is_me: false, last_heard_ms }
+    Member {
+        info: known.sighting.info.clone(),
+        phase: known.sighting.phase,
+        is_me: false,
+        last_heard_ms: known.last_heard_ms,
+    }
 }
 
 fn same(a: &View, b: &View) -> bool {

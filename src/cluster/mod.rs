@@ -16,10 +16,10 @@ mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
 pub use introduction::introduced;
-pub use membership::{Me, Member, Membership, Suspect, View};
+pub use membership::{Member, Membership, View};
 pub use quorum::Voters;
 pub use seeds::names_others;
-pub use sighting::{Phase, Sighting, Snapshot};
+pub use sighting::{NodeInfo, Phase, Sighting, Snapshot};
 pub use transport::{GossipStats, bind, is_message};
 pub use voice::Voice;
 pub use vote::Vote;

@@ -41,23 +41,30 @@ impl Phase {
     }
 }
 
-/// What gossip knows of one other node.
+/// The identity of a node. It stays the same while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighting {
-    /// Its stable identity.
+pub struct NodeInfo {
+    /// Its name, which it keeps over restarts.
     pub node_id: String,
-    /// Its boot time in nanoseconds: new at each start of the node, not at a restart of its gossip alone.
+    /// Its start time in nanoseconds. A restart of the node changes it; a restart of its gossip does not.
     pub generation: u64,
-    /// Where peers dial it (UDP and TCP).
+    /// Where peers reach it, over UDP and TCP.
     pub address: SocketAddr,
-    /// How far it is.
-    pub phase: Phase,
-    /// It owns nothing, whatever its phase.
+    /// It never owns slots.
     pub client: bool,
     /// The origin of its segment.
     pub origin: u64,
-    /// The protocol version it speaks.
+    /// Its protocol version.
     pub protocol: u16,
+}
+
+/// What gossip knows of one other node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sighting {
+    /// Its identity.
+    pub info: NodeInfo,
+    /// Its phase.
+    pub phase: Phase,
     /// Whether the failure detector takes it for alive.
     pub live: bool,
     /// The small numbers it publishes, by name.

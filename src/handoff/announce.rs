@@ -108,9 +108,9 @@ impl Ownership {
     async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
-        for member in view.members.iter().filter(|member| !member.is_me && !member.client) {
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
             for (term, slots) in self.owned_by_term() {
-                let (peers, node_id) = (self.peers.clone(), member.node_id.clone());
+                let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
                 let request = Request::Announce { slots: ranges_of(&slots), term };
                 asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
             }
@@ -140,8 +140,8 @@ impl Ownership {
         if !view.quorum && !by_term.is_empty() {
             return false;
         }
-        let others = view.members.iter().filter(|member| !member.is_me && !member.client);
-        let others: Vec<String> = others.map(|member| member.node_id.clone()).collect();
+        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let others: Vec<String> = others.map(|member| member.info.node_id.clone()).collect();
         for (term, slots) in by_term {
             let asked = self.collect_copies(&others, &ranges_of(&slots)).await;
             if asked.is_none_or(|asked| asked.len() < others.len()) {

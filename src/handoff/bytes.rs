@@ -93,11 +93,11 @@ impl Ownership {
         let mut missing: Missing = stubs.map(|(key, held)| (key, lacking(held))).collect();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();
-        for member in view.members.iter().filter(|member| !member.is_me && !member.client) {
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
             if missing.is_empty() {
                 break;
             }
-            all_answered &= self.fetch_from(&member.node_id, &mut missing).await;
+            all_answered &= self.fetch_from(&member.info.node_id, &mut missing).await;
         }
         (missing, all_answered)
     }

@@ -165,15 +165,15 @@ impl Ownership {
     pub fn set_view(&self, before: &View, view: &View) {
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
-        for member in before.members.iter().filter(|member| view.member(&member.node_id).is_none()) {
-            inner.gone.insert(member.node_id.clone(), now_ms);
+        for member in before.members.iter().filter(|member| view.member(&member.info.node_id).is_none()) {
+            inner.gone.insert(member.info.node_id.clone(), now_ms);
         }
         // One that is not listed may be claimed from: its lease has run out.
         inner.gone.retain(|node_id, gone_ms| view.member(node_id).is_none() && now_ms < *gone_ms + LEASE_OVER_MS);
         inner.untold.retain(|node_id| view.member(node_id).is_some());
         inner.told_back.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
-        let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.node_id.clone()).collect();
+        let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
             inner.placement = Some(Placement::compute(&eligible));
             inner.me_at = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
@@ -315,7 +315,7 @@ impl Ownership {
         }
         tracing::info!(slots = slots.len(), term = term >> 32, "owner of slots");
         for member in view.members.iter().filter(|member| !member.is_me) {
-            self.announce(&member.node_id, &ranges, term);
+            self.announce(&member.info.node_id, &ranges, term);
         }
         // A copy may have been made from the owner before while the slots were moving, or from nobody: all get all.
         self.peers.changed.notify_waiters();
@@ -392,14 +392,14 @@ impl Ownership {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
         // A client owns nothing, but may be the only one that remembers an owner that was killed, and its term.
         let contested = !self.inner.lock().contested.is_empty();
-        for member in view.members.iter().filter(|member| !member.is_me && (contested || !member.client)) {
-            let synced_to = || self.replicator.synced_to(&member.node_id, member.generation, ranges);
-            let Some(synced_to) = member.client.then_some(0).or_else(synced_to) else {
-                claims.silent.push(member.node_id.clone());
-                claims.unsynced.push(member.node_id.clone());
+        for member in view.members.iter().filter(|member| !member.is_me && (contested || !member.info.client)) {
+            let synced_to = || self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
+            let Some(synced_to) = member.info.client.then_some(0).or_else(synced_to) else {
+                claims.silent.push(member.info.node_id.clone());
+                claims.unsynced.push(member.info.node_id.clone());
                 continue;
             };
-            let (peers, node_id) = (self.peers.clone(), member.node_id.clone());
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
             let request = Request::Claim { slots: ranges.to_vec(), synced_to };
             asked.spawn(async move {
                 let answer = peers.ask(&node_id, request, CLAIM_TIMEOUT).await;
@@ -407,7 +407,7 @@ impl Ownership {
             });
         }
         while let Some(Ok((node_id, answer))) = asked.join_next().await {
-            let is_client = view.member(&node_id).is_some_and(|member| member.client);
+            let is_client = view.member(&node_id).is_some_and(|member| member.info.client);
             match answer {
                 Ok(Response::Claimed { term, .. }) if is_client => {
                     claims.term = claims.term.max(term);
@@ -512,7 +512,7 @@ impl Ownership {
     /// `peer` claims slots: those we own are frozen, flushed to it and let go, if it should own them.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
         let table = self.peers.table();
-        let me = self.peers.view().me().node_id.clone();
+        let me = self.peers.view().me().info.node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
         let term = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
         if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen) {

@@ -77,20 +77,20 @@ impl Absence {
     pub(super) fn look(&mut self, table: &Table, view: &View, since_boot_ms: u64) -> Vec<String> {
         let stood_still = since_boot_ms.saturating_sub(self.looked_ms) >= self.away_max_ms / 2;
         self.looked_ms = since_boot_ms;
-        let others = || view.members.iter().filter(|member| !member.is_me && !member.client);
+        let others = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
         if is_away(table, self.away_max_ms, since_boot_ms) && table.set_apart(true) && !stood_still {
-            self.companions = others().map(|member| member.node_id.clone()).collect();
+            self.companions = others().map(|member| member.info.node_id.clone()).collect();
         }
         if !table.is_apart() {
             return Vec::new();
         }
         if !self.still {
             let joining = others().filter(|member| member.phase == Phase::Joining);
-            self.companions.extend(joining.map(|member| member.node_id.clone()));
+            self.companions.extend(joining.map(|member| member.info.node_id.clone()));
         }
         self.companions.retain(|node_id| view.member(node_id).is_some());
         let strangers = others().filter(|member| self.is_stranger(member));
-        strangers.map(|member| member.node_id.clone()).collect()
+        strangers.map(|member| member.info.node_id.clone()).collect()
     }
 
     /// Nobody is to be asked (any more). A host that keeps still has met only members that were apart, too. When these
@@ -110,7 +110,7 @@ impl Absence {
     }
 
     fn is_stranger(&self, member: &Member) -> bool {
-        (member.phase == Phase::Ready || self.still) && !self.companions.contains(&member.node_id)
+        (member.phase == Phase::Ready || self.still) && !self.companions.contains(&member.info.node_id)
     }
 
     /// This host speaks for its cluster.
@@ -119,18 +119,18 @@ impl Absence {
             table.together_ms.store(since_boot_ms, Ordering::Release);
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
-                self.settled = view.owners_eligible().iter().map(|member| member.node_id.clone()).collect();
+                self.settled = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
             }
         }
     }
 
     /// A new host becomes a member: of a side that is apart, if all that it joins are.
     pub(super) fn joined(&mut self, table: &Table, view: &View, is_apart: impl Fn(&str) -> bool) {
-        let ready = || view.members.iter().filter(|m| !m.is_me && !m.client && m.phase == Phase::Ready);
+        let ready = || view.members.iter().filter(|m| !m.is_me && !m.info.client && m.phase == Phase::Ready);
         let fresh = table.together_ms.load(Ordering::Acquire) == 0;
-        if fresh && ready().next().is_some() && ready().all(|member| is_apart(&member.node_id)) {
+        if fresh && ready().next().is_some() && ready().all(|member| is_apart(&member.info.node_id)) {
             table.set_apart(true);
-            self.companions = ready().map(|member| member.node_id.clone()).collect();
+            self.companions = ready().map(|member| member.info.node_id.clone()).collect();
         }
     }
 }
@@ -151,7 +151,7 @@ fn away_max_ms(client: bool) -> u64 {
 /// The answer to one who asks: whether this host has been with its cluster all along.
 pub(super) fn was_together(node: &Node) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
-    let client = node.peers.view().me().client;
+    let client = node.peers.view().me().info.client;
     !table.is_apart()
         && table.together_ms.load(Ordering::Acquire) != 0
         && !is_away(table, away_max_ms(client), since_boot_ms)
@@ -240,7 +240,8 @@ pub(super) async fn confirm(node: &Arc<Node>, absence: &mut Absence) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{Me, Membership, Sighting, Snapshot};
+    use crate::cluster::NodeInfo;
+    use crate::cluster::{Membership, Sighting, Snapshot};
     use crate::segment::Segment;
 
     const AWAY: u64 = 600_000 - 60_000;
@@ -250,13 +251,8 @@ mod tests {
         let address = ([127, 0, 0, 1], origin as u16).into();
         let (node_id, numbers) = (node_id.to_string(), Default::default());
         Sighting {
-            node_id,
-            generation: 1,
-            address,
+            info: NodeInfo { node_id, generation: 1, address, client: false, origin, protocol: 1 },
             phase,
-            client: false,
-            origin,
-            protocol: 1,
             live: true,
             numbers,
             vote: None,
@@ -272,8 +268,7 @@ mod tests {
 
     impl Host {
         fn new() -> Self {
-            let Sighting { node_id, generation, address, client, origin, protocol, .. } = sighting("b", Phase::Ready);
-            let me = Me { node_id, generation, address, client, origin, protocol };
+            let me = sighting("b", Phase::Ready).info;
             let mut membership = Membership::new(me, true);
             membership.set_phase(Phase::Ready);
             Self { segment: Segment::create(4 << 20).unwrap(), membership, absence: Absence::new(false, 0, 0) }

@@ -116,9 +116,9 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
 /// whoever asks has a quorum of them to ask. So do those in the view that do not count yet.
 fn all_is_told(node: &Node) -> bool {
     let (view, told) = (node.peers.view(), |node_id: &str| node.replicator.has_told(node_id));
-    let others = view.voters.without(&view.me().node_id);
+    let others = view.voters.without(&view.me().info.node_id);
     let counts = |node_id: &str| others.any(|voter| voter == node_id);
     let mut newcomers =
-        view.members.iter().filter(|member| !member.is_me && !member.client && !counts(&member.node_id));
-    (!others.any(|_| true) || others.is_quorum(told)) && newcomers.all(|member| told(&member.node_id))
+        view.members.iter().filter(|member| !member.is_me && !member.info.client && !counts(&member.info.node_id));
+    (!others.any(|_| true) || others.is_quorum(told)) && newcomers.all(|member| told(&member.info.node_id))
 }

@@ -15,7 +15,7 @@ use super::orders::Orders;
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
 use super::{Home, Job, Place, Start, timers};
-use crate::cluster::{self, Gossip, GossipConfig, Me, names_others};
+use crate::cluster::{self, Gossip, GossipConfig, NodeInfo, names_others};
 use crate::config::secret::SecretKey;
 use crate::config::{Config, HostPort};
 use crate::dataplane::link::TcpDialer;
@@ -108,7 +108,7 @@ pub(super) async fn live(start: Start) {
         address.set_port(ports.listen.port());
     }
     let origin = segment.origin();
-    let me = Me { node_id: node_id.clone(), generation, address, client, origin, protocol: protocol() };
+    let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),
         node_id: node_id.clone(),

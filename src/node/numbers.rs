@@ -21,7 +21,7 @@ const MISSES: &str = "misses";
 /// What gossip says that `node_id`, as the view knows it, publishes under `name`.
 fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Option<u64> {
     let member = view.member(node_id)?;
-    let same = |s: &&Sighting| s.node_id == node_id && s.generation == member.generation;
+    let same = |s: &&Sighting| s.info.node_id == node_id && s.info.generation == member.info.generation;
     snapshot.sightings.iter().find(same)?.numbers.get(name).copied()
 }
 
@@ -74,10 +74,10 @@ impl Told {
 pub(super) fn hear_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
     let mut misses = false;
     for member in view.members.iter().filter(|member| !member.is_me) {
-        if let Some(position) = number_of(snapshot, view, &member.node_id, POSITION) {
-            node.replicator.heard_position(&member.node_id, member.generation, position);
+        if let Some(position) = number_of(snapshot, view, &member.info.node_id, POSITION) {
+            node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
-        misses |= number_of(snapshot, view, &member.node_id, MISSES) == Some(1);
+        misses |= number_of(snapshot, view, &member.info.node_id, MISSES) == Some(1);
     }
     node.peers.others_miss(misses);
 }

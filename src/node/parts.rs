@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::caller::can_be_abandoned;
-use crate::cluster::{Me, Membership, View};
+use crate::cluster::{Membership, NodeInfo, View};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
 use crate::handoff::shares::Homeward;
@@ -52,7 +52,7 @@ impl Node {
     pub(super) fn over(
         config: Config,
         store: Store,
-        me: Me,
+        me: NodeInfo,
         dialer: Arc<dyn Dialer>,
         seeds_others: bool,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
@@ -118,8 +118,8 @@ impl Node {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view: Arc<View> = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
-        for member in view.members.iter().filter(|member| !member.is_me && !member.client) {
-            let (peers, node_id) = (self.peers.clone(), member.node_id.clone());
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
             let request = Request::Flush { namespace: namespace.clone().into() };
             asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
         }

@@ -26,26 +26,27 @@ const REPLAYED_WITHIN_MS: u64 = 3_000;
 
 /// Names the members that a joining node waits for.
 fn behind(node: &Node, view: &View) -> String {
-    let no_room = |member: &&Member| node.replicator.synced(&member.node_id, member.generation) == Synced::NoRoom;
+    let no_room =
+        |member: &&Member| node.replicator.synced(&member.info.node_id, member.info.generation) == Synced::NoRoom;
     if let Some(member) = awaited(node, view).find(no_room) {
-        return format!(": no room for what {} owns, raise ephpm_kv.memory", member.node_id);
+        return format!(": no room for what {} owns, raise ephpm_kv.memory", member.info.node_id);
     }
-    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.node_id.as_str()).collect();
+    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.info.node_id.as_str()).collect();
     if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
 }
 
 /// The ready members whose entries this node does not have yet, or that it cannot call.
 pub(super) fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
     let lacks = |member: &&Member| {
-        node.replicator.synced(&member.node_id, member.generation) != Synced::Yes
-            || !node.peers.is_reachable(&member.node_id)
+        node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
+            || !node.peers.is_reachable(&member.info.node_id)
     };
     ready_others(view).filter(lacks)
 }
 
 /// The other members that may own slots and do not leave.
 pub(super) fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
-    view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.client)
+    view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.info.client)
 }
 
 /// As of when this node has what all ready members own; `None`: it lacks something.
@@ -54,17 +55,17 @@ pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     if awaited(node, &view).next().is_some() {
         return None;
     }
-    let mut answered_ago = ready_others(&view).map(|member| node.peers.answered_ago(&member.node_id));
+    let mut answered_ago = ready_others(&view).map(|member| node.peers.answered_ago(&member.info.node_id));
     let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
     Some(now.saturating_sub(longest.as_millis() as u64))
 }
 
 /// Why answers are degraded when a live member speaks no protocol that this node does: it may own what we ask for.
 fn foreign(view: &View) -> Option<String> {
-    let others = view.members.iter().filter(|member| !member.is_me && !member.client && !member.phase.leaves());
-    let mut foreign = others.filter(|member| !speaks_with(member.protocol));
+    let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
+    let mut foreign = others.filter(|member| !speaks_with(member.info.protocol));
     foreign.next().map(|member| {
-        let (node_id, theirs, ours) = (&member.node_id, member.protocol, protocol());
+        let (node_id, theirs, ours) = (&member.info.node_id, member.info.protocol, protocol());
         format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
     })
 }
@@ -94,7 +95,7 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     let speaks = node.ownership.may_speak(able, held);
     // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs does not
     // hold this up for long.
-    let votes = || view.me().client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
+    let votes = || view.me().info.client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
     let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
     let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (speaks && votes() || !view.quorum);
     let ready = settled && (was_ready || may_begin());
@@ -159,7 +160,7 @@ pub(super) fn slots_are_owned(node: &Node) -> bool {
 fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
     let mut all = true;
     for member in ready_others(view) {
-        let life = (member.node_id.clone(), member.generation);
+        let life = (member.info.node_id.clone(), member.info.generation);
         if node.answering.lock().contains(&life) && node.peers.is_reachable(&life.0) {
             continue;
         }

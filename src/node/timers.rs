@@ -199,10 +199,10 @@ async fn ping_members(node: Arc<Node>) {
         // A change of the voters waits for an answer of every member.
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
-            let node_id = &member.node_id;
+            let node_id = &member.info.node_id;
             let open = !node.peers.is_reachable(node_id);
             let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= silence);
-            let due = node.peers.is_up(node_id) && (open || !member.client && silent());
+            let due = node.peers.is_up(node_id) && (open || !member.info.client && silent());
             if due && asking.lock().insert(node_id.clone()) {
                 let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());
                 tokio::spawn(async move {
@@ -233,7 +233,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
     let mut warned = false;
     let mut member_since = started;
     let mut look_for_lost_at = 0;
-    let mut absence = Absence::new(before.me().client, started, node.store.clock().since_boot_ms());
+    let mut absence = Absence::new(before.me().info.client, started, node.store.clock().since_boot_ms());
     let mut told = Told::default();
     // Suspects with a ping under way.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
@@ -252,7 +252,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
             membership.observe(&snapshot, now);
             if node.config.two_host_failover
                 && node.config.join.len() <= 2
-                && !before.me().client
+                && !before.me().info.client
                 && now - started >= tempo.founding_ms
             {
                 membership.start_alone();
@@ -352,17 +352,17 @@ fn look_for_lost(node: &Arc<Node>) {
 
 /// Who may own slots. Clients come and go as scripts do, which must not keep a node from becoming ready.
 fn names(view: &View) -> Vec<(&str, u64)> {
-    let owners = view.members.iter().filter(|member| !member.client);
-    owners.map(|member| (member.node_id.as_str(), member.generation)).collect()
+    let owners = view.members.iter().filter(|member| !member.info.client);
+    owners.map(|member| (member.info.node_id.as_str(), member.info.generation)).collect()
 }
 
 /// A joining node is ready once it has met the cluster and holds what the ready members own. Where there is no cluster
 /// yet, whoever founds it gives silent seeds some time: they may be founding one themselves, with others.
 fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u64) -> bool {
     let tempo = Tempo::of(&node.config);
-    let founding = !view.me().client && ready_others(view).next().is_none();
+    let founding = !view.me().info.client && ready_others(view).next().is_none();
     // Gossip takes some rounds to call a node live that has greeted this one.
-    let is_greeted = snapshot.sightings.iter().any(|seen| !seen.client && seen.phase == Phase::Ready);
+    let is_greeted = snapshot.sightings.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
     let settle_ms = match founding {
         true if snapshot.seeds_silent || is_greeted => tempo.founding_ms,
         true if snapshot.seeds_are_me => 2 * tempo.settle_ms,
@@ -374,5 +374,7 @@ fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u
 /// Whether one of those that are ready speaks for the cluster, or there is none: a new host would make a majority of a
 /// smaller side, which the other side has not heard of. It counts there, as a joining node, and becomes ready afterwards.
 fn is_let_in(view: &View, is_in_minority: impl Fn(&str) -> bool) -> bool {
-    view.me().client || ready_others(view).next().is_none() || ready_others(view).any(|m| !is_in_minority(&m.node_id))
+    view.me().info.client
+        || ready_others(view).next().is_none()
+        || ready_others(view).any(|m| !is_in_minority(&m.info.node_id))
 }

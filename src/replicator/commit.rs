@@ -95,7 +95,7 @@ impl Replicator {
         let has = |node_id: &str| {
             inner.receivers.get(node_id).is_some_and(|receiver: &Receiver| receiver.has_all(begun, end))
         };
-        let keepers = || inner.scope.keepers(placement::slot(key.name), &view.me().node_id, &inner.without_room());
+        let keepers = || inner.scope.keepers(placement::slot(key.name), &view.me().info.node_id, &inner.without_room());
         if !inner.scope.copies_all() {
             return keepers().iter().all(|node_id| has(node_id));
         }

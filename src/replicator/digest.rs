@@ -254,7 +254,7 @@ impl Replicator {
 
     /// What this host has of `owner`'s, if everything of that has come, so that what differs is not simply on its way.
     fn follows(&self, owner: &str) -> Option<Wanted> {
-        let generation = self.peers.view().member(owner).map(|member| member.generation)?;
+        let generation = self.peers.view().member(owner).map(|member| member.info.generation)?;
         let inner = self.inner.lock();
         inner.senders.get(owner).filter(|sender| sender.generation == generation)?.have.clone()
     }
@@ -262,7 +262,7 @@ impl Replicator {
     /// Makes this host's copies of the slots what `owner` has.
     async fn repair(&self, owner: &str, slots: &[u16]) {
         let (mut known, mut offers, mut repaired, mut cursor) = (BTreeSet::new(), Vec::new(), 0, 0);
-        let Some(origin) = self.peers.view().member(owner).map(|member| member.origin) else { return };
+        let Some(origin) = self.peers.view().member(owner).map(|member| member.info.origin) else { return };
         let told_by = [self.store.segment().origin(), origin];
         loop {
             let request = Request::Sync { cursor, slots: ranges_of(slots), owned: true, wants: None };

@@ -72,9 +72,10 @@ impl Replicator {
         if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.owns(slot)) {
             return Response::Error("slots are changing hands".into());
         }
-        let me = self.peers.view().me().node_id.clone();
+        let me = self.peers.view().me().info.node_id.clone();
         let wanted = (!slots.is_empty()).then(|| SlotSet::of(slots));
-        let takes_spares = self.peers.view().member(node_id).is_some_and(|it| !it.client) && !no_room.contains(node_id);
+        let takes_spares =
+            self.peers.view().member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
         let whole_max = |key: Key<'_>, slot: u16| match owned {
             true if whole || scope.keepers(slot, &me, &no_room).contains(&node_id) => u32::MAX,
             true if takes_spares => scope.small_value_max().max(self.spare_copy_max(key)),
@@ -143,10 +144,10 @@ impl Replicator {
         let keepers = scope.keepers(slot, &owner, &BTreeSet::new());
         let mut all: Vec<String> = keepers.into_iter().map(str::to_owned).collect();
         all.retain(|node_id| !view.is_me(node_id));
-        let others = view.members.iter().filter(|member| !member.is_me && !member.client);
+        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
         for member in others {
-            if !all.contains(&member.node_id) {
-                all.push(member.node_id.clone());
+            if !all.contains(&member.info.node_id) {
+                all.push(member.info.node_id.clone());
             }
         }
         all
@@ -195,16 +196,16 @@ impl Replicator {
         let (view, dropped) = (self.peers.view(), table.copies_dropped());
         let mut inner = self.inner.lock();
         let mut complete = view.joined && inner.wanted == Wanted::All;
-        let owners = view.members.iter().filter(|member| !member.is_me && !member.client);
+        let owners = view.members.iter().filter(|member| !member.is_me && !member.info.client);
         for member in owners.filter(|member| member.phase != Phase::Joining) {
-            let sender = inner.senders.get_mut(&member.node_id).filter(|s| s.generation == member.generation);
+            let sender = inner.senders.get_mut(&member.info.node_id).filter(|s| s.generation == member.info.generation);
             let Some(sender) = sender else {
                 complete = false;
                 continue;
             };
             complete &= sender.have == Some(Wanted::All) && sender.dropped == dropped;
             if sender.dropped != dropped && sender.pulled_at.elapsed() >= DROPPED_RETRY {
-                self.keep_pulling(&member.node_id, sender);
+                self.keep_pulling(&member.info.node_id, sender);
             }
         }
         table.set_complete(complete, dropped);

@@ -136,7 +136,7 @@ impl Replicator {
         let mut inner = self.inner.lock();
         inner.position += 1;
         let position = inner.position;
-        let (scope, no_room, me) = (inner.scope.clone(), inner.without_room(), &view.me().node_id);
+        let (scope, no_room, me) = (inner.scope.clone(), inner.without_room(), &view.me().info.node_id);
         let keepers: Vec<Option<Vec<&str>>> = copies
             .iter()
             .map(|copy| {
@@ -145,19 +145,20 @@ impl Replicator {
                     if copy.state.byte_len() > Some(self.spare_copy_max(copy.key.as_key())) {
                         return scope.keepers(slot, me, &no_room);
                     }
-                    let with_room = view.members.iter().filter(|it| !it.client && !no_room.contains(&it.node_id));
-                    with_room.map(|member| member.node_id.as_str()).collect()
+                    let with_room =
+                        view.members.iter().filter(|it| !it.info.client && !no_room.contains(&it.info.node_id));
+                    with_room.map(|member| member.info.node_id.as_str()).collect()
                 })
             })
             .collect();
         for member in view.members.iter().filter(|member| !member.is_me) {
-            let receiver = inner.receiver(&member.node_id, position - 1);
+            let receiver = inner.receiver(&member.info.node_id, position - 1);
             let unasked = receiver.wants.is_none() && !scope.copies_all();
             if receiver.behind || unasked || receiver.unacked.len() >= UNACKED_MAX {
                 receiver.behind = true;
                 continue;
             }
-            let part = receiver.part_of(&member.node_id, &copies, &keepers);
+            let part = receiver.part_of(&member.info.node_id, &copies, &keepers);
             if !part.is_empty() {
                 receiver.ids_for = PASSES_TO_TELL;
             }
@@ -168,7 +169,7 @@ impl Replicator {
                 continue;
             }
             let batch = Batch { position, after: receiver.last, copies: part, applied: ids };
-            self.put_off(&scope, receiver, &member.node_id, batch);
+            self.put_off(&scope, receiver, &member.info.node_id, batch);
         }
     }
 
@@ -311,7 +312,7 @@ impl Replicator {
     /// Who keeps the bytes of large values has changed: those of this host's keys that gain or lose a keeper travel
     /// once more, whole to the one and as a stub to the other.
     pub(super) async fn keepers_changed(self: Arc<Self>, before: Arc<Scope>, after: Arc<Scope>) {
-        let me = self.peers.view().me().node_id.clone();
+        let me = self.peers.view().me().info.node_id.clone();
         let nobody = BTreeSet::new();
         let mut cursor = Some(0);
         while let Some(from) = cursor {

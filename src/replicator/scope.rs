@@ -127,11 +127,12 @@ impl Scope {
     /// By `view`. A node that is joining counts itself as the member that it is about to be.
     pub fn of(view: &View, rules: Rules) -> Self {
         let me = view.me();
-        let mut members: Vec<&str> = view.owners_eligible().into_iter().map(|member| member.node_id.as_str()).collect();
-        if me.phase == Phase::Joining && !me.client && view.refused.is_none() {
-            members.push(&me.node_id);
+        let mut members: Vec<&str> =
+            view.owners_eligible().into_iter().map(|member| member.info.node_id.as_str()).collect();
+        if me.phase == Phase::Joining && !me.info.client && view.refused.is_none() {
+            members.push(&me.info.node_id);
         }
-        let member = (!me.client).then(|| me.node_id.clone());
+        let member = (!me.info.client).then(|| me.info.node_id.clone());
         Self { rules, order: Order::new(&members), member }
     }
 

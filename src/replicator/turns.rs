@@ -75,11 +75,11 @@ impl Waiting {
 fn due(view: &View, tick: usize) -> impl Iterator<Item = &str> {
     let peers = view.members.len().saturating_sub(1);
     let group = |client: bool| {
-        let of_kind = view.members.iter().filter(move |member| !member.is_me && member.client == client);
+        let of_kind = view.members.iter().filter(move |member| !member.is_me && member.info.client == client);
         let groups = if client { groups(peers) } else { groups(of_kind.clone().count()) };
         of_kind.enumerate().filter(move |(index, _)| index % groups == tick % groups)
     };
-    group(false).chain(group(true)).map(|(_, member)| member.node_id.as_str())
+    group(false).chain(group(true)).map(|(_, member)| member.info.node_id.as_str())
 }
 
 fn groups(peers: usize) -> usize {

@@ -150,14 +150,14 @@ impl Router {
     /// lock does not write over a newer session.
     async fn holder_is_gone(&self, holder: Holder, lock: &Lock) -> bool {
         let view = self.peers.view();
-        let Some(member) = view.members.iter().find(|member| holder.is_of(member.origin)) else { return false };
+        let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else { return false };
         if member.is_me {
             return self.is_orphan(&lock.key, &lock.value);
         }
         // Twice, since this node may be the one that has stood still.
         for timeout in [SILENCE_MAX, 2 * self.patience] {
             let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
-            match self.peers.ask(&member.node_id, wanted, timeout).await {
+            match self.peers.ask(&member.info.node_id, wanted, timeout).await {
                 Ok(answer) => return answer == Response::Voided,
                 Err(_) => tokio::time::sleep_until(until).await,
             }

@@ -96,10 +96,10 @@ impl Router {
         }
         self.take_undo(request, call);
         let (call, bytes) = (detached(call), weight(call).max(WAITING_BYTES_MIN) as u32);
-        for member in self.peers.view().members.iter().filter(|member| !member.is_me && !member.client) {
+        for member in self.peers.view().members.iter().filter(|member| !member.is_me && !member.info.client) {
             let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else { return };
             let (peers, node_id, undo) =
-                (self.peers.clone(), member.node_id.clone(), Request::Undo(request, call.clone()));
+                (self.peers.clone(), member.info.node_id.clone(), Request::Undo(request, call.clone()));
             tokio::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
                 while peers.ask(&node_id, undo.clone(), TELL_EVERY).await.is_err() && Instant::now() < until {

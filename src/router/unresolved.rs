@@ -113,8 +113,8 @@ impl Router {
             return known.fate.is_ok().then_some(known.fate);
         }
         let (mut left, mut unknown) = (known.left, matches!(known.fate, Err(Unknown(_))));
-        for member in view.members.iter().filter(|member| !member.client && member.node_id != owner) {
-            let known = self.fate_at(&member.node_id, pending).await?;
+        for member in view.members.iter().filter(|member| !member.info.client && member.info.node_id != owner) {
+            let known = self.fate_at(&member.info.node_id, pending).await?;
             if known.fate.is_ok() {
                 return Some(Ok(()));
             }

@@ -168,15 +168,15 @@ pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) ->
     let better = |a: &Seen, b: &Seen| (a.sighting.live, a.life_id) > (b.sighting.live, b.life_id);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {
-        let known = best.entry((&one.sighting.node_id, one.sighting.address)).or_insert(one);
+        let known = best.entry((&one.sighting.info.node_id, one.sighting.info.address)).or_insert(one);
         if better(one, known) {
             *known = one;
         }
     }
     let (own, mut others): (Vec<&Seen>, Vec<&Seen>) =
-        best.into_values().partition(|seen| seen.sighting.node_id == cfg.node_id);
-    others.sort_by(|a, b| a.sighting.node_id.cmp(&b.sighting.node_id).then(b.life_id.cmp(&a.life_id)));
-    let is_me = |s: &Sighting| s.address == cfg.advertise && s.generation == cfg.generation;
+        best.into_values().partition(|seen| seen.sighting.info.node_id == cfg.node_id);
+    others.sort_by(|a, b| a.sighting.info.node_id.cmp(&b.sighting.info.node_id).then(b.life_id.cmp(&a.life_id)));
+    let is_me = |s: &Sighting| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
     Snapshot {
         heard_anyone: others.iter().any(|seen| seen.sighting.live),
         sightings: others.into_iter().map(|seen| seen.sighting.clone()).collect(),
@@ -194,16 +194,19 @@ pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::NodeInfo;
 
     fn seen(node_id: &str, life_id: u64, port: u16, live: bool) -> Seen {
         let sighting = Sighting {
-            node_id: node_id.into(),
-            generation: life_id,
-            address: ([127, 0, 0, 1], port).into(),
+            info: NodeInfo {
+                node_id: node_id.into(),
+                generation: life_id,
+                address: ([127, 0, 0, 1], port).into(),
+                client: false,
+                origin: 1,
+                protocol: 1,
+            },
             phase: Phase::Ready,
-            client: false,
-            origin: 1,
-            protocol: 1,
             live,
             numbers: BTreeMap::new(),
             vote: None,
@@ -228,7 +231,7 @@ mod tests {
     }
 
     fn shown(snapshot: &Snapshot) -> Vec<(&str, u64, u16)> {
-        snapshot.sightings.iter().map(|s| (s.node_id.as_str(), s.generation, s.address.port())).collect()
+        snapshot.sightings.iter().map(|s| (s.info.node_id.as_str(), s.info.generation, s.info.address.port())).collect()
     }
 
     #[test]
@@ -248,6 +251,6 @@ mod tests {
         assert!(snapshot.sightings.is_empty());
         assert!(!snapshot.heard_anyone);
         assert!(snapshot.seeds_are_me);
-        assert_eq!(snapshot.namesakes.iter().map(|s| s.address.port()).collect::<Vec<_>>(), [2]);
+        assert_eq!(snapshot.namesakes.iter().map(|s| s.info.address.port()).collect::<Vec<_>>(), [2]);
     }
 }

@@ -7,7 +7,7 @@ use std::thread;
 
 use super::*;
 use crate::clock::generation;
-use crate::cluster::{Me, Membership, Sighting};
+use crate::cluster::{Membership, NodeInfo, Sighting};
 use crate::config::secret::keys;
 
 const INTERVAL_MS: u64 = 100;
@@ -57,7 +57,7 @@ fn live(snapshot: &Snapshot) -> Vec<&Sighting> {
 }
 
 fn sees(snapshot: &Snapshot, node_id: &str) -> bool {
-    live(snapshot).iter().any(|sighting| sighting.node_id == node_id)
+    live(snapshot).iter().any(|sighting| sighting.info.node_id == node_id)
 }
 
 /// Waits until a node knows something; the snapshot and how long it took.
@@ -88,9 +88,9 @@ async fn three_nodes_find_each_other_within_a_second() {
     let snapshot = first.watch().borrow().clone();
     assert!(snapshot.heard_anyone && snapshot.seeds_are_me && snapshot.namesakes.is_empty());
     let sighting = &snapshot.sightings[0];
-    assert_eq!((sighting.node_id.as_str(), sighting.address), ("n1", second.advertise()));
-    assert_eq!((sighting.phase, sighting.client, sighting.protocol), (Phase::Joining, false, 1));
-    assert_eq!(sighting.origin, u64::from(second.advertise().port()));
+    assert_eq!((sighting.info.node_id.as_str(), sighting.info.address), ("n1", second.advertise()));
+    assert_eq!((sighting.phase, sighting.info.client, sighting.info.protocol), (Phase::Joining, false, 1));
+    assert_eq!(sighting.info.origin, u64::from(second.advertise().port()));
     assert!(!second.watch().borrow().seeds_are_me);
 }
 
@@ -116,12 +116,12 @@ async fn what_a_node_publishes_reaches_the_others() {
     nodes[1].set_number("\u{e9}", 1).await;
     for index in [0, 2] {
         let (snapshot, took) = wait(&nodes[index], "ready, 42", |snapshot| {
-            let n1 = snapshot.sightings.iter().find(|s| s.node_id == "n1").unwrap();
+            let n1 = snapshot.sightings.iter().find(|s| s.info.node_id == "n1").unwrap();
             n1.phase == Phase::Ready && !n1.numbers.is_empty()
         })
         .await;
         println!("published after {took:?}");
-        let n1 = snapshot.sightings.iter().find(|s| s.node_id == "n1").unwrap();
+        let n1 = snapshot.sightings.iter().find(|s| s.info.node_id == "n1").unwrap();
         assert_eq!(n1.numbers, BTreeMap::from([("position".to_owned(), 42)]));
     }
 }
@@ -132,7 +132,7 @@ async fn a_client_says_so() {
     let socket = socket();
     let cfg = GossipConfig { client: true, ..config("cli", &socket, &[first.advertise()]) };
     let _client = Gossip::start(cfg, Some(socket)).await.unwrap();
-    wait(&first, "a client", |snapshot| live(snapshot).iter().any(|s| s.client)).await;
+    wait(&first, "a client", |snapshot| live(snapshot).iter().any(|s| s.info.client)).await;
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn a_leaving_node_is_known_to_leave_before_it_is_gone() {
     UdpSocket::bind(address).expect("the port is free");
     for node in &nodes {
         let (snapshot, _) = wait(node, "n2 is dead", |snapshot| !sees(snapshot, "n2")).await;
-        let n2 = snapshot.sightings.iter().find(|s| s.node_id == "n2").unwrap();
+        let n2 = snapshot.sightings.iter().find(|s| s.info.node_id == "n2").unwrap();
         assert_eq!(n2.phase, Phase::Leaving);
     }
 }
@@ -185,15 +185,16 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_life() {
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
     let newest = cfg.generation;
     let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
-    let (snapshot, took) =
-        wait(&nodes[0], "the new life", |snapshot| live(snapshot).iter().any(|sighting| sighting.generation == newest))
-            .await;
+    let (snapshot, took) = wait(&nodes[0], "the new life", |snapshot| {
+        live(snapshot).iter().any(|sighting| sighting.info.generation == newest)
+    })
+    .await;
     println!("restart seen after {took:?}");
     assert_eq!(snapshot.sightings.len(), 1, "{snapshot:#?}");
     // What the restarted node hears of its own past is nobody else.
     let (snapshot, _) = wait(&restarted, "n0", |snapshot| sees(snapshot, "n0")).await;
     assert_eq!(snapshot.sightings.len(), 1, "{snapshot:#?}");
-    assert!(snapshot.namesakes.iter().all(|namesake| namesake.address == address));
+    assert!(snapshot.namesakes.iter().all(|namesake| namesake.info.address == address));
 }
 
 #[tokio::test]
@@ -203,12 +204,16 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
         node.set_phase(Phase::Ready).await;
     }
     let intruder = start("n1", &[nodes[0].advertise()]).await;
-    wait(&intruder, "its namesake", |snapshot| snapshot.namesakes.iter().any(|s| s.address == nodes[1].advertise()))
-        .await;
-    wait(&nodes[1], "its namesake", |snapshot| snapshot.namesakes.iter().any(|s| s.address == intruder.advertise()))
-        .await;
+    wait(&intruder, "its namesake", |snapshot| {
+        snapshot.namesakes.iter().any(|s| s.info.address == nodes[1].advertise())
+    })
+    .await;
+    wait(&nodes[1], "its namesake", |snapshot| {
+        snapshot.namesakes.iter().any(|s| s.info.address == intruder.advertise())
+    })
+    .await;
     let judge = |gossip: &Gossip, node_id: &str, phase: Phase| {
-        let me = Me {
+        let me = NodeInfo {
             node_id: node_id.into(),
             generation: generation(),
             address: gossip.advertise(),
@@ -227,7 +232,7 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
     assert!(why.contains(&nodes[1].advertise().to_string()), "{why}");
     assert_eq!(judge(&nodes[1], "n1", Phase::Ready).refused, None);
     let (_, _) = wait(&nodes[0], "both", |snapshot| live(snapshot).len() == 2).await;
-    assert_eq!(judge(&nodes[0], "n0", Phase::Ready).member("n1").unwrap().address, nodes[1].advertise());
+    assert_eq!(judge(&nodes[0], "n0", Phase::Ready).member("n1").unwrap().info.address, nodes[1].advertise());
 }
 
 #[tokio::test]

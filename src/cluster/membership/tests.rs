@@ -6,24 +6,48 @@ fn address(port: u16) -> SocketAddr {
     ([10, 0, 0, 1], port).into()
 }
 
-fn me(node_id: &str) -> Me {
-    Me { node_id: node_id.into(), generation: GENERATION, address: address(1), client: false, origin: 1, protocol: 1 }
+fn me(node_id: &str) -> NodeInfo {
+    NodeInfo {
+        node_id: node_id.into(),
+        generation: GENERATION,
+        address: address(1),
+        client: false,
+        origin: 1,
+        protocol: 1,
+    }
 }
 
 /// A live, ready node at a port of its own; its origin is its port.
 fn node(node_id: &str, port: u16) -> Sighting {
     Sighting {
-        node_id: node_id.into(),
-        generation: GENERATION,
-        address: address(port),
+        info: NodeInfo {
+            node_id: node_id.into(),
+            generation: GENERATION,
+            address: address(port),
+            client: false,
+            origin: port.into(),
+            protocol: 1,
+        },
         phase: Phase::Ready,
-        client: false,
-        origin: port.into(),
-        protocol: 1,
         live: true,
         numbers: BTreeMap::new(),
         vote: None,
     }
+}
+
+fn as_client(mut sighting: Sighting) -> Sighting {
+    sighting.info.client = true;
+    sighting
+}
+
+fn with_generation(generation: u64, mut sighting: Sighting) -> Sighting {
+    sighting.info.generation = generation;
+    sighting
+}
+
+fn with_origin(origin: u64, mut sighting: Sighting) -> Sighting {
+    sighting.info.origin = origin;
+    sighting
 }
 
 fn dead(sighting: Sighting) -> Sighting {
@@ -46,11 +70,11 @@ fn namesakes(sightings: impl Into<Vec<Sighting>>) -> Snapshot {
 }
 
 fn ids(view: &View) -> Vec<&str> {
-    view.members.iter().map(|member| member.node_id.as_str()).collect()
+    view.members.iter().map(|member| member.info.node_id.as_str()).collect()
 }
 
 fn owners(view: &View) -> Vec<&str> {
-    view.owners_eligible().iter().map(|member| member.node_id.as_str()).collect()
+    view.owners_eligible().iter().map(|member| member.info.node_id.as_str()).collect()
 }
 
 /// Node `b`, ready, in a cluster with `a` and `c`, all alive at time 0.
@@ -95,8 +119,8 @@ fn with_somebody_to_join_nothing_is_claimed_until_one_is_live() {
 
 #[test]
 fn clients_that_know_of_each_other_only_have_joined_nothing() {
-    let mut membership = Membership::new(Me { client: true, ..me("b") }, true);
-    let script = Sighting { client: true, ..node("c", 3) };
+    let mut membership = Membership::new(NodeInfo { client: true, ..me("b") }, true);
+    let script = as_client(node("c", 3));
     membership.observe(&seen([script.clone()]), 0);
     assert!(!membership.view(0).joined);
     membership.observe(&seen([node("a", 2), script]), 1);
@@ -106,7 +130,7 @@ fn clients_that_know_of_each_other_only_have_joined_nothing() {
 #[test]
 fn a_member_has_joined_when_a_client_has_that_it_knows_of() {
     let mut membership = Membership::new(me("b"), true);
-    let script = |phase| Sighting { client: true, phase, ..node("c", 3) };
+    let script = |phase| as_client(Sighting { phase, ..node("c", 3) });
     membership.observe(&seen([script(Phase::Joining)]), 0);
     assert!(!membership.view(0).joined);
     membership.observe(&seen([script(Phase::Ready)]), 1);
@@ -129,7 +153,7 @@ fn dead_is_gossip_dead_and_a_ping_that_failed_afterwards() {
     membership.observe(&seen([dead(node("a", 2)), node("c", 3)]), 2);
     assert_eq!(ids(&membership.view(2)), ["a", "b", "c"], "not pinged since the verdict");
     let suspects = membership.suspects();
-    assert_eq!(suspects, [Suspect { node_id: "a".into(), generation: GENERATION, address: address(2), origin: 2 }]);
+    assert_eq!(suspects, [node("a", 2).info]);
     membership.ping("a", true, 3);
     assert_eq!(ids(&membership.view(3)), ["a", "b", "c"]);
     assert_eq!(membership.suspects().len(), 1, "still to be pinged");
@@ -184,11 +208,11 @@ fn the_epoch_is_new_only_when_the_view_changed() {
 #[test]
 fn a_restart_at_the_same_address_replaces_the_old_life_at_once() {
     let mut membership = three();
-    let restarted = Sighting { generation: 200, phase: Phase::Joining, ..node("a", 2) };
+    let restarted = with_generation(200, Sighting { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted, node("c", 3)]), 1);
     let view = membership.view(1);
     assert_eq!(ids(&view), ["a", "b", "c"]);
-    assert_eq!(view.member("a").unwrap().generation, 200);
+    assert_eq!(view.member("a").unwrap().info.generation, 200);
     assert_eq!(owners(&view), ["b", "c"]);
     assert!(membership.suspects().is_empty());
 }
@@ -196,32 +220,32 @@ fn a_restart_at_the_same_address_replaces_the_old_life_at_once() {
 #[test]
 fn a_restart_with_a_clock_set_back_is_taken_too() {
     let mut membership = three();
-    membership.observe(&seen([Sighting { generation: 7, ..node("a", 2) }, node("c", 3)]), 1);
-    assert_eq!(membership.view(1).member("a").unwrap().generation, 7);
+    membership.observe(&seen([with_generation(7, node("a", 2)), node("c", 3)]), 1);
+    assert_eq!(membership.view(1).member("a").unwrap().info.generation, 7);
 }
 
 #[test]
 fn a_second_address_waits_until_the_first_is_dead() {
     let mut membership = three();
-    let second = Sighting { generation: 200, ..node("a", 9) };
+    let second = with_generation(200, node("a", 9));
     membership.observe(&seen([second.clone(), node("a", 2), node("c", 3)]), 1);
-    assert_eq!(membership.view(1).member("a").unwrap().address, address(2));
+    assert_eq!(membership.view(1).member("a").unwrap().info.address, address(2));
     membership.observe(&seen([second.clone(), dead(node("a", 2)), node("c", 3)]), 2);
-    assert_eq!(membership.view(2).member("a").unwrap().address, address(2));
+    assert_eq!(membership.view(2).member("a").unwrap().info.address, address(2));
     membership.ping("a", false, 3);
     membership.observe(&seen([second, dead(node("a", 2)), node("c", 3)]), 4);
     let view = membership.view(4);
-    assert_eq!((view.member("a").unwrap().address, view.member("a").unwrap().generation), (address(9), 200));
+    assert_eq!((view.member("a").unwrap().info.address, view.member("a").unwrap().info.generation), (address(9), 200));
 }
 
 #[test]
 fn of_two_unknown_addresses_the_ready_and_then_the_older_one_is_taken() {
     let older = node("a", 2);
-    let newer = Sighting { generation: 200, ..node("a", 9) };
+    let newer = with_generation(200, node("a", 9));
     let chosen = |sightings: Vec<Sighting>| {
         let mut membership = Membership::new(me("b"), true);
         membership.observe(&seen(sightings), 0);
-        membership.view(0).member("a").unwrap().address
+        membership.view(0).member("a").unwrap().info.address
     };
     assert_eq!(chosen(vec![newer.clone(), older.clone()]), address(2));
     assert_eq!(chosen(vec![newer, Sighting { phase: Phase::Joining, ..older }]), address(9));
@@ -231,7 +255,7 @@ fn of_two_unknown_addresses_the_ready_and_then_the_older_one_is_taken() {
 fn only_ready_members_own_and_clients_never_do() {
     let mut membership = three();
     let joining = Sighting { phase: Phase::Joining, ..node("a", 2) };
-    let client = Sighting { client: true, ..node("d", 4) };
+    let client = as_client(node("d", 4));
     let leaving = Sighting { phase: Phase::Leaving, ..node("e", 5) };
     membership.observe(&seen([joining, node("c", 3), client, leaving]), 1);
     let view = membership.view(1);
@@ -368,7 +392,7 @@ fn the_missing_are_remembered_for_ten_minutes() {
 #[test]
 fn clients_and_the_joining_count_neither_way() {
     let mut membership = three();
-    let client = |port| Sighting { client: true, ..node(&format!("x{port}"), port) };
+    let client = |port| as_client(node(&format!("x{port}"), port));
     let joining = Sighting { phase: Phase::Joining, ..node("y", 8) };
     membership.observe(&seen([node("a", 2), node("c", 3), client(4), client(5), client(6), joining.clone()]), 1);
     bury(&mut membership, &seen([client(4), client(5), client(6), joining]), &["a", "c"], 2);
@@ -378,7 +402,7 @@ fn clients_and_the_joining_count_neither_way() {
 #[test]
 fn a_settled_member_that_restarts_still_counts() {
     let mut membership = three();
-    let restarted = Sighting { generation: 200, phase: Phase::Joining, ..node("a", 2) };
+    let restarted = with_generation(200, Sighting { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted.clone(), node("c", 3)]), 1);
     bury(&mut membership, &seen([restarted]), &["c"], 2);
     assert!(membership.view(2).quorum, "a and b of a, b, c");
@@ -388,7 +412,7 @@ fn a_settled_member_that_restarts_still_counts() {
 
 #[test]
 fn a_client_judges_by_the_members_it_sees() {
-    let mut membership = Membership::new(Me { client: true, ..me("b") }, true);
+    let mut membership = Membership::new(NodeInfo { client: true, ..me("b") }, true);
     membership.set_phase(Phase::Ready);
     membership.observe(&seen([Sighting { phase: Phase::Joining, ..node("a", 2) }]), 0);
     assert!(!membership.view(0).quorum, "nobody is settled");
@@ -402,7 +426,7 @@ fn a_client_judges_by_the_members_it_sees() {
 #[test]
 fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
     let mut membership = Membership::new(me("b"), true);
-    let elder = Sighting { generation: 50, ..node("b", 7) };
+    let elder = with_generation(50, node("b", 7));
     membership.observe(&namesakes([elder.clone()]), 0);
     assert_eq!(membership.view(NAMESAKE_PATIENCE_MS).refused, None);
     assert_eq!(membership.suspects()[0].address, address(7));
@@ -421,7 +445,7 @@ fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
 #[test]
 fn an_answered_ping_refuses_at_once_and_a_failed_one_does_not() {
     let mut membership = Membership::new(me("b"), true);
-    membership.observe(&namesakes([Sighting { generation: 50, ..node("b", 7) }]), 0);
+    membership.observe(&namesakes([with_generation(50, node("b", 7))]), 0);
     membership.ping("b", false, 1);
     assert_eq!(membership.view(1).refused, None);
     membership.ping("b", true, 2);
@@ -432,14 +456,14 @@ fn an_answered_ping_refuses_at_once_and_a_failed_one_does_not() {
 #[test]
 fn who_was_there_first_ignores_the_newcomer() {
     let mut membership = three();
-    let newcomer = Sighting { generation: 200, phase: Phase::Joining, ..node("b", 7) };
+    let newcomer = with_generation(200, Sighting { phase: Phase::Joining, ..node("b", 7) });
     membership.observe(&namesakes([newcomer.clone()]), 0);
     membership.ping("b", true, 1);
     assert_eq!(membership.view(60_000).refused, None);
     // Its clock is behind: still a newcomer, also when it becomes ready.
     let mut membership = three();
-    membership.observe(&namesakes([Sighting { generation: 50, ..newcomer.clone() }]), 0);
-    membership.observe(&namesakes([Sighting { generation: 50, phase: Phase::Ready, ..newcomer }]), 1);
+    membership.observe(&namesakes([with_generation(50, newcomer.clone())]), 0);
+    membership.observe(&namesakes([with_generation(50, Sighting { phase: Phase::Ready, ..newcomer })]), 1);
     assert_eq!(membership.view(60_000).refused, None);
     assert!(membership.suspects().iter().all(|suspect| suspect.node_id != "b"));
 }
@@ -449,7 +473,7 @@ fn of_two_that_are_equally_far_the_older_stays() {
     let refused = |mine: Phase, theirs: Phase, generation: u64| {
         let mut membership = Membership::new(me("b"), true);
         membership.set_phase(mine);
-        membership.observe(&namesakes([Sighting { generation, phase: theirs, ..node("b", 7) }]), 0);
+        membership.observe(&namesakes([with_generation(generation, Sighting { phase: theirs, ..node("b", 7) })]), 0);
         membership.view(NAMESAKE_PATIENCE_MS + 1).refused.is_some()
     };
     for phase in [Phase::Joining, Phase::Ready] {
@@ -463,8 +487,8 @@ fn of_two_that_are_equally_far_the_older_stays() {
 #[test]
 fn previous_lives_of_this_host_are_no_namesakes() {
     let mut membership = Membership::new(me("b"), true);
-    let same_address = Sighting { generation: 50, origin: 77, ..node("b", 1) };
-    let same_segment = Sighting { generation: 50, origin: 1, ..node("b", 7) };
+    let same_address = with_origin(77, with_generation(50, node("b", 1)));
+    let same_segment = with_origin(1, with_generation(50, node("b", 7)));
     membership.observe(&namesakes([same_address, same_segment]), 0);
     membership.ping("b", true, 1);
     assert_eq!(membership.view(60_000).refused, None);

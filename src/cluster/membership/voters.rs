@@ -26,7 +26,7 @@ impl Membership {
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
         let settled = self.settled(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
-        let hosts = self.known.values().filter(|known| !known.sighting.client);
+        let hosts = self.known.values().filter(|known| !known.sighting.info.client);
         // A host of a release without voter sets counts the settled members, and all hosts must count alike.
         if hosts.clone().any(|known| known.sighting.vote.is_none() && (known.settled || known.in_view())) {
             return self.election.install(0, settled);
@@ -38,7 +38,7 @@ impl Membership {
         if let Some(node_id) = me {
             // The caller knows of a death from the next view on.
             let in_force =
-                self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.node_id));
+                self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.info.node_id));
             let slots_are_owned = &|| in_force && slots_are_owned();
             let facts = Facts {
                 node_id,
@@ -95,7 +95,7 @@ impl Membership {
     }
 
     pub(super) fn outdated(&self) -> BTreeSet<String> {
-        let members = self.known.values().filter(|known| known.in_view() && !known.sighting.client);
+        let members = self.known.values().filter(|known| known.in_view() && !known.sighting.info.client);
         let outdated = members.filter_map(elector).filter(|member| self.election.is_outdated(member.vote));
         outdated.map(|member| member.node_id.to_owned()).collect()
     }
@@ -109,14 +109,14 @@ impl Membership {
         let remembered =
             |known: &&Known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         let others = self.known.values().filter(|known| known.settled).filter(remembered);
-        others.map(|known| &known.sighting.node_id).chain(mine).cloned().collect()
+        others.map(|known| &known.sighting.info.node_id).chain(mine).cloned().collect()
     }
 }
 
 fn elector(known: &Known) -> Option<Elector<'_>> {
     let sighting = &known.sighting;
     Some(Elector {
-        node_id: &sighting.node_id,
+        node_id: &sighting.info.node_id,
         phase: sighting.phase,
         present: known.in_view(),
         vote: sighting.vote.as_ref()?,

@@ -237,7 +237,7 @@ impl Gossips {
         let Some(talker) = &mut self.talkers[letter.to] else { return };
         let dead_since = now.saturating_sub(talker.dead_after);
         for (place, news) in letter.news.iter().filter(|(place, _)| *place != letter.to) {
-            let known = talker.heard.entry((*place, news.sighting.generation)).or_insert_with(|| {
+            let known = talker.heard.entry((*place, news.sighting.info.generation)).or_insert_with(|| {
                 let heartbeat = news.heartbeat.wrapping_sub(1);
                 Heard { heartbeat, advanced_at: dead_since, ..news.clone() }
             });
@@ -259,13 +259,13 @@ impl Gossips {
         let mut best: BTreeMap<Place, Sighting> = BTreeMap::new();
         for ((place, _), heard) in &talker.heard {
             let seen = Sighting { live: talker.hears(heard, now), ..heard.sighting.clone() };
-            let better = |known: &Sighting| (seen.live, seen.generation) > (known.live, known.generation);
+            let better = |known: &Sighting| (seen.live, seen.info.generation) > (known.live, known.info.generation);
             if best.get(place).is_none_or(better) {
                 best.insert(*place, seen);
             }
         }
         let mut sightings: Vec<Sighting> = best.into_values().collect();
-        sightings.sort_by(|a, b| a.node_id.cmp(&b.node_id));
+        sightings.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let heard_anyone = sightings.iter().any(|sighting| sighting.live);
         let is_heard = |seed: Place| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))

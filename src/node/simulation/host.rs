@@ -17,7 +17,7 @@ use super::gossip::{Gossips, SimulatedVoice};
 use super::network::{Arrival, At, ConnId, Life, Network, Packet, Place, Way};
 use super::plant::{Plant, Planted};
 use crate::clock::Clock;
-use crate::cluster::{Me, Phase, Sighting};
+use crate::cluster::{NodeInfo, Phase, Sighting};
 use crate::config::Config;
 use crate::dataplane::age::{Ages, Stamper, aged};
 use crate::dataplane::{Answer, Limits, Peer};
@@ -149,20 +149,16 @@ impl Host {
         let generation = machine.now_ms() * 1_000_000 + u64::from(life);
         segment.table().generation.store(generation, Ordering::Release);
         let (origin, address) = (segment.origin(), address_of(self.place));
-        let me =
-            Me { node_id: self.node_id.clone(), generation, address, client: self.client, origin, protocol: PROTOCOL };
-        let sighting = Sighting {
+        let me = NodeInfo {
             node_id: self.node_id.clone(),
             generation,
             address,
-            phase: Phase::Joining,
             client: self.client,
             origin,
             protocol: PROTOCOL,
-            live: true,
-            numbers: BTreeMap::new(),
-            vote: None,
         };
+        let sighting =
+            Sighting { info: me.clone(), phase: Phase::Joining, live: true, numbers: BTreeMap::new(), vote: None };
         let voice = gossips.begin(self.place, life, sighting, now);
         let hello = Peer {
             node_id: self.node_id.clone(),
@@ -354,12 +350,12 @@ fn receive(
                 let view = node.peers.view();
                 let me = view.me();
                 Peer {
-                    node_id: me.node_id.clone(),
-                    generation: me.generation,
-                    origin: me.origin,
+                    node_id: me.info.node_id.clone(),
+                    generation: me.info.generation,
+                    origin: me.info.origin,
                     stream: peer.stream,
-                    address: Some(me.address),
-                    client: me.client,
+                    address: Some(me.info.address),
+                    client: me.info.client,
                     local: false,
                     version: PROTOCOL,
                 }

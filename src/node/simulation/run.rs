@@ -309,7 +309,7 @@ impl Run {
                 continue;
             }
             for member in view.members.iter().filter(|member| !member.is_me) {
-                self.met.entry((machine.segment.origin(), member.origin)).or_insert(self.now);
+                self.met.entry((machine.segment.origin(), member.info.origin)).or_insert(self.now);
             }
         }
     }
