@@ -11,6 +11,7 @@ use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
 
 use super::ffi;
+use super::ffi::bytes_of;
 use super::ttl::{self, Number, Wrong};
 use crate::ratelimit::{LIMIT_MAX, Policy, Rule};
 use crate::record::{KEY_LEN_MAX, Key};
@@ -349,16 +350,6 @@ pub fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result
     let policy = policy.map_or(Some(Policy::Fixed), Policy::of);
     let policy = policy.ok_or((5, Wrong(c"must be \"fixed\", \"sliding\" or \"gcra\"")))?;
     Ok(Rule { limit, window_ms, policy })
-}
-
-/// The bytes of a string.
-///
-/// # Safety
-/// `string` is a live `zend_string` and stays one for `'a`.
-#[inline]
-pub unsafe fn bytes_of<'a>(string: *const zend_string) -> &'a [u8] {
-    // SAFETY: the caller vouches for the string; its bytes follow its header.
-    unsafe { std::slice::from_raw_parts((&raw const (*string).val).cast::<u8>(), (*string).len) }
 }
 
 /// # Safety

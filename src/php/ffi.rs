@@ -76,3 +76,13 @@ unsafe extern "C" {
 
 /// `zend_long` of the platform, so that varargs get the size that PHP expects.
 pub type Long = zend_long;
+
+/// The bytes of a string.
+///
+/// # Safety
+/// `string` is a live `zend_string` and stays one for `'a`.
+#[inline]
+pub unsafe fn bytes_of<'a>(string: *const zend_string) -> &'a [u8] {
+    // SAFETY: the caller vouches for the string; its bytes follow its header.
+    unsafe { std::slice::from_raw_parts((&raw const (*string).val).cast::<u8>(), (*string).len) }
+}

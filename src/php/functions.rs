@@ -1,40 +1,81 @@
-//! The functions of the extension, but for `ephpm_kv_incr_multi`.
+//! The functions of the extension: their signatures and their handlers. `multi` and `limit` have the longer handlers.
 
 use std::cell::UnsafeCell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use ext_php_rs::ffi::{E_WARNING, HashTable, php_error_docref, zend_throw_error};
+use ext_php_rs::ffi::HashTable;
 use ext_php_rs::types::{ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 
-use super::args::{Args, Parsed, Thrown, in_namespace};
+use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter, STRING};
+use super::args::{Parsed, Thrown, in_namespace};
+use super::handler::{emit, run, warn, warn_all};
 use super::multi::each;
-use super::text::{Shown, Text};
-use super::{ffi, host, info, ini};
+use super::text::Text;
+use super::{ffi, host, info, ini, limit, multi};
 use crate::error::Refusal;
 use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use crate::store::{Op, Ttl, Value};
 
-/// How PHP calls a function.
-pub type Handler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);
+const KEY: Parameter = Parameter(c"key", STRING, None);
+const BY: Parameter = Parameter(c"by", INT, None);
+const BY_ONE: Parameter = Parameter(c"by", INT, Some(c"1"));
+const TTL: Parameter = Parameter(c"ttl", INT | FLOAT, None);
+const TTL_NONE: Parameter = Parameter(c"ttl", INT | FLOAT, Some(c"0"));
+const VALUE: Parameter = Parameter(c"value", STRING, None);
+const EXPECTED: Parameter = Parameter(c"expected", STRING | NULL, None);
+const NEW: Parameter = Parameter(c"new", STRING | NULL, None);
+const DELTAS: Parameter = Parameter(c"deltas", ARRAY, None);
+const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null"));
+const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
+const RULES: Parameter = Parameter(c"rules", ARRAY, None);
+const LIMIT: Parameter = Parameter(c"limit", INT, None);
+const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
+const COST: Parameter = Parameter(c"cost", INT, Some(c"1"));
+const POLICY: Parameter = Parameter(c"policy", STRING, Some(c"\"fixed\""));
 
-/// Runs the body of a function. The result is null until the body says otherwise; a panic becomes a PHP `Error`.
-#[inline]
-pub fn run(frame: *mut ExecuteData, result: *mut Zval, body: impl FnOnce(Args<'_>, &mut Zval) -> Parsed<()>) {
-    // SAFETY: PHP passes a live frame and a place for the result, and nobody else touches them during the call.
-    let (frame, result) = unsafe { (&mut *frame, &mut *result) };
-    let outcome = catch_unwind(AssertUnwindSafe(|| {
-        // Thrown has nothing to say: the exception is already in place.
-        let _ = body(Args::of(frame), result);
-    }));
-    if outcome.is_err() {
-        // Gone before the call into Zend.
-        drop(outcome);
-        // SAFETY: called from within a function call; a null class is Error; the format has no conversions.
-        unsafe { zend_throw_error(std::ptr::null_mut(), c"ephpm_kv: internal error".as_ptr()) };
-    }
+macro_rules! table {
+    ($($name:literal, $handler:path, [$($parameter:expr),*], $returns:expr;)*) => {
+        &[$(Function { name: $name, handler: $handler, parameters: &[$($parameter),*], returns: $returns }),*]
+    };
 }
+
+/// Every function, as `php/stubs/ephpm_kv.stub.php` declares it.
+pub static FUNCTIONS: &[Function] = table! {
+    c"ephpm_kv_incr", incr, [KEY, BY_ONE], INT | FALSE;
+    c"ephpm_kv_incr_ttl", incr_ttl, [KEY, BY, TTL], INT | FALSE;
+    c"ephpm_kv_del", del, [KEY], INT;
+    c"ephpm_kv_expire", expire, [KEY, TTL], BOOL;
+    c"ephpm_kv_decr", decr, [KEY, BY_ONE], INT | FALSE;
+    c"ephpm_kv_incr_by", incr_by, [KEY, BY], INT | FALSE;
+    c"ephpm_kv_incr_multi", multi::incr_multi, [DELTAS, TTL_OR_NULL], ARRAY;
+    c"ephpm_kv_get", get, [KEY], STRING | NULL;
+    c"ephpm_kv_set", set, [KEY, VALUE, TTL_NONE], BOOL;
+    c"ephpm_kv_setnx", setnx, [KEY, VALUE, TTL_NONE], BOOL;
+    c"ephpm_kv_append", append, [KEY, VALUE], INT | FALSE;
+    c"ephpm_kv_cas", cas, [KEY, EXPECTED, NEW, TTL_NONE], BOOL;
+    c"ephpm_kv_lock_token", lock_token, [], STRING;
+    c"ephpm_kv_exists", exists, [KEY], BOOL;
+    c"ephpm_kv_ttl", ttl, [KEY], INT;
+    c"ephpm_kv_pttl", pttl, [KEY], INT;
+    c"ephpm_kv_flush_all", flush_all, [], BOOL;
+    c"ephpm_kv_degraded", degraded, [], BOOL;
+    c"ephpm_kv_owner", owner, [KEY], STRING;
+    c"ephpm_kv_info", info_array, [], ARRAY;
+    c"ephpm_kv_metrics", metrics, [], STRING;
+    c"ephpm_kv_forget", forget, [NODE_IDS], BOOL;
+    c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, WINDOW, COST, POLICY], ARRAY;
+    c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
+    c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;
+    c"ephpm_ratelimit_reset", limit::reset, [KEY], BOOL;
+};
+
+#[cfg(feature = "testing")]
+pub static TESTING: &[Function] = table! {
+    c"ephpm_kv_test_window", test_window, [], ARRAY;
+};
+#[cfg(not(feature = "testing"))]
+pub static TESTING: &[Function] = &[];
 
 macro_rules! functions {
     ($($(#[$doc:meta])* fn $name:ident($args:ident, $result:ident) $body:block)*) => {$(
@@ -301,28 +342,6 @@ fn remaining(result: &mut Zval, key: &[u8], unit: fn(u64) -> u64) {
 fn refuse(result: &mut Zval, key: &[u8], refusal: Refusal) {
     result.set_bool(false);
     warn(key, refusal);
-}
-
-/// Warns that an operation on `key` was refused. A disabled extension says so once, at the start, and then keeps
-/// quiet: a page must not break where an operator has switched it off.
-#[cold]
-pub fn warn(key: &[u8], refusal: Refusal) {
-    if refusal != Refusal::Disabled {
-        emit(&Text::<512>::new(format_args!("key \"{}\": {refusal}", Shown(key))));
-    }
-}
-
-#[cold]
-fn warn_all(refusal: Refusal) {
-    if refusal != Refusal::Disabled {
-        emit(&Text::<512>::new(format_args!("{refusal}")));
-    }
-}
-
-/// May run a script's error handler.
-fn emit(text: &Text<512>) {
-    // SAFETY: called from within a function call; the format takes one C string.
-    unsafe { php_error_docref(std::ptr::null(), E_WARNING as i32, c"%s".as_ptr(), text.as_ptr()) };
 }
 
 enum Got {

@@ -11,8 +11,8 @@ use ext_php_rs::zend::IniEntryDef;
 use parking_lot::Mutex;
 use zeroize::Zeroize;
 
-use super::args::bytes_of;
 use super::ffi;
+use super::ffi::bytes_of;
 use super::text::Shown;
 use crate::config::secret::Keyring;
 use crate::config::settings::{self, Setting};

@@ -11,7 +11,7 @@ use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 
 use super::args::{Args, Parsed, Thrown, checked_rule, key_fault};
-use super::functions::{run, warn};
+use super::handler::{run, warn};
 use super::multi::{Item, each, new_table};
 use super::text::{Shown, Text};
 use super::ttl::{Number, Wrong};

@@ -4,16 +4,17 @@
 //! them is that no lock, guard or allocation of Rust's is held across a call into Zend, which may `longjmp` away, and
 //! that no panic leaves through a C frame.
 
+mod arg_info;
 mod args;
 mod ffi;
 mod functions;
+mod handler;
 mod info;
 mod ini;
 mod limit;
 mod multi;
 mod requests;
 mod session;
-mod table;
 mod text;
 mod ttl;
 
@@ -60,7 +61,7 @@ pub extern "C" fn get_module() -> *mut ModuleEntry {
             .info_function(module_info);
         let (mut entry, _, mut owned) = builder.try_into().expect("a module without functions always builds");
         // The builder knows no union types, so the functions come from a table of our own.
-        (owned.functions, owned.arg_info) = table::build();
+        (owned.functions, owned.arg_info) = arg_info::build(functions::FUNCTIONS.iter().chain(functions::TESTING));
         entry.functions = owned.functions.as_ptr();
         entry.deps = session::dependencies();
         (entry, owned)

@@ -10,16 +10,17 @@ use ext_php_rs::ffi::{
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
 
-use super::args::{Parsed, Thrown, bytes_of, in_namespace, key_fault};
+use super::args::{Parsed, Thrown, in_namespace, key_fault};
+use super::ffi::bytes_of;
 use super::text::{Shown, Text};
-use super::{ffi, functions, host};
+use super::{ffi, handler, host};
 
 /// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array`
 ///
 /// # Safety
 /// Only PHP calls it.
 pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) {
-    functions::run(frame, result, |args, result| {
+    handler::run(frame, result, |args, result| {
         let (deltas, ttl_ms) = args.table_and_optional_ttl()?;
         // Everything is looked at before anything changes.
         each(deltas, |item| item.check().map(|_| ()))?;
@@ -31,7 +32,7 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
             let delta = item.check()?;
             let mut value = Zval::new();
             let counted = item.with_name(|name| {
-                host().incr(in_namespace(name), delta, ttl_ms).map_err(|refusal| functions::warn(name, refusal))
+                host().incr(in_namespace(name), delta, ttl_ms).map_err(|refusal| handler::warn(name, refusal))
             });
             match counted {
                 Ok(count) => value.set_long(count),

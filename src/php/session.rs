@@ -12,7 +12,7 @@ use ext_php_rs::ffi::{
 use ext_php_rs::types::ZendStr;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::args::bytes_of;
+use super::ffi::bytes_of;
 use super::text::Text;
 use super::{ffi, host, ini, log, ttl};
 use crate::bridge::Host;

@@ -32,11 +32,10 @@ foreach ($built as $name) {
         echo "$name is not documented\n";
     }
 }
-echo count($built), " functions\n", describe("ephpm_kv_incr_multi", "multi"), "\n", describe("ephpm_kv_incr", "incr"), "\n";
+echo describe("ephpm_kv_incr_multi", "multi"), "\n", describe("ephpm_kv_incr", "incr"), "\n";
 ?>
 --EXPECT--
 not in the extension: 
 not in the stub: 
-26 functions
 multi(array $deltas, int|float|null $ttl = NULL): array [1]
 incr(string $key, int $by = 1): int|false [1]

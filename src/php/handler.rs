@@ -1,0 +1,54 @@
+//! What the handlers of all functions share: catching panics, and warnings.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use ext_php_rs::ffi::{E_WARNING, php_error_docref, zend_throw_error};
+use ext_php_rs::types::Zval;
+use ext_php_rs::zend::ExecuteData;
+
+use super::args::{Args, Parsed};
+use super::text::{Shown, Text};
+use crate::error::Refusal;
+
+/// How PHP calls a function.
+pub type Handler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);
+
+/// Runs the body of a function. The result is null until the body says otherwise; a panic becomes a PHP `Error`.
+#[inline]
+pub fn run(frame: *mut ExecuteData, result: *mut Zval, body: impl FnOnce(Args<'_>, &mut Zval) -> Parsed<()>) {
+    // SAFETY: PHP passes a live frame and a place for the result, and nobody else touches them during the call.
+    let (frame, result) = unsafe { (&mut *frame, &mut *result) };
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        // Thrown has nothing to say: the exception is already in place.
+        let _ = body(Args::of(frame), result);
+    }));
+    if outcome.is_err() {
+        // Gone before the call into Zend.
+        drop(outcome);
+        // SAFETY: called from within a function call; a null class is Error; the format has no conversions.
+        unsafe { zend_throw_error(std::ptr::null_mut(), c"ephpm_kv: internal error".as_ptr()) };
+    }
+}
+
+/// Warns that an operation on `key` was refused. A disabled extension says so once, at the start, and then keeps
+/// quiet: a page must not break where an operator has switched it off.
+#[cold]
+pub fn warn(key: &[u8], refusal: Refusal) {
+    if refusal != Refusal::Disabled {
+        emit(&Text::<512>::new(format_args!("key \"{}\": {refusal}", Shown(key))));
+    }
+}
+
+/// The same for an operation without a key.
+#[cold]
+pub fn warn_all(refusal: Refusal) {
+    if refusal != Refusal::Disabled {
+        emit(&Text::<512>::new(format_args!("{refusal}")));
+    }
+}
+
+/// May run a script's error handler.
+pub fn emit(text: &Text<512>) {
+    // SAFETY: called from within a function call; the format takes one C string.
+    unsafe { php_error_docref(std::ptr::null(), E_WARNING as i32, c"%s".as_ptr(), text.as_ptr()) };
+}
