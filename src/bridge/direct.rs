@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 
 use super::fork::{OfProcess, pid};
-use super::host::{Open, node_deadline};
+use super::host::Open;
+use super::ops::node_deadline;
 use crate::caller::{amount, direct_owner, estimate, keep_answer};
 use crate::dataplane::Limits;
 use crate::dataplane::client_blocking::{Blocking, ConnectError, Far};

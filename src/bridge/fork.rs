@@ -7,6 +7,7 @@
 //!   dropped (a join would wait for ever), and the child reaches the node over a connection of its own. What its thread
 //!   has not told the segment's counters yet is the parent's to tell.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A value that belongs to the process that made it.
@@ -43,6 +44,9 @@ impl<T> OfProcess<T> {
 
 static PID: AtomicU32 = AtomicU32::new(0);
 
+/// Runs in the child after a fork. It may touch only atomics and cells of its own thread.
+pub(super) static CHILD_HOOK: OnceLock<fn()> = OnceLock::new();
+
 /// This process's id, read from the kernel once per process.
 #[inline]
 pub(super) fn pid() -> u32 {
@@ -67,7 +71,9 @@ fn learn_pid() -> u32 {
 
 extern "C" fn in_child() {
     PID.store(0, Ordering::Relaxed);
-    super::tally::forget();
+    if let Some(hook) = CHILD_HOOK.get() {
+        hook();
+    }
 }
 
 /// Runs `run` with every signal blocked on this thread: what it starts inherits the mask, and PHP's handlers wait.

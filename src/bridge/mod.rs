@@ -14,6 +14,7 @@ mod fork;
 mod host;
 mod info;
 mod limit;
+mod ops;
 mod process;
 mod sapi;
 mod session;

@@ -1,0 +1,388 @@
+//! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`crate::caller`] decides where.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::host::{Host, Open};
+use super::starter::Starter;
+use super::tally;
+use crate::caller::{
+    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, standing_of_write,
+    still_speaks,
+};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{Cause, Refusal};
+use crate::metrics::{Lost, OpKind, Path};
+use crate::node::Job;
+use crate::placement;
+use crate::record::{Body, Key, KeyBuf, State, Window};
+use crate::segment::damage::guard;
+use crate::segment::holder::Holder;
+use crate::segment::table::NodeState;
+use crate::store::{Counted, Op, Outcome, Standing, Store, Ttl, Value, counter_value};
+use crate::wire::message::{Call, Reply, Request, Response};
+
+/// How long a flush of all owners may take, in deadlines of one operation.
+const FLUSH_PATIENCE: u32 = 20;
+
+thread_local! {
+    static WINDOW: Cell<Window> = const { Cell::new(Window { stamp: 0, origin: 0 }) };
+}
+
+impl Host {
+    /// Runs a write where its key's route leads. Increments, limits and reads have methods of their own.
+    pub fn call(&self, key: Key<'_>, op: Op) -> Outcome {
+        let outcome = self.open_host().and_then(|open| {
+            if op.is_conditional() {
+                return Ok(open.conditional(key, op));
+            }
+            let inline = |store: &Store, standing| match store.execute(key, &op, standing) {
+                Outcome::Refused(refusal) => Err(refusal),
+                outcome => Ok(outcome),
+            };
+            open.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+        });
+        outcome.unwrap_or_else(Outcome::Refused)
+    }
+
+    /// Adds `by`; a counter that is created gets `ttl_ms`. The new value.
+    #[inline]
+    pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
+        let open = self.open_host()?;
+        let counted = |counted: Result<Counted, Refusal>| {
+            let Counted { value, window, created, .. } = counted?;
+            if created {
+                open.sweep();
+            }
+            remember(window);
+            Ok(value)
+        };
+        if open.clustered {
+            // The way of most increments: one look for the slot and one at the clock.
+            let (table, slot) = (open.segment.table(), placement::slot(key.name));
+            if let Some(standing) = as_owner(table, slot) {
+                let done = open.store.incr(key, by, ttl_ms, standing);
+                let now = open.store.clock().now_ms();
+                let speaks = still_speaks(table, slot, standing, now);
+                open.record(OpKind::Incr, speaks);
+                if !speaks {
+                    open.ensure_node(now);
+                }
+                return counted(done);
+            }
+        }
+        match open.place(key) {
+            Place::Here(standing, speaks) => {
+                let done = open.store.incr(key, by, ttl_ms, standing);
+                open.record(OpKind::Incr, speaks && open.still_speaks(key, standing));
+                counted(done)
+            }
+            Place::Node => {
+                let reply = open.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
+                remember(reply.state.as_ref().map(|state| state.window).unwrap_or_default());
+                reply.outcome.into_int()
+            }
+        }
+    }
+
+    /// Replaces the value.
+    pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        let open = self.open_host()?;
+        if value.len() > open.config.value_max as usize {
+            return Err(Refusal::ValueTooLarge);
+        }
+        let inline = |store: &Store, standing| store.set(key, value, ttl_ms, standing);
+        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms };
+        open.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
+    }
+
+    /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
+    pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        Ok(self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms }).into_bool()?
+            || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?)
+    }
+
+    /// Replaces the value (`None`: deletes it) if it is the expected one (`None`: absent); whether it was. Without an
+    /// owner: [`Refusal::NoOwner`], nothing changed.
+    pub fn cas(
+        &self,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+    ) -> Result<bool, Refusal> {
+        let (expected, new) = (expected.map(Bytes::copy_from_slice), new.map(Bytes::copy_from_slice));
+        self.call(key, Op::Cas { expected, new, ttl_ms }).into_bool()
+    }
+
+    /// Deletes the key; whether it was there.
+    pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        let inline = |store: &Store, standing| store.del(key, standing);
+        let asked = |reply: Reply, was_there: Option<bool>| {
+            reply.outcome.into_bool().map(|there| there || was_there == Some(true))
+        };
+        self.open_host()?.write(key, OpKind::Del, inline, || Op::Del, asked)
+    }
+
+    /// Sets the deadline (`None` removes it); whether the key is there.
+    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        self.call(key, Op::Expire { ttl_ms }).into_bool()
+    }
+
+    /// Hands the value to `f`, outside of every lock; `None`: no such key.
+    pub fn get<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
+        let open = self.open_host()?;
+        let mut f = Some(f);
+        let mut whole = |value: Value<'_>| match value {
+            Value::Elsewhere(_) => None,
+            value => f.take().map(|f| f(value)),
+        };
+        if let Look::Here { speaks } = open.look(key) {
+            match open.store.read(key, &mut whole)? {
+                Some(None) if open.can_ask() => {}
+                Some(None) => {
+                    open.record(OpKind::Get, false);
+                    return Ok(None);
+                }
+                found => {
+                    open.record(OpKind::Get, speaks);
+                    return Ok(found.flatten());
+                }
+            }
+        }
+        let reply = open.ask(key, Op::Get { bytes: true });
+        match reply.state {
+            Some(State { body: Body::Bytes(bytes), .. }) => Ok(whole(Value::Bytes(&bytes))),
+            Some(state) => Ok(counter_value(&state).and_then(|value| whole(Value::Int(value)))),
+            None if reply.degraded => Ok(open.store.read(key, whole)?.flatten()),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether the key is there.
+    pub fn exists(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        Ok(self.ttl(key)? != Ttl::NoKey)
+    }
+
+    /// The remaining time to live.
+    pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
+        let open = self.open_host()?;
+        if let Look::Here { speaks } = open.look(key) {
+            open.record(OpKind::Get, speaks);
+            return open.store.ttl(key);
+        }
+        let reply = open.ask(key, Op::Get { bytes: false });
+        match reply.state {
+            Some(State { body: Body::Tombstone(_), .. }) => Ok(Ttl::NoKey),
+            Some(state) => Ok(state.ttl_ms.map_or(Ttl::NoDeadline, |left| Ttl::Ms(left.max(1)))),
+            None if reply.degraded => open.store.ttl(key),
+            None => Ok(Ttl::NoKey),
+        }
+    }
+
+    /// Ends every window of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
+    pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
+        let open = self.open_host()?;
+        if !open.clustered {
+            open.record(OpKind::Del, true);
+            let flushed = guard(|| open.store.flush(namespace, &|_| true, Standing::Owner { term: 0 }));
+            return if flushed.is_err() || open.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
+        }
+        let now = open.store.clock().now_ms();
+        if !open.segment.table().lease_holds(now) {
+            open.ensure_node(now);
+        }
+        let deadline = Instant::now() + FLUSH_PATIENCE * Duration::from_millis(open.config.timeout_ms);
+        let flushed = match open.starter.as_ref().map(Starter::channel) {
+            Some(Some(channel)) => {
+                let namespace = namespace.to_vec();
+                matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
+            }
+            Some(None) => {
+                let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
+                matches!(open.socket.ask(&request, deadline), Ok(Response::Done))
+            }
+            None => false,
+        };
+        let path = if flushed { Path::Remote } else { Path::Degraded };
+        tally::record(open.segment.metrics(), OpKind::Del, path);
+        Ok(flushed)
+    }
+
+    /// Whether this thread's last operation was answered without the owner.
+    pub fn degraded(&self) -> bool {
+        tally::degraded()
+    }
+
+    /// Window of this thread's last increment: stamp and origin.
+    #[cfg(feature = "testing")]
+    pub fn last_window(&self) -> (u64, u64) {
+        let window = WINDOW.get();
+        (window.stamp, window.origin)
+    }
+}
+
+impl Open {
+    /// Whether what this host says of its own keys is the cluster's word.
+    pub(super) fn speaks(&self) -> bool {
+        if !self.clustered {
+            return true;
+        }
+        let now = self.store.clock().now_ms();
+        let speaks = self.segment.table().lease_holds(now);
+        if !speaks {
+            self.ensure_node(now);
+        }
+        speaks
+    }
+
+    /// Where a read of `key` runs.
+    #[inline]
+    fn look(&self, key: Key<'_>) -> Look {
+        if !self.clustered {
+            return Look::Here { speaks: true };
+        }
+        let now = self.store.clock().now_ms();
+        let table = self.segment.table();
+        if !table.lease_holds(now) {
+            self.ensure_node(now);
+        }
+        place_read(table, placement::slot(key.name), now)
+    }
+
+    /// Whether there is a node that may find what is not here.
+    pub(super) fn can_ask(&self) -> bool {
+        let table = self.segment.table();
+        self.clustered && table.state() != NodeState::Alone && !table.node_is_silent(self.store.clock().now_ms())
+    }
+
+    #[inline]
+    pub(super) fn place(&self, key: Key<'_>) -> Place {
+        if !self.clustered {
+            return Place::Here(Standing::Owner { term: 0 }, true);
+        }
+        let now = self.store.clock().now_ms();
+        let table = self.segment.table();
+        if !table.lease_holds(now) {
+            self.ensure_node(now);
+        }
+        place(table, placement::slot(key.name), now)
+    }
+
+    /// Whether the slot changed hands while this thread changed the key as its owner: then the change, which can be
+    /// repeated, is made again where the owner is now. (An increment is not: it goes home as a share.)
+    fn has_moved(&self, key: Key<'_>, standing: Standing) -> bool {
+        self.clustered && has_moved(self.segment.table(), placement::slot(key.name), standing)
+    }
+
+    /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
+    fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
+        match self.place(key) {
+            Place::Here(standing, speaks) if !self.clustered => {
+                self.record(op.kind(), speaks);
+                self.store.execute(key, &op, standing)
+            }
+            Place::Here(_, false) => {
+                self.record(op.kind(), false);
+                Outcome::Refused(Refusal::NoOwner)
+            }
+            Place::Here(_, true) | Place::Node => self.ask(key, op).outcome,
+        }
+    }
+
+    /// A set, delete or new deadline. `asked` makes the result of the node's reply, and of what was done here before, if
+    /// anything was.
+    fn write<T>(
+        &self,
+        key: Key<'_>,
+        kind: OpKind,
+        inline: impl FnOnce(&Store, Standing) -> Result<T, Refusal>,
+        op: impl FnOnce() -> Op,
+        asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let Place::Here(standing, speaks) = self.place(key) else { return asked(self.ask(key, op()), None) };
+        self.sweep();
+        let standing = standing_of_write(standing, speaks);
+        let done = inline(&self.store, standing);
+        if done.is_ok() && self.has_moved(key, standing) {
+            return asked(self.ask(key, op()), Some(done?));
+        }
+        self.record(kind, speaks && self.still_speaks(key, standing));
+        done
+    }
+
+    /// Whether this host spoke for the key all the time since its place was looked up.
+    pub(super) fn still_speaks(&self, key: Key<'_>, standing: Standing) -> bool {
+        let speaks = |now_ms| still_speaks(self.segment.table(), placement::slot(key.name), standing, now_ms);
+        !self.clustered || speaks(self.store.clock().now_ms())
+    }
+
+    pub(super) fn record(&self, op: OpKind, speaks: bool) {
+        tally::record(self.segment.metrics(), op, if speaks { Path::Local } else { Path::Degraded });
+    }
+
+    /// Asks the owner, or the node.
+    pub(super) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
+        let call = Call { key: KeyBuf::new(key), op };
+        let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
+        let reply = self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline));
+        tally::record(
+            self.segment.metrics(),
+            call.op.kind(),
+            if reply.degraded { Path::Degraded } else { Path::Remote },
+        );
+        reply
+    }
+
+    /// Asks the node, and answers for it when it cannot.
+    fn ask_node(&self, call: &Call, deadline: Instant) -> Reply {
+        let asked = match self.starter.as_ref().and_then(Starter::channel) {
+            Some(channel) => {
+                let (job, node_deadline) = (call.clone(), node_deadline(deadline, self.config.timeout_ms));
+                let ticket = channel.ticket();
+                let asked =
+                    channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
+                if matches!(asked, Err(Unknown(Cause::TimedOut))) {
+                    abandon(&self.segment, ticket, call);
+                }
+                asked
+            }
+            None => match self.socket.ask(&Request::Call(call.clone()), deadline) {
+                Ok(Response::Reply(reply)) => Ok(reply),
+                // The node is ending: it has decided nothing.
+                Ok(_) => Err(NotApplied(Cause::Rejected)),
+                Err(no_reply) => Err(no_reply),
+            },
+        };
+        match asked {
+            Ok(reply) => reply,
+            Err(NotApplied(_)) => {
+                self.ensure_node(self.store.clock().now_ms());
+                count_here(&self.store, call)
+            }
+            // The node has the call, and will decide it.
+            Err(Unknown(Cause::TimedOut)) => estimate(&self.store, call),
+            // The node has died with the call.
+            Err(Unknown(_)) => {
+                self.segment.metrics().lose(Lost::Unresolved, amount(call));
+                estimate(&self.store, call)
+            }
+        }
+    }
+}
+
+/// Keeps the window of an increment for the test build.
+#[inline]
+fn remember(window: Window) {
+    if cfg!(feature = "testing") {
+        WINDOW.set(window);
+    }
+}
+
+/// The node answers a little before its caller gives up.
+pub(super) fn node_deadline(deadline: Instant, timeout_ms: u64) -> Instant {
+    let margin = Duration::from_millis(5).min(Duration::from_millis(timeout_ms) / 2);
+    deadline - margin
+}
