@@ -12,6 +12,7 @@ pub mod error;
 pub mod handoff;
 pub mod metrics;
 pub mod node;
+pub mod ownership;
 pub mod peers;
 pub mod php;
 pub mod placement;

@@ -15,6 +15,7 @@ use crate::dataplane::Peer;
 use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
+use crate::record::{Copy, KeyBuf};
 use crate::segment::Segment;
 use crate::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
 use crate::wire::message::{Request, Response};
@@ -27,6 +28,10 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Time between two lines about a peer that refuses us for one reason.
 const REFUSED_WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// Most keys in one fetch, and its timeout.
+const FETCH_KEYS_MAX: usize = 256;
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// News of a link.
 #[derive(Debug)]
@@ -231,6 +236,17 @@ impl Peers {
             self.note_answer(node_id, sent);
         }
         Ok(response)
+    }
+
+    /// What a member has of the first of `keys`, whole (with `older`, of a stub what that has replaced there); those that it has
+    /// looked for are taken out. `None`: it has not answered.
+    pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<Copy>> {
+        let asked = keys[..keys.len().min(FETCH_KEYS_MAX)].to_vec();
+        let count = asked.len();
+        let answer = self.ask(node_id, Request::Fetch { keys: asked, older }, FETCH_TIMEOUT).await;
+        let Ok(Response::Page { copies, next }) = answer else { return None };
+        keys.drain(..next.map_or(count, |next| (next as usize).clamp(1, count)));
+        Some(copies)
     }
 
     /// `node_id`, which has this node in its view, has answered a request that was sent then.

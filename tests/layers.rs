@@ -15,7 +15,7 @@ const LAYERS: [&[&str]; 10] = [
     &["peers"],
     &["replicator"],
     &["router", "handoff"],
-    &["session"],
+    &["ownership", "session"],
     &["node"],
     &["bridge"],
     &["php"],

@@ -13,8 +13,8 @@ use crate::caller::can_be_abandoned;
 use crate::cluster::{Membership, NodeInfo, View};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
-use crate::handoff::shares::Homeward;
-use crate::handoff::slots::Ownership;
+use crate::handoff::Homeward;
+use crate::ownership::Ownership;
 use crate::peers::{PeerEvent, Peers};
 use crate::record::RequestId;
 use crate::replicator::Replicator;
@@ -130,7 +130,7 @@ impl Node {
             Owner::Nobody | Owner::Frozen => false,
         };
         let mut all = view.joined && view.quorum && (0..SLOTS as u16).all(asked_of);
-        all &= self.homeward.flush_owned(&namespace).await;
+        all &= self.router.flush_owned(&namespace).await;
         while let Some(done) = asked.join_next().await {
             all &= done.unwrap_or(false);
         }

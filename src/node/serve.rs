@@ -88,7 +88,7 @@ impl PeerHandler {
             Request::Flush { namespace } => {
                 let (node, caller) = (node.clone(), peer.node_id.clone());
                 Answer::Later(Box::pin(async move {
-                    if node.homeward.flush_owned(&namespace).await {
+                    if node.router.flush_owned(&namespace).await {
                         // The caller's copies are gone before its call returns.
                         let (_, foreign) = node.replicator.flush_to(&caller, u64::MAX, node.patience()).await;
                         node.homeward.take(foreign);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::parts::Node;
 use crate::cluster::{Member, Phase, View};
-use crate::handoff::slots::LEASE_MS;
+use crate::ownership::LEASE_MS;
 use crate::placement;
 use crate::record::{Key, KeyBuf};
 use crate::replicator::Synced;

@@ -6,10 +6,13 @@ use crate::caller::standing_of_hit;
 use crate::dataplane::Peer;
 use crate::placement;
 use crate::ratelimit::Rule;
-use crate::record::Limited;
-use crate::segment::table::Owner;
+use crate::record::{Key, Limited};
+use crate::segment::table::{Owner, SLOTS};
 use crate::store::{Op, Outcome, RequestId, Standing, Store};
 use crate::wire::message::{Call, Reply, Response};
+
+/// Bytes that a flush scans before it yields.
+const SCAN_BYTES: usize = 256 * 1024;
 
 /// What this host has done as the owner of a key.
 pub struct Served {
@@ -75,6 +78,27 @@ impl Router {
             }
             Err(_) => Response::Voided.into(),
         }
+    }
+
+    /// Ends every window of `namespace` in the slots this host owns. `false`: some are changing hands.
+    pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
+        let table = self.peers.table();
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let in_it =
+                |key: Key<'_>| key.namespace == namespace && table.own_term(placement::slot(key.name)).is_some();
+            let (copies, next) = self.store.scan(from, SCAN_BYTES, &in_it);
+            for copy in copies {
+                let key = copy.key.as_key();
+                if let Some(term) = table.own_term(placement::slot(key.name)) {
+                    let _ = self.store.del(key, Standing::Owner { term });
+                }
+            }
+            cursor = next;
+            // Everything else of the node runs on this thread, too.
+            tokio::task::yield_now().await;
+        }
+        (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
     }
 
     /// The answer to a conditional operation, when it may be given.

@@ -4,6 +4,9 @@
 //! not sent yet, and lets go; after a death there is nobody to let go, so the claimant waits out the dead owner's
 //! lease and takes the newest copies that the others hold.
 
+mod announce;
+mod large_values;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +15,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::bytes::Missing;
-use super::shares::Homeward;
 use crate::cluster::membership::View;
 use crate::dataplane::Peer;
+use crate::handoff::Homeward;
 use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{Copy, term_after};
@@ -46,23 +48,23 @@ const PATIENCE: Duration = Duration::from_millis(1_000);
 
 /// Time between two looks at every slot when nothing has changed, and while all are where they should be.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-pub(super) const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The ownership of slots on this node.
 pub struct Ownership {
-    pub(super) store: Store,
-    pub(super) peers: Arc<Peers>,
+    store: Store,
+    peers: Arc<Peers>,
     replicator: Arc<Replicator>,
     homeward: Arc<Homeward>,
     claiming: AtomicBool,
     /// The node goes: what it could not hand over is nobody's to change any more.
     closed: AtomicBool,
     /// The bytes of what this node owns are being fetched.
-    pub(super) bringing: AtomicBool,
-    pub(super) inner: Mutex<Inner>,
+    bringing: AtomicBool,
+    inner: Mutex<Inner>,
 }
 
-pub(super) struct Inner {
+struct Inner {
     /// Who should own each slot: computed from `eligible`.
     placement: Option<Placement>,
     eligible: Vec<String>,
@@ -71,41 +73,41 @@ pub(super) struct Inner {
     /// When nodes left the view, in coarse monotonic milliseconds.
     gone: BTreeMap<String, u64>,
     /// Slots that both we and another node own.
-    pub(super) contested: BTreeSet<u16>,
+    contested: BTreeSet<u16>,
     /// Something has changed since the slots were last looked at, and when that was.
-    pub(super) stale: bool,
+    stale: bool,
     looked: Instant,
     /// Nodes that an announcement did not reach.
-    pub(super) untold: BTreeSet<String>,
+    untold: BTreeSet<String>,
     /// Since when claims meet silence.
     silent_since: Option<Instant>,
-    pub(super) reminded: Instant,
+    reminded: Instant,
     /// Every slot was where it should be then.
-    pub(super) in_place: bool,
+    in_place: bool,
     /// Since when slots that should be others' have had no owner here.
-    pub(super) leaderless_since: Option<Instant>,
+    leaderless_since: Option<Instant>,
     /// When those who claimed what we own were last told so.
-    pub(super) told_back: BTreeMap<String, Instant>,
-    pub(super) voice: Voice,
+    told_back: BTreeMap<String, Instant>,
+    voice: Voice,
     /// Slots that were taken over without a quorum that answered: others may have changed them with the cluster's word.
-    pub(super) provisional: BTreeSet<u16>,
+    provisional: BTreeSet<u16>,
 }
 
 /// Whether this node may speak for what it owns.
 #[derive(Default)]
-pub(super) struct Voice {
+struct Voice {
     /// It speaks, or did until its lease ran out.
-    pub(super) spoke: bool,
+    spoke: bool,
     /// Every member has agreed to what it owns.
-    pub(super) confirmed: bool,
+    confirmed: bool,
     /// They are being asked.
-    pub(super) asking: bool,
+    asking: bool,
     /// Answers to questions of an earlier round do not count any more.
-    pub(super) round: u64,
+    round: u64,
 }
 
 impl Voice {
-    pub(super) fn fall_silent(&mut self) {
+    fn fall_silent(&mut self) {
         (self.spoke, self.confirmed, self.round) = (false, false, self.round + 1);
     }
 }
@@ -182,12 +184,12 @@ impl Ownership {
     }
 
     /// Whether this node should own `slot`.
-    pub(super) fn is_for_me(inner: &Inner, slot: u16) -> bool {
+    fn is_for_me(inner: &Inner, slot: u16) -> bool {
         inner.me_at.is_some() && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.me_at)
     }
 
     /// Who should own `slot`.
-    pub(super) fn wanted(inner: &Inner, slot: u16) -> Option<&str> {
+    fn wanted(inner: &Inner, slot: u16) -> Option<&str> {
         inner.placement.as_ref()?.owner_id(slot)
     }
 
@@ -197,7 +199,7 @@ impl Ownership {
     }
 
     /// Whether `slot` is this node's, or is just being handed over: only this node freezes slots of its table.
-    pub(super) fn holds(&self, slot: u16) -> bool {
+    fn holds(&self, slot: u16) -> bool {
         self.peers.table().owns(slot) || self.peers.table().owner(slot) == Owner::Frozen
     }
 
@@ -258,7 +260,7 @@ impl Ownership {
         let ranges = ranges_of(&slots);
         // Until this node has the bytes, too, calls are better off with the owner that has them.
         let in_order: BTreeSet<u16> = slots.iter().copied().filter(|slot| self.has_owner(*slot)).collect();
-        self.fetch_bytes(&|slot| in_order.contains(&slot), Missing::new()).await;
+        self.prefetch_bytes(&in_order).await;
         let owners: BTreeMap<u16, (Owner, u64)> =
             slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
         let asked_at = Instant::now();
@@ -340,7 +342,7 @@ impl Ownership {
     }
 
     /// Whether a member of the view other than this node owns `slot`.
-    pub(super) fn has_owner(&self, slot: u16) -> bool {
+    fn has_owner(&self, slot: u16) -> bool {
         let table = self.peers.table();
         matches!(table.owner(slot), Owner::Member(index)
             if !table.owns(slot) && table.member(index).is_present())
@@ -348,7 +350,7 @@ impl Ownership {
 
     /// The entries of slots taken over: this host's shares in them are home now, and everyone gets all of them. Unless this
     /// host is `sure` that it has the newest, they outrank no copy of others.
-    pub(super) async fn settle(&self, slots: &[u16], term: u64, sure: bool) {
+    async fn settle(&self, slots: &[u16], term: u64, sure: bool) {
         self.visit(slots, |copy| {
             // This marks it as changed, too.
             self.store.settle_own(copy.key.as_key(), term, sure);
@@ -460,7 +462,7 @@ impl Ownership {
 
     /// Takes the copies that `members` hold of the slots; those that had all of them taken. `None`: one that can be reached
     /// did not get through; try again.
-    pub(super) async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
+    async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
         let mut asked = BTreeSet::new();
         for node_id in members {
             match self.replicator.pull(node_id, ranges.to_vec()).await {
@@ -474,7 +476,7 @@ impl Ownership {
     }
 
     /// Visits the entries of `slots`.
-    pub(super) async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&Copy)) {
+    async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&Copy)) {
         let wanted: BTreeSet<u16> = slots.iter().copied().collect();
         let mut cursor = Some(0);
         while let Some(from) = cursor {

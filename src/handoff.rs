@@ -9,21 +9,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::bytes::fetch;
 use crate::dataplane::age::CHANGE_AGE_MAX;
 use crate::peers::Peers;
 use crate::placement;
-use crate::record::{Body, Copy, Key, KeyBuf, Share, State};
+use crate::record::{Body, Copy, KeyBuf, Share, State};
 use crate::replicator::{BATCH_BYTES_MAX, weight};
-use crate::segment::table::{Owner, SLOTS};
-use crate::store::{Joined, Replayed, Standing, Store};
+use crate::store::{Joined, Replayed, Store};
 use crate::wire::message::{Homecoming, Request, Response};
 
 /// Most shares in one request.
 const SHARES_MAX: usize = 512;
-
-/// Bytes of entries looked at in one go.
-const SCAN_BYTES: usize = 256 * 1024;
 
 /// Most keys that are listed as waiting.
 const PARKED_MAX: usize = 10_000;
@@ -124,7 +119,7 @@ impl Homeward {
     /// Takes in what `owner` has of these keys.
     async fn look(&self, owner: &str, mut keys: Vec<KeyBuf>) {
         while !keys.is_empty() {
-            match fetch(&self.peers, owner, &mut keys, false).await {
+            match self.peers.fetch(owner, &mut keys, false).await {
                 Some(copies) => copies.iter().for_each(|copy| _ = self.store.apply_copy(copy, true)),
                 None => return keys.into_iter().for_each(|key| self.park(key, PAUSE)),
             }
@@ -259,28 +254,6 @@ impl Homeward {
             _ => Homecoming::NotOwner,
         };
         Response::Shares(copies.iter().map(answer).collect())
-    }
-
-    /// Ends every window of `namespace` in the slots this host owns. `false`: some are changing hands.
-    pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
-        let table = self.peers.table();
-
-        let mut cursor = Some(0);
-        while let Some(from) = cursor {
-            let in_it =
-                |key: Key<'_>| key.namespace == namespace && table.own_term(placement::slot(key.name)).is_some();
-            let (copies, next) = self.store.scan(from, SCAN_BYTES, &in_it);
-            for copy in copies {
-                let key = copy.key.as_key();
-                if let Some(term) = table.own_term(placement::slot(key.name)) {
-                    let _ = self.store.del(key, Standing::Owner { term });
-                }
-            }
-            cursor = next;
-            // Everything else of the node runs on this thread, too.
-            tokio::task::yield_now().await;
-        }
-        (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::slots::{LOOK_AGAIN, Ownership};
+use super::{LOOK_AGAIN, Ownership};
 use crate::cluster::View;
 use crate::dataplane::Peer;
 use crate::record::{Body, Copy};

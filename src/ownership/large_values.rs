@@ -1,24 +1,16 @@
 //! The bytes of large values that come with slots: a new owner that has only stubs gets them from whoever has them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::slots::Ownership;
-use crate::peers::Peers;
+use super::Ownership;
 use crate::placement;
 use crate::record::{Copy, KeyBuf};
 use crate::store::Held;
-use crate::wire::message::{Request, Response};
-
-/// Most keys in one request.
-const KEYS_MAX: usize = 256;
-
-/// Deadline of one request.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between two rounds of asking everyone: at first, and when that has taken longer than they should be on their way.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -31,7 +23,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_millis(2_000);
 const GIVE_UP_ON_SILENCE_AFTER: Duration = Duration::from_secs(30);
 
 /// What is known of a value whose bytes are not here.
-pub(super) struct Lacking {
+struct Lacking {
     held: Held,
     /// Since when they have been looked for.
     since: Instant,
@@ -49,18 +41,7 @@ impl Lacking {
 }
 
 /// Such values, by key.
-pub(super) type Missing = BTreeMap<KeyBuf, Lacking>;
-
-/// What a member has of the first of `keys`, whole (with `older`, of a stub what that has replaced there); those that it has
-/// looked for are taken out. `None`: it has not answered.
-pub(super) async fn fetch(peers: &Peers, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<Copy>> {
-    let asked = keys[..keys.len().min(KEYS_MAX)].to_vec();
-    let count = asked.len();
-    let answer = peers.ask(node_id, Request::Fetch { keys: asked, older }, FETCH_TIMEOUT).await;
-    let Ok(Response::Page { copies, next }) = answer else { return None };
-    keys.drain(..next.map_or(count, |next| (next as usize).clamp(1, count)));
-    Some(copies)
-}
+type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
     /// The stubs in slots that `wanted` picks.
@@ -76,13 +57,14 @@ impl Ownership {
         stubs
     }
 
+    /// Fetches the large values of slots that this node is about to claim.
+    pub(super) async fn prefetch_bytes(&self, slots: &BTreeSet<u16>) {
+        self.fetch_bytes(&|slot| slots.contains(&slot), Missing::new()).await;
+    }
+
     /// Gets the bytes of stubs in these slots from whichever member has them. Those that none had, with the older copies
     /// that were `known` of them, and whether every member answered, and none that may come back is away.
-    pub(super) async fn fetch_bytes(
-        &self,
-        wanted: &(dyn Fn(u16) -> bool + Sync),
-        mut known: Missing,
-    ) -> (Missing, bool) {
+    async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
         let mut lacking = |held: Held| {
             let before = known.remove(&held.key).filter(|lacking| lacking.held == held);
             let mut lacking = before.unwrap_or_else(|| Lacking { held, since: Instant::now(), older: None });
@@ -106,7 +88,7 @@ impl Ownership {
     async fn fetch_from(&self, node_id: &str, missing: &mut Missing) -> bool {
         let mut keys: Vec<KeyBuf> = missing.keys().cloned().collect();
         while !keys.is_empty() {
-            let Some(copies) = fetch(&self.peers, node_id, &mut keys, true).await else { return false };
+            let Some(copies) = self.peers.fetch(node_id, &mut keys, true).await else { return false };
             for copy in copies {
                 let lacks = || self.store.held(copy.key.as_key()).is_some_and(|held| !held.whole);
                 // What has ended meanwhile must not begin anew.
