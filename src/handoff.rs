@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::dataplane::age::CHANGE_AGE_MAX;
 use crate::peers::Peers;
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf, Share, State};
+use crate::record::{Body, KeyBuf, KeyState, Share, State};
 use crate::replicator::{BATCH_BYTES_MAX, weight};
 use crate::store::{Joined, Replayed, Store};
 use crate::wire::message::{Homecoming, Request, Response};
@@ -65,8 +65,8 @@ impl Homeward {
 
     /// Takes entries that changed here and belong to others: those with a share of this host go home, and changes that
     /// were made without an owner are replayed.
-    pub fn take(self: &Arc<Self>, copies: Vec<Copy>) {
-        let mut by_owner: BTreeMap<(String, Way), Vec<Copy>> = BTreeMap::new();
+    pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
+        let mut by_owner: BTreeMap<(String, Way), Vec<KeyState>> = BTreeMap::new();
         for copy in copies {
             let way = match (copy.state.diverged, self.own_share(&copy)) {
                 (Some(_), _) => Way::Replay,
@@ -153,7 +153,7 @@ impl Homeward {
         self.peers.table().shares_pending.store(pending, Ordering::Relaxed);
     }
 
-    fn own_share(&self, copy: &Copy) -> Option<Share> {
+    fn own_share(&self, copy: &KeyState) -> Option<Share> {
         let origin = self.store.segment().origin();
         match &copy.state.body {
             Body::Counter(shares) => shares.iter().find(|share| share.origin == origin && !share.is_fold()).copied(),
@@ -171,7 +171,7 @@ impl Homeward {
         self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
     }
 
-    async fn send(self: Arc<Self>, owner: &str, way: Way, copies: Vec<Copy>) {
+    async fn send(self: Arc<Self>, owner: &str, way: Way, copies: Vec<KeyState>) {
         let count = copies.len() as u64;
         let request = match way {
             Way::Share => Request::Share(copies.clone()),
@@ -189,7 +189,7 @@ impl Homeward {
         self.publish();
     }
 
-    fn settle(&self, sent: Copy, result: Homecoming) {
+    fn settle(&self, sent: KeyState, result: Homecoming) {
         let applied = matches!(result, Homecoming::Merged(_));
         match result {
             Homecoming::Merged(state) | Homecoming::Ended(Some(state)) => self.settle_with(sent, state, applied),
@@ -200,9 +200,9 @@ impl Homeward {
     }
 
     /// The owner has answered with its state.
-    fn settle_with(&self, sent: Copy, state: State, applied: bool) {
+    fn settle_with(&self, sent: KeyState, state: State, applied: bool) {
         let share = self.own_share(&sent);
-        let answer = Copy { key: sent.key, state };
+        let answer = KeyState { key: sent.key, state };
         if let Some(diverged) = sent.state.diverged {
             self.store.settle_replay(&answer, diverged, applied);
         }
@@ -221,7 +221,7 @@ impl Homeward {
     }
 
     /// This host as the owner: shares of another host.
-    pub fn receive(&self, copies: Vec<Copy>) -> Response {
+    pub fn receive(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
             match self.store.join_home(copy, term) {
                 Joined::Merged(state) => Homecoming::Merged(state),
@@ -234,7 +234,7 @@ impl Homeward {
     }
 
     /// This host as the owner: changes that another host made without one.
-    pub fn replay(&self, copies: Vec<Copy>) -> Response {
+    pub fn replay(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
             if !self.speaks() {
                 return Homecoming::NotOwner;
@@ -247,9 +247,9 @@ impl Homeward {
         })
     }
 
-    fn answer_each(&self, copies: Vec<Copy>, answer: impl Fn(&Copy, u64) -> Homecoming) -> Response {
+    fn answer_each(&self, copies: Vec<KeyState>, answer: impl Fn(&KeyState, u64) -> Homecoming) -> Response {
         let table = self.peers.table();
-        let answer = |copy: &Copy| match table.ownership(placement::slot(copy.key.as_key().name)) {
+        let answer = |copy: &KeyState| match table.ownership(placement::slot(copy.key.as_key().name)) {
             (owner, term) if table.is_self(owner) => answer(copy, term),
             _ => Homecoming::NotOwner,
         };
@@ -258,8 +258,8 @@ impl Homeward {
 }
 
 /// Requests' worth of copies.
-fn chunks(copies: Vec<Copy>) -> Vec<Vec<Copy>> {
-    let (mut chunks, mut bytes) = (Vec::<Vec<Copy>>::new(), 0);
+fn chunks(copies: Vec<KeyState>) -> Vec<Vec<KeyState>> {
+    let (mut chunks, mut bytes) = (Vec::<Vec<KeyState>>::new(), 0);
     for copy in copies {
         bytes += weight(&copy);
         match chunks.last_mut() {

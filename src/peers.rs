@@ -15,7 +15,7 @@ use crate::dataplane::Peer;
 use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
-use crate::record::{Copy, KeyBuf};
+use crate::record::{KeyBuf, KeyState};
 use crate::segment::Segment;
 use crate::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
 use crate::wire::message::{Request, Response};
@@ -240,7 +240,7 @@ impl Peers {
 
     /// What a member has of the first of `keys`, whole (with `older`, of a stub what that has replaced there); those that it has
     /// looked for are taken out. `None`: it has not answered.
-    pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<Copy>> {
+    pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<KeyState>> {
         let asked = keys[..keys.len().min(FETCH_KEYS_MAX)].to_vec();
         let count = asked.len();
         let answer = self.ask(node_id, Request::Fetch { keys: asked, older }, FETCH_TIMEOUT).await;

@@ -212,7 +212,7 @@ pub struct Diverged {
 
 /// A key with its state: one item of replication, of a sync, or of a share sent home.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copy {
+pub struct KeyState {
     /// The key.
     pub key: KeyBuf,
     /// Its state.

@@ -25,7 +25,7 @@ use crate::dataplane::Peer;
 use crate::peers::Peers;
 use crate::placement;
 use crate::quiet::Quiet;
-use crate::record::{Body, Copy};
+use crate::record::{Body, KeyState};
 use crate::segment::table::Owner;
 use crate::store::{Applied, Drained, Joined, Store};
 use crate::wire::message::{Batch, Request, Response, SlotRange, Wants};
@@ -148,7 +148,7 @@ impl Sender {
 /// What one look at the store came to.
 struct Step {
     /// Entries that are not this host's to replicate.
-    foreign: Vec<Copy>,
+    foreign: Vec<KeyState>,
     /// See [`Drained`].
     ended: bool,
     resumed: bool,
@@ -236,7 +236,7 @@ impl Replicator {
 
     /// Sends some of what changed; returns the entries that are not this host's to replicate (its shares of others'
     /// keys), and whether there is more.
-    pub fn tick(self: &Arc<Self>) -> (Vec<Copy>, bool) {
+    pub fn tick(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let step = self.step();
         (step.foreign, !step.ended || step.resumed || step.settled)
     }
@@ -283,7 +283,7 @@ impl Replicator {
 
     /// Sends everything that had changed before; processes that go on changing things do not keep it for ever. Returns what
     /// [`Replicator::tick`] does, and whether that is all.
-    async fn drain_all(self: &Arc<Self>) -> (Vec<Copy>, bool) {
+    async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let (mut foreign, mut begun) = (Vec::new(), false);
         for _ in 0..2 * (self.store.stats().entries as usize / DRAIN_MAX) + 6 {
             let mut step = self.step();
@@ -362,7 +362,7 @@ impl Replicator {
     }
 
     /// Applies one copy; bytes that find no room leave a stub.
-    fn take_copy(&self, copy: &Copy, sender_owns: bool) -> Taken {
+    fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Taken {
         let slot = placement::slot(copy.key.as_key().name);
         self.peers.note_copy_term(slot, copy.state.term);
         if sender_owns && self.owns(slot) {
@@ -528,7 +528,7 @@ pub fn ranges_of(slots: &[u16]) -> Vec<SlotRange> {
 }
 
 /// About as many bytes as a copy takes on the wire.
-pub fn weight(copy: &Copy) -> usize {
+pub fn weight(copy: &KeyState) -> usize {
     let body = match &copy.state.body {
         Body::Bytes(bytes) => bytes.len(),
         Body::Elsewhere { .. } => 0,

@@ -69,7 +69,7 @@ pub fn amount(call: &Call) -> u64 {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{Body, Copy, Key, KeyBuf, Share, State, Window};
+    use crate::record::{Body, Key, KeyBuf, KeyState, Share, State, Window};
     use crate::segment::Segment;
     use crate::store::StoreOptions;
 
@@ -82,7 +82,7 @@ mod tests {
         let window = Window { stamp: 1, origin: 7 };
         let body = Body::Counter(vec![Share { origin: 7, window, sequence: 1, amount: 5 }]);
         let state = State { term: 1, stamp: 1, window, ttl_ms: None, diverged: None, body };
-        store.apply_copy(&Copy { key: KeyBuf::new(key), state }, true);
+        store.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
         let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None } };
         let told = |store: &Store| estimate(store, &call).outcome;
         assert_eq!(told(&store), Outcome::Values(vec![Ok(8), Ok(12)]));

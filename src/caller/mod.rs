@@ -20,7 +20,7 @@ mod degraded;
 mod group;
 mod route;
 
-use crate::record::{Copy, RequestId};
+use crate::record::{KeyState, RequestId};
 use crate::segment::Segment;
 use crate::store::Store;
 use crate::wire::message::{Call, Reply, Request};
@@ -35,7 +35,7 @@ pub use route::{
 /// before the call returns.
 pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
     if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
-        store.apply_copy(&Copy { key: call.key.clone(), state: state.clone() }, true);
+        store.apply_copy(&KeyState { key: call.key.clone(), state: state.clone() }, true);
     }
 }
 

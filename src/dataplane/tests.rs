@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::link::{Link, LinkEvent, LinkTarget};
 use super::*;
-use crate::record::{Body, Copy, KeyBuf, State, Window};
+use crate::record::{Body, KeyBuf, KeyState, State, Window};
 use crate::seal::Seals;
 use crate::store::{Op, Outcome};
 use crate::wire::hello::{Hello, HelloAnswer, LocalHello, Settings, decode_answer, encode_hello};
@@ -142,7 +142,7 @@ impl Handler for Counter {
                 let body = Body::Bytes(vec![7; cursor as usize].into());
                 let state = State { term: 0, stamp: 0, window: Window::default(), ttl_ms: None, diverged: None, body };
                 let key = KeyBuf::from_parts(Bytes::from_static(b"k"), 0).unwrap();
-                Answer::Now(Response::Page { copies: vec![Copy { key, state }], next: None })
+                Answer::Now(Response::Page { copies: vec![KeyState { key, state }], next: None })
             }
             _ => Answer::Now(Response::Done),
         }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf};
+use crate::record::{Body, KeyBuf, KeyState};
 use crate::segment::table::Owner;
 use crate::store::{Op, Outcome, Store, Value};
 use crate::wire::message::{Call, Reply, Request, Response};
@@ -71,16 +71,16 @@ impl<H: Handler> FaultyHandler<H> {
     }
 
     /// `resurrect`: the state that comes back after this delete.
-    fn to_resurrect(&self, call: &Call) -> Option<Copy> {
+    fn to_resurrect(&self, call: &Call) -> Option<KeyState> {
         let key = call.key.as_key();
         let due =
             call.op == Op::Del && self.store.segment().table().owns(placement::slot(key.name)) && is_due("resurrect");
         let state = due.then(|| self.store.state(key))?.filter(|state| !state.is_tombstone())?;
-        Some(Copy { key: call.key.clone(), state })
+        Some(KeyState { key: call.key.clone(), state })
     }
 
     /// `share-dropped` and `share-twice`: the shares of other hosts count nothing, or twice.
-    fn corrupt_shares(&self, copy: &mut Copy) {
+    fn corrupt_shares(&self, copy: &mut KeyState) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
         let factor = if is_due("share-dropped") {
             0
@@ -96,7 +96,7 @@ impl<H: Handler> FaultyHandler<H> {
     }
 
     /// `stale`: a copy gets the new stamp and keeps its previous bytes.
-    fn corrupt_bytes(&self, copy: &mut Copy) {
+    fn corrupt_bytes(&self, copy: &mut KeyState) {
         if let (Some(_), Body::Bytes(bytes)) = (period("stale"), &mut copy.state.body)
             && let Some(previous) = self.previous.lock().insert(copy.key.clone(), bytes.clone())
             && previous != *bytes

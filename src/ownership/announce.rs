@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{LOOK_AGAIN, Ownership};
 use crate::cluster::View;
 use crate::dataplane::Peer;
-use crate::record::{Body, Copy};
+use crate::record::{Body, KeyState};
 use crate::replicator::{ranges_of, slots_of};
 use crate::segment::table::{Owner, SLOTS};
 use crate::wire::message::{Request, Response, SlotRange};
@@ -246,7 +246,7 @@ impl Ownership {
             let ownership = self.clone();
             tokio::spawn(async move {
                 let origin = ownership.store.segment().origin();
-                let mark = |copy: &Copy| {
+                let mark = |copy: &KeyState| {
                     if has_share_of(copy, origin) {
                         let _ = ownership.store.mark_pending(copy.key.as_key());
                     }
@@ -260,6 +260,6 @@ impl Ownership {
     }
 }
 
-fn has_share_of(copy: &Copy, origin: u64) -> bool {
+fn has_share_of(copy: &KeyState, origin: u64) -> bool {
     matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|share| share.origin == origin && !share.is_fold()))
 }

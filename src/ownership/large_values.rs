@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Ownership;
 use crate::placement;
-use crate::record::{Copy, KeyBuf};
+use crate::record::{KeyBuf, KeyState};
 use crate::store::Held;
 
 /// Time between two rounds of asking everyone: at first, and when that has taken longer than they should be on their way.
@@ -28,11 +28,11 @@ struct Lacking {
     /// Since when they have been looked for.
     since: Instant,
     /// The newest copy that came whole, or was replaced here, but is not the newest.
-    older: Option<Copy>,
+    older: Option<KeyState>,
 }
 
 impl Lacking {
-    fn offer(&mut self, copy: Copy) {
+    fn offer(&mut self, copy: KeyState) {
         if copy.state.has_owners_bytes() && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state))
         {
             self.older = Some(copy);

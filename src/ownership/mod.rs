@@ -20,7 +20,7 @@ use crate::dataplane::Peer;
 use crate::handoff::Homeward;
 use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
-use crate::record::{Copy, term_after};
+use crate::record::{KeyState, term_after};
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
 use crate::segment::table::{MemberCell, Owner, SLOTS};
 use crate::store::Store;
@@ -476,7 +476,7 @@ impl Ownership {
     }
 
     /// Visits the entries of `slots`.
-    async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&Copy)) {
+    async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&KeyState)) {
         let wanted: BTreeSet<u16> = slots.iter().copied().collect();
         let mut cursor = Some(0);
         while let Some(from) = cursor {

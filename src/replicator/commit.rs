@@ -11,7 +11,7 @@ use super::Replicator;
 use super::receivers::Receiver;
 use crate::dataplane::Peer;
 use crate::placement;
-use crate::record::{Copy, Key};
+use crate::record::{Key, KeyState};
 use crate::segment::table::Owner;
 use crate::wire::message::Batch;
 
@@ -31,7 +31,7 @@ impl Replicator {
 
     /// Sends everything that changed, to all and at once, if somebody waits for that. Returns what
     /// [`Replicator::tick`] does.
-    pub async fn hurry_along(self: &Arc<Self>) -> Vec<Copy> {
+    pub async fn hurry_along(self: &Arc<Self>) -> Vec<KeyState> {
         let asked = self.commits.asked.load(Ordering::Acquire);
         if asked == self.commits.made.load(Ordering::Acquire) {
             return Vec::new();

@@ -24,7 +24,7 @@ use crate::dataplane::Peer;
 use crate::dataplane::age::CHANGE_AGE_MAX;
 use crate::placement;
 use crate::quiet::Quiet;
-use crate::record::{Body, Copy, Key, KeyBuf};
+use crate::record::{Body, Key, KeyBuf, KeyState};
 use crate::segment::table::{NodeState, SLOTS};
 use crate::store::{Applied, Digests};
 use crate::wire::message::{Request, Response};
@@ -274,7 +274,7 @@ impl Replicator {
                 let term = self.peers.table().term(placement::slot(copy.key.as_key().name));
                 let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, &told_by));
                 if let Some(state) = more {
-                    offers.push(Copy { key: copy.key.clone(), state });
+                    offers.push(KeyState { key: copy.key.clone(), state });
                 }
                 known.insert(copy.key);
             }
@@ -297,7 +297,7 @@ impl Replicator {
     }
 
     /// Whether the copy was not as its owner has it, beyond what is on its way in a batch.
-    fn put_right(&self, copy: &Copy, owner: u64) -> bool {
+    fn put_right(&self, copy: &KeyState, owner: u64) -> bool {
         let fresh = self.store.changed_within(&copy.state, CHANGE_AGE_MAX.as_millis() as u64);
         let contradicted = self.store.contradicts(copy, owner);
         if contradicted {
@@ -307,7 +307,7 @@ impl Replicator {
     }
 
     /// What this host has in the slots and the owner has not: ended there and dropped (how often), or never heard of.
-    async fn part_with(&self, slots: &[u16], known: &BTreeSet<KeyBuf>, offers: &mut Vec<Copy>) -> u64 {
+    async fn part_with(&self, slots: &[u16], known: &BTreeSet<KeyBuf>, offers: &mut Vec<KeyState>) -> u64 {
         let table = self.peers.table();
         let unknown = |key: Key<'_>| {
             slots.binary_search(&placement::slot(key.name)).is_ok() && !known.contains(&KeyBuf::new(key))
@@ -337,7 +337,7 @@ impl Replicator {
 
     /// Merges another host's copy of a session, whichever host owns it; whether it did. An old copy of a session that has
     /// ended here is left out.
-    pub fn take_session(&self, copy: &Copy) -> bool {
+    pub fn take_session(&self, copy: &KeyState) -> bool {
         let key = copy.key.as_key();
         // A new host pulls from live owners only.
         let owner = self.peers.owner_of(placement::slot(key.name));
@@ -349,7 +349,7 @@ impl Replicator {
 
     /// A peer has copies of keys of this host's that this host did not show it, or not with all that was counted, or
     /// that come after what it showed.
-    pub fn take_offer(&self, copies: Vec<Copy>) -> Response {
+    pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
         let table = self.peers.table();
         let speaks = table.lease_holds(self.store.clock().now_ms());
         for copy in copies {

@@ -12,7 +12,7 @@ use super::scope::{SlotSet, Wanted};
 use super::{DROPPED_RETRY, Replicator, weight};
 use crate::cluster::Phase;
 use crate::placement;
-use crate::record::{Body, Copy, Key, KeyBuf};
+use crate::record::{Body, Key, KeyBuf, KeyState};
 use crate::store::{Held, Stats};
 use crate::wire::message::{Response, SlotRange, Wants};
 
@@ -103,7 +103,7 @@ impl Replicator {
             let copy = self.store.state(key.as_key()).and_then(|state| match state.body {
                 Body::Elsewhere { .. } if older => self.store.replaced(key.as_key()),
                 Body::Elsewhere { .. } => None,
-                _ => Some(Copy { key: key.clone(), state }),
+                _ => Some(KeyState { key: key.clone(), state }),
             });
             if let Some(copy) = copy {
                 bytes += weight(&copy);
@@ -154,7 +154,7 @@ impl Replicator {
     }
 
     /// A stub from an owner that has the bytes: those that are here will not be needed.
-    pub(super) fn note_unneeded(&self, copy: &Copy) {
+    pub(super) fn note_unneeded(&self, copy: &KeyState) {
         let mut inner = self.inner.lock();
         if !matches!(copy.state.body, Body::Elsewhere { .. }) {
             inner.unneeded.0.remove(&copy.key);

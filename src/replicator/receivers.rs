@@ -11,7 +11,7 @@ use super::scope::{Scope, Wanted};
 use super::turns::Waiting;
 use super::{Inner, Replicator, weight};
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf};
+use crate::record::{Body, KeyBuf, KeyState};
 use crate::wire::message::{AppliedIds, Batch, Request, Response};
 
 /// Most bytes of keys and values in a batch or page (a single larger value travels alone).
@@ -60,10 +60,10 @@ impl Receiver {
     }
 
     /// Its part of `copies`; `keepers` says of the large ones who keeps their bytes.
-    fn part_of(&self, node_id: &str, copies: &[Copy], keepers: &[Option<Vec<&str>>]) -> Vec<Copy> {
+    fn part_of(&self, node_id: &str, copies: &[KeyState], keepers: &[Option<Vec<&str>>]) -> Vec<KeyState> {
         match &self.wants {
             Some(Wanted::Slots(set)) => {
-                let wanted = |copy: &&Copy| set.contains(placement::slot(copy.key.as_key().name));
+                let wanted = |copy: &&KeyState| set.contains(placement::slot(copy.key.as_key().name));
                 copies.iter().filter(wanted).cloned().collect()
             }
             Some(Wanted::All) | None => copies
@@ -79,16 +79,16 @@ impl Receiver {
 }
 
 /// A copy without the bytes.
-pub(super) fn as_stub(copy: &Copy) -> Copy {
+pub(super) fn as_stub(copy: &KeyState) -> KeyState {
     let mut state = copy.state.clone();
     if let Body::Bytes(bytes) = &state.body {
         state.body = Body::Elsewhere { len: bytes.len() as u32 };
     }
-    Copy { key: copy.key.clone(), state }
+    KeyState { key: copy.key.clone(), state }
 }
 
 /// The bytes of a large value, if these are.
-pub(super) fn is_large(scope: &Scope, copy: &Copy) -> bool {
+pub(super) fn is_large(scope: &Scope, copy: &KeyState) -> bool {
     matches!(&copy.state.body, Body::Bytes(bytes) if scope.is_large(bytes.len()))
 }
 
@@ -107,7 +107,7 @@ impl Inner {
 }
 
 impl Replicator {
-    pub(super) fn send(self: &Arc<Self>, mut copies: Vec<Copy>, applied: Vec<(u64, u64)>) {
+    pub(super) fn send(self: &Arc<Self>, mut copies: Vec<KeyState>, applied: Vec<(u64, u64)>) {
         // Without its bytes an owner has nothing to send yet; whoever has them keeps them.
         copies.retain(|copy| !matches!(copy.state.body, Body::Elsewhere { .. }));
         if copies.is_empty() && !applied.is_empty() {
@@ -131,7 +131,7 @@ impl Replicator {
         }
     }
 
-    fn send_batch(self: &Arc<Self>, copies: Vec<Copy>, applied: Vec<AppliedIds>) {
+    fn send_batch(self: &Arc<Self>, copies: Vec<KeyState>, applied: Vec<AppliedIds>) {
         let view = self.peers.view();
         let mut inner = self.inner.lock();
         inner.position += 1;
@@ -279,7 +279,7 @@ impl Replicator {
     /// Sends everything that changed and waits until `node_id` has acknowledged it; `false`: not within `timeout`, or
     /// not everything could be sent, or it lacks batches after `synced_to`, up to which it says to have everything. The second part of the answer is
     /// what [`Replicator::tick`] returns.
-    pub async fn flush_to(self: &Arc<Self>, node_id: &str, synced_to: u64, timeout: Duration) -> (bool, Vec<Copy>) {
+    pub async fn flush_to(self: &Arc<Self>, node_id: &str, synced_to: u64, timeout: Duration) -> (bool, Vec<KeyState>) {
         let (foreign, all) = self.drain_all().await;
         {
             let mut inner = self.inner.lock();

@@ -127,16 +127,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::record::{Body, Copy, State, Window};
+    use crate::record::{Body, KeyState, State, Window};
     use crate::wire::message::AppliedIds;
 
-    fn copy(name: &'static str, stamp: u64, ttl_ms: Option<u64>) -> Copy {
+    fn copy(name: &'static str, stamp: u64, ttl_ms: Option<u64>) -> KeyState {
         let window = Window { stamp: 1, origin: 1 };
         let state = State { term: 1, stamp, window, ttl_ms, diverged: None, body: Body::Bytes(b"v"[..].into()) };
-        Copy { key: KeyBuf::from_parts(name.as_bytes().into(), 0).expect("a key"), state }
+        KeyState { key: KeyBuf::from_parts(name.as_bytes().into(), 0).expect("a key"), state }
     }
 
-    fn batch(position: u64, after: u64, copies: Vec<Copy>) -> Batch {
+    fn batch(position: u64, after: u64, copies: Vec<KeyState>) -> Batch {
         Batch { position, after, copies, applied: vec![AppliedIds { stream: 7, ids: vec![position] }] }
     }
 

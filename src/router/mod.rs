@@ -28,7 +28,7 @@ use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::Lost;
 use crate::peers::Peers;
 use crate::placement;
-use crate::record::{Body, Copy, RequestId};
+use crate::record::{Body, KeyState, RequestId};
 use crate::replicator::{Keeps, Replicator};
 use crate::segment::table::Owner;
 use crate::store::{Op, Outcome, Standing, Store};
@@ -302,7 +302,7 @@ impl Router {
             }
             _ => {}
         }
-        self.store.apply_copy(&Copy { key: call.key.clone(), state }, true);
+        self.store.apply_copy(&KeyState { key: call.key.clone(), state }, true);
     }
 
     /// This host owns the key (by now): the same as an inline operation.

@@ -9,7 +9,7 @@ use super::{REDIRECTS_MAX, Router, Target};
 use crate::error::Cause;
 use crate::error::NoReply::NotApplied;
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf, State};
+use crate::record::{Body, KeyBuf, KeyState, State};
 use crate::replicator::Keeps;
 use crate::store::Outcome;
 use crate::wire::message::{Call, Reply, Request, Response};
@@ -118,7 +118,7 @@ impl Router {
         }
     }
 
-    async fn fetch(&self, node_id: &str, key: &KeyBuf, deadline: Instant) -> Option<Copy> {
+    async fn fetch(&self, node_id: &str, key: &KeyBuf, deadline: Instant) -> Option<KeyState> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left < Duration::from_millis(1) || !self.peers.is_reachable(node_id) {
             return None;

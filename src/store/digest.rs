@@ -16,7 +16,7 @@ use super::item::{Kind, is_mark};
 use super::layout::{Meta, shard_of, unpair};
 use super::shard::Locked;
 use crate::placement;
-use crate::record::{Body, Copy, Key, KeyBuf, Share, State};
+use crate::record::{Body, Key, KeyBuf, KeyState, Share, State};
 use crate::segment::table::SLOTS;
 
 /// Most counters with shares of unknown segments that a pass lists.
@@ -132,7 +132,7 @@ impl Store {
 
     /// Whether this host's copy says something else than `copy`, of the segment `owner`, although it claims to be the same
     /// state, which no join puts right.
-    pub fn contradicts(&self, copy: &Copy, owner: u64) -> bool {
+    pub fn contradicts(&self, copy: &KeyState, owner: u64) -> bool {
         let Some(mine) = self.state_up_to(copy.key.as_key(), u32::MAX) else { return false };
         let theirs = &copy.state;
         (mine.term, mine.stamp, mine.window) == (theirs.term, theirs.stamp, theirs.window)
@@ -141,7 +141,7 @@ impl Store {
 
     /// This host's state of a counter, if it has a later share than `copy`, its owner's, of anybody but the segments
     /// `told_by` (which tell theirs themselves): of a host that is gone, and that could tell this one only.
-    pub fn beyond(&self, copy: &Copy, told_by: &[u64]) -> Option<State> {
+    pub fn beyond(&self, copy: &KeyState, told_by: &[u64]) -> Option<State> {
         let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key())?) else { return None };
         let Body::Counter(shares) = &mine.body else { return None };
         let later = |share: &Share| {
@@ -155,7 +155,7 @@ impl Store {
 
     /// This host's state of a key, if it comes after `copy`, which its owner since `term` has shown: of an owner before it.
     /// What the owner itself has written since then comes after it, too.
-    pub fn outranks(&self, copy: &Copy, term: u64) -> Option<State> {
+    pub fn outranks(&self, copy: &KeyState, term: u64) -> Option<State> {
         let mine = self.state(copy.key.as_key())?;
         let is_news = mine.term < term && mine.comes_after(&copy.state);
         (is_news && !self.has_own_business(copy.key.as_key())).then_some(mine)

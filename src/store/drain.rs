@@ -10,7 +10,7 @@ use super::item::{Kind, is_mark};
 use super::layout::{ENTRY_CLASSES, Meta, shard_of, unpair};
 use super::shard::Locked;
 use super::{Drain, Drained, Inner, Store};
-use crate::record::{Copy, Key, KeyBuf};
+use crate::record::{Key, KeyBuf, KeyState};
 
 /// A pass over the hinted pages: the requests noted when it began are handed out when it has ended, because then every
 /// entry that they changed has been handed out.
@@ -271,7 +271,12 @@ impl Store {
     /// of about `max_bytes`, and the cursor of the next. An entry that is there all the time is seen (unless a stopped
     /// process holds its shard). Bounded work per
     /// call: a page may be empty and still have a next.
-    pub fn scan(&self, cursor: u64, max_bytes: usize, filter: &dyn Fn(Key<'_>) -> bool) -> (Vec<Copy>, Option<u64>) {
+    pub fn scan(
+        &self,
+        cursor: u64,
+        max_bytes: usize,
+        filter: &dyn Fn(Key<'_>) -> bool,
+    ) -> (Vec<KeyState>, Option<u64>) {
         self.scan_up_to(cursor, max_bytes, &|key| filter(key).then_some(u32::MAX))
     }
 
@@ -281,7 +286,7 @@ impl Store {
         cursor: u64,
         max_bytes: usize,
         whole_max: &dyn Fn(Key<'_>) -> Option<u32>,
-    ) -> (Vec<Copy>, Option<u64>) {
+    ) -> (Vec<KeyState>, Option<u64>) {
         const PAGES_PER_CALL: usize = 256;
         let area = &self.inner.area;
         let (mut copies, mut bytes, mut stuck) = (Vec::new(), 0, Stuck::default());
@@ -297,7 +302,7 @@ impl Store {
                 }
                 if let Some(state) = self.state_up_to(key.as_key(), whole_max) {
                     bytes += 128 + key.as_bytes().len() + size_of_body(&state.body);
-                    copies.push(Copy { key, state });
+                    copies.push(KeyState { key, state });
                 }
             }
         }

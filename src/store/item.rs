@@ -6,7 +6,7 @@ use super::layout::{Meta, Shape, entry_class, shard_of, tag_of, unpair};
 use super::shard::Locked;
 use super::{Fail, Inner, RequestId, TOMBSTONE_GRACE_MS};
 use crate::metrics::Lost;
-use crate::record::{Body, Copy, Diverged, Key, KeyBuf, Share, State, Window};
+use crate::record::{Body, Diverged, Key, KeyBuf, KeyState, Share, State, Window};
 
 /// The top bit of a sequence marks a share as ended: larger than any stamp, so it wins every join. The rest is when.
 pub(super) const ENDED: u64 = 1 << 63;
@@ -601,10 +601,10 @@ impl Locked<'_> {
     }
 
     /// An entry with its key, as it leaves the host.
-    pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<Copy> {
+    pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
         let state = self.state_of(reference, item, now_ms)?;
         let mut bytes = Vec::new();
         let namespace_len = self.area.read_key(reference, &mut bytes);
-        Some(Copy { key: KeyBuf::from_parts(bytes.into(), namespace_len)?, state })
+        Some(KeyState { key: KeyBuf::from_parts(bytes.into(), namespace_len)?, state })
     }
 }

@@ -16,7 +16,7 @@ use super::layout::{Meta, shard_of};
 use super::shard::Locked;
 use super::sweep::Room;
 use super::{Applied, Fail, Joined, Store};
-use crate::record::{Body, Copy, Diverged, Key, Share, State, Window};
+use crate::record::{Body, Diverged, Key, KeyState, Share, State, Window};
 
 /// Deadlines of one state that differ by less differ by the usual time on the way.
 const HELD_UP_MS: u64 = 100;
@@ -343,7 +343,7 @@ impl Locked<'_> {
     }
 
     /// Writes the owner's state over a diverged change, whatever their order.
-    pub fn overrule(&mut self, copy: &Copy, hash: u64, reference: u32, local: &Item) -> Result<(), Fail> {
+    pub fn overrule(&mut self, copy: &KeyState, hash: u64, reference: u32, local: &Item) -> Result<(), Fail> {
         let now_ms = self.inner.clock.now_ms();
         let (_, content) = shares_and_content(&copy.state);
         let item = self.item_of(&copy.state, now_ms, true);
@@ -381,7 +381,7 @@ impl Locked<'_> {
         }
     }
 
-    fn home(&mut self, copy: &Copy, hash: u64, term: u64) -> Result<Joined, Fail> {
+    fn home(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         let local = found.map(|reference| {
@@ -543,7 +543,7 @@ impl Store {
 
     /// Takes in a copy: shares join, the rest is replaced by a larger (term, stamp), or an equal one where this copy has
     /// diverged. `sender_owns` false (a pull from somebody who does not own the key) marks what is new as changed.
-    pub fn apply_copy(&self, copy: &Copy, sender_owns: bool) -> Applied {
+    pub fn apply_copy(&self, copy: &KeyState, sender_owns: bool) -> Applied {
         self.observe(&copy.state);
         let key = copy.key.as_key();
         let hash = self.inner.area.hash(key);
@@ -558,7 +558,7 @@ impl Store {
     }
 
     /// The owner, in `term`, takes in the shares that another host's state has.
-    pub fn join_home(&self, copy: &Copy, term: u64) -> Joined {
+    pub fn join_home(&self, copy: &KeyState, term: u64) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
         self.attempt(hash, |locked| locked.home(copy, hash, term)).unwrap_or(Joined::Full)
@@ -568,7 +568,7 @@ impl Store {
     /// and ends the wait for an acknowledgement, unless this host has counted on since. A share of a former window
     /// that the owner's state lacks is dropped as ended and counted as lost.
     pub fn acknowledge_share(&self, key: Key<'_>, sent: &Share, owner_state: &State) {
-        let copy = Copy { key: crate::record::KeyBuf::new(key), state: owner_state.clone() };
+        let copy = KeyState { key: crate::record::KeyBuf::new(key), state: owner_state.clone() };
         self.apply_copy(&copy, true);
         let told = match &owner_state.body {
             Body::Counter(shares) => shares.as_slice(),

@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
-use crate::record::{Copy, State, Window};
+use crate::record::{KeyState, State, Window};
 use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
@@ -154,7 +154,7 @@ pub enum Replayed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drain {
     /// Its state.
-    pub copy: Copy,
+    pub copy: KeyState,
     /// It has an own share that no owner has acknowledged.
     pub pending: bool,
 }

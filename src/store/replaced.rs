@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::item::{Item, Kind};
 use super::shard::Locked;
 use super::{Inner, Store};
-use crate::record::{Copy, Key, KeyBuf, State, Window};
+use crate::record::{Key, KeyBuf, KeyState, State, Window};
 
 /// How long after it was replaced, or asked for: an owner looks for the bytes of a stub for half a minute before it goes
 /// back to an older value.
@@ -98,7 +98,7 @@ impl Locked<'_> {
 impl Store {
     /// What the key had here before the stub that it has now, while that is kept. No more than the newest value that this
     /// host knows the bytes of.
-    pub fn replaced(&self, key: Key<'_>) -> Option<Copy> {
+    pub fn replaced(&self, key: Key<'_>) -> Option<KeyState> {
         let held = self.held(key).filter(|held| !held.whole)?;
         let mut kept = self.inner.replaced.lock();
         let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.window, held.len))?;
@@ -107,6 +107,6 @@ impl Store {
         if let Some(ttl_ms) = &mut state.ttl_ms {
             *ttl_ms = ttl_ms.checked_sub(older.wanted_ms - older.at_ms).filter(|left| *left > 0)?;
         }
-        Some(Copy { key: held.key, state })
+        Some(KeyState { key: held.key, state })
     }
 }

@@ -6,7 +6,7 @@ use super::item::{Content, Item, Kind};
 use super::layout::Meta;
 use super::shard::Locked;
 use super::{Fail, Replayed, Standing, Store};
-use crate::record::{Body, Copy, Diverged, Share, State};
+use crate::record::{Body, Diverged, KeyState, Share, State};
 
 impl Locked<'_> {
     /// Whether the owner's entry is not (any more) what the change was made over.
@@ -107,7 +107,7 @@ impl Locked<'_> {
     }
 
     /// Takes the owner's answer to the change `sent`.
-    fn settle_replay(&mut self, copy: &Copy, hash: u64, sent: Diverged, applied: bool) -> Result<(), Fail> {
+    fn settle_replay(&mut self, copy: &KeyState, hash: u64, sent: Diverged, applied: bool) -> Result<(), Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.claim(reference);
@@ -122,14 +122,15 @@ impl Locked<'_> {
             self.save(key, hash, Some(reference), &item, Content::Keep, None)?;
             return Ok(());
         }
-        let kept = self.rescue(key, reference, &item, state, true).map(|state| Copy { key: copy.key.clone(), state });
+        let kept =
+            self.rescue(key, reference, &item, state, true).map(|state| KeyState { key: copy.key.clone(), state });
         self.overrule(kept.as_ref().unwrap_or(copy), hash, reference, &item)
     }
 }
 
 impl Store {
     /// The owner, in `term`, takes a change that was made without it, if the key was not written since.
-    pub fn replay(&self, copy: &Copy, term: u64) -> Replayed {
+    pub fn replay(&self, copy: &KeyState, term: u64) -> Replayed {
         self.observe(&copy.state);
         let change = self.change(copy.key.as_key(), Standing::Owner { term });
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
@@ -138,7 +139,7 @@ impl Store {
 
     /// The owner has answered the change `sent` with its state: takes that in, unless the key was changed again since and
     /// the owner had `applied` it; then the later change is one over that state.
-    pub fn settle_replay(&self, answer: &Copy, sent: Diverged, applied: bool) {
+    pub fn settle_replay(&self, answer: &KeyState, sent: Diverged, applied: bool) {
         self.observe(&answer.state);
         let hash = self.change(answer.key.as_key(), Standing::Degraded).hash;
         // When it fails the change stays, and is replayed and answered once more.

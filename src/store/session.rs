@@ -176,7 +176,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{Copy, KeyBuf};
+    use crate::record::{KeyBuf, KeyState};
     use crate::segment::Segment;
     use crate::store::StoreOptions;
 
@@ -188,8 +188,8 @@ mod tests {
         Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
     }
 
-    fn copy(store: &Store) -> Copy {
-        Copy { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap() }
+    fn copy(store: &Store) -> KeyState {
+        KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap() }
     }
 
     fn write(store: &Store, standing: Standing, values: &[&str]) {

@@ -7,7 +7,7 @@ use super::item::{Content, Kind};
 use super::layout::{Meta, shard_of, unpair};
 use super::shard::Locked;
 use super::{Fail, Standing, Store};
-use crate::record::{Body, Copy, Key, KeyBuf, Window};
+use crate::record::{Body, Key, KeyBuf, KeyState, Window};
 
 /// Pages that one call of [`Store::values`] looks at.
 const PAGES_PER_CALL: usize = 256;
@@ -67,7 +67,7 @@ impl Store {
 
     /// An owner gives up a value whose bytes nobody has, unless it has changed: goes on from an older copy of it, until the
     /// earlier of their deadlines, or deletes it if there is none. Whether it did.
-    pub fn give_up(&self, held: &Held, older: Option<&Copy>, term: u64) -> bool {
+    pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: u64) -> bool {
         let key = held.key.as_key();
         let change = self.change(key, Standing::Owner { term });
         let done = self.attempt(change.hash, |locked| {

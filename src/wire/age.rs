@@ -1,13 +1,13 @@
 //! What was on its way for long has less time to live.
 
 use super::message::{Homecoming, Request, Response};
-use crate::record::{Copy, State};
+use crate::record::{KeyState, State};
 
 fn shorten(state: &mut State, ms: u64) {
     state.ttl_ms = state.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(ms));
 }
 
-fn shorten_all(copies: &mut [Copy], ms: u64) {
+fn shorten_all(copies: &mut [KeyState], ms: u64) {
     copies.iter_mut().for_each(|copy| shorten(&mut copy.state, ms));
 }
 

@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::WireError;
 use super::frame::Frame;
 use crate::error::Refusal;
-use crate::record::{Body, Copy, Diverged, KeyBuf, Share, State, Window};
+use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, State, Window};
 
 /// Room is made for this many items at first, however many a count promises.
 const CAPACITY_FIRST: usize = 1_024;
@@ -150,8 +150,8 @@ impl Reader {
         })
     }
 
-    pub(super) fn copy(&mut self) -> Result<Copy, WireError> {
-        Ok(Copy { key: self.key()?, state: self.state()? })
+    pub(super) fn copy(&mut self) -> Result<KeyState, WireError> {
+        Ok(KeyState { key: self.key()?, state: self.state()? })
     }
 
     /// How many bytes are left.
@@ -249,7 +249,7 @@ pub(super) fn put_state(out: &mut BytesMut, state: &State) {
     }
 }
 
-pub(super) fn put_copy(out: &mut BytesMut, copy: &Copy) {
+pub(super) fn put_copy(out: &mut BytesMut, copy: &KeyState) {
     put_key(out, &copy.key);
     put_state(out, &copy.state);
 }

@@ -17,7 +17,7 @@ use super::message::{
 use crate::error::Cause;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
-use crate::record::{Copy, KeyBuf, Limited, RequestId, WriteId};
+use crate::record::{KeyBuf, KeyState, Limited, RequestId, WriteId};
 use crate::store::{Op, Outcome};
 
 /// Most copies in a [`Request::Share`] or [`Request::Replay`] and most answers in its response, whose smallest takes one byte on the wire
@@ -444,7 +444,7 @@ fn ids(r: &mut Reader) -> Result<Vec<u64>, WireError> {
     r.list(8, Reader::u64)
 }
 
-fn shares(r: &mut Reader) -> Result<Vec<Copy>, WireError> {
+fn shares(r: &mut Reader) -> Result<Vec<KeyState>, WireError> {
     let copies = r.list(COPY_LEN_MIN, Reader::copy)?;
     if copies.len() > SHARES_MAX {
         return Err(r.invalid("number of shares"));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::CallResult;
-use crate::record::{Copy, KeyBuf, RequestId, State, WriteId};
+use crate::record::{KeyBuf, KeyState, RequestId, State, WriteId};
 use crate::store::{Op, Outcome};
 
 /// One operation on one key, ordered by the key's owner.
@@ -74,7 +74,7 @@ pub struct Batch {
     /// missed something, and pulls.
     pub after: u64,
     /// The latest state of each changed key.
-    pub copies: Vec<Copy>,
+    pub copies: Vec<KeyState>,
     /// Request ids whose effect is in `copies` or in an earlier batch.
     pub applied: Vec<AppliedIds>,
 }
@@ -162,10 +162,10 @@ pub enum Request {
         term: u64,
     },
     /// Shares of the sender's host, each with the state its key has there.
-    Share(Vec<Copy>),
+    Share(Vec<KeyState>),
     /// Changes that the sender's host made without an owner: the receiver, which should own the keys, applies those whose
     /// base it still has. Answered as Share.
-    Replay(Vec<Copy>),
+    Replay(Vec<KeyState>),
     /// What became of these requests? Asking voids those not yet applied.
     Resolve {
         /// Their stream.
@@ -190,7 +190,7 @@ pub enum Request {
         slots: Vec<(u16, u64)>,
     },
     /// Copies of keys that the receiver owns and has never heard of, or of sessions.
-    Offer(Vec<Copy>),
+    Offer(Vec<KeyState>),
     /// The sender has applied a conditional call. An earlier release of protocol 1 answers this and all that follow with an
     /// error.
     Receipt(Receipt),
@@ -238,7 +238,7 @@ pub enum Response {
     /// To Sync and Fetch.
     Page {
         /// The copies.
-        copies: Vec<Copy>,
+        copies: Vec<KeyState>,
         /// Cursor of the next page, or how many of the keys were looked at; `None`: this was the last, or all were.
         next: Option<u64>,
     },

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use ephpm_kv::clock::Clock;
 use ephpm_kv::error::Refusal;
 use ephpm_kv::ratelimit::{Hit, Policy, Rule};
-use ephpm_kv::record::{Body, Copy, Key, KeyBuf, LIMIT_MARK, Share, State, Window};
+use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, LIMIT_MARK, Share, State, Window};
 use ephpm_kv::segment::damage::guard;
 use ephpm_kv::segment::{MEMORY_MIN, Segment};
 use ephpm_kv::store::{Drained, Op, RequestId, Standing, Store, StoreOptions, Value};
@@ -127,7 +127,7 @@ fn work(store: &Store, round: u64) -> Seen {
                 diverged: None,
                 body: Body::Counter((3..9).map(share).collect()),
             };
-            store.apply_copy(&Copy { key: KeyBuf::new(key(b"shared")), state }, true);
+            store.apply_copy(&KeyState { key: KeyBuf::new(key(b"shared")), state }, true);
         },
         &|| {
             store.drain(1_000, &mut Drained::default());

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::placement;
-use ephpm_kv::record::{Body, Copy, Key, KeyBuf};
+use ephpm_kv::record::{Body, Key, KeyBuf, KeyState};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::Owner;
 use ephpm_kv::store::{Applied, Drained, Standing, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl};
@@ -34,20 +34,20 @@ fn sweep(store: &Store) {
     store.verify().unwrap();
 }
 
-fn sent(store: &Store) -> Vec<Copy> {
+fn sent(store: &Store) -> Vec<KeyState> {
     let mut out = Drained::default();
     while store.drain(100, &mut out) > 0 {}
     out.copies.into_iter().map(|drained| drained.copy).collect()
 }
 
-fn copy(store: &Store) -> Copy {
-    Copy { key: KeyBuf::new(KEY), state: store.state(KEY).expect("a state") }
+fn copy(store: &Store) -> KeyState {
+    KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).expect("a state") }
 }
 
 type Op = fn(&Store);
 
 /// Begins a key, has a copy made, ends it early and lets it expire.
-fn expired(begin: Op, end: Op, swept: bool) -> (Store, Arc<AtomicU64>, Copy, Vec<Copy>) {
+fn expired(begin: Op, end: Op, swept: bool) -> (Store, Arc<AtomicU64>, KeyState, Vec<KeyState>) {
     let (store, hand) = owner();
     begin(&store);
     let old = copy(&store);

@@ -3,13 +3,13 @@
 
 use std::sync::atomic::Ordering;
 
-use ephpm_kv::record::Copy;
+use ephpm_kv::record::KeyState;
 use ephpm_kv::store::{FOLD_KEPT_S, Joined, Standing};
 
 use crate::one_key::{Dice, Host, KEY};
 
 impl Host {
-    fn take(&self, copy: &Copy) {
+    fn take(&self, copy: &KeyState) {
         self.store.apply_copy(copy, true);
     }
 
@@ -20,9 +20,9 @@ impl Host {
         match to.store.join_home(&copy, term << 32) {
             Joined::Merged(state) => match sent {
                 Some(sent) => self.store.acknowledge_share(KEY, &sent, &state),
-                None => self.take(&Copy { key: copy.key, state }),
+                None => self.take(&KeyState { key: copy.key, state }),
             },
-            Joined::Ended(Some(state)) => self.take(&Copy { key: copy.key, state }),
+            Joined::Ended(Some(state)) => self.take(&KeyState { key: copy.key, state }),
             Joined::Ended(None) | Joined::Early | Joined::Full => {}
         }
     }
@@ -174,7 +174,7 @@ fn history(seed: u64) -> Result<(), String> {
             }
         } else if chance < 0.58 {
             if !late.is_empty() {
-                let copy: &Copy = &late[dice.below(late.len())];
+                let copy: &KeyState = &late[dice.below(late.len())];
                 match view[i] == i {
                     true => _ = hosts[i].store.join_home(copy, terms[i] << 32),
                     false => _ = hosts[i].store.apply_copy(copy, dice.chance() < 0.5),

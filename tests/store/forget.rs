@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::metrics::Lost;
-use ephpm_kv::record::{Body, Copy, Key, KeyBuf, Share, Window};
+use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, Share, Window};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{Joined, Standing, Store, StoreOptions, Value};
 
@@ -28,12 +28,12 @@ fn value(store: &Store, name: &[u8]) -> Option<i64> {
 
 fn send(from: &Store, to: &Store, name: &[u8]) {
     let state = from.state(key(name)).unwrap();
-    to.apply_copy(&Copy { key: KeyBuf::new(key(name)), state }, true);
+    to.apply_copy(&KeyState { key: KeyBuf::new(key(name)), state }, true);
 }
 
 fn go_home(from: &Store, to: &Store, name: &[u8]) -> Joined {
     let state = from.state(key(name)).unwrap();
-    to.join_home(&Copy { key: KeyBuf::new(key(name)), state }, 2 << 32)
+    to.join_home(&KeyState { key: KeyBuf::new(key(name)), state }, 2 << 32)
 }
 
 fn forget(store: &Store) {
@@ -128,13 +128,13 @@ fn what_an_owner_counts_apart_is_not_home() {
 fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
     let ((owner, _), (copy, _)) = (host(), host());
     owner.incr(key(b"k"), 10, None, OWNER).unwrap();
-    let early = Copy { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     send(&owner, &copy, b"k");
     assert!(!copy.contradicts(&early, owner.segment().origin()));
     owner.incr(key(b"k"), 1, None, OWNER).unwrap();
     send(&owner, &copy, b"k");
     assert!(!copy.contradicts(&early, owner.segment().origin()), "newer");
-    let mut wrong = Copy { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let mut wrong = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     assert!(!copy.contradicts(&wrong, owner.segment().origin()));
     if let Body::Counter(shares) = &mut wrong.state.body {
         shares[0].amount += 1;
@@ -157,13 +157,13 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
 fn a_late_share_of_a_window_that_its_owner_has_ended_is_wrong() {
     let ((owner, hand), (other, _), (copy, _)) = (host(), host(), host());
     owner.incr(key(b"k"), 10, Some(500), OWNER).unwrap();
-    let early = Copy { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     hand.fetch_add(500, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     other.incr(key(b"k"), 1, None, Standing::Degraded).unwrap();
     assert!(matches!(go_home(&other, &owner, b"k"), Joined::Merged(_)));
     send(&owner, &copy, b"k");
-    let now = Copy { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     assert!(!copy.contradicts(&now, owner.segment().origin()));
     copy.apply_copy(&early, true);
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(1), Some(11)));
@@ -174,7 +174,7 @@ fn a_late_share_of_a_window_that_its_owner_has_ended_is_wrong() {
         (shares[0].sequence, shares[0].amount) = (shares[0].sequence - 1, 7);
     }
     assert!(matches!(owner.join_home(&older, 1 << 32), Joined::Merged(_)));
-    let now = Copy { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(8), Some(11)));
     assert!(copy.contradicts(&now, owner.segment().origin()));
 }
@@ -190,10 +190,10 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     assert!(owner.settle_own(key(b"k"), 2 << 32, true));
     send(&owner, &copy, b"k");
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(10), Some(11)));
-    let shown = |store: &Store| Copy { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
+    let shown = |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
     let more = copy.beyond(&shown(&owner), &origins).expect("one that the owner lacks");
     assert_eq!(copy.beyond(&shown(&owner), &[gone.segment().origin()]), None, "that one tells itself");
-    owner.join_home(&Copy { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
+    owner.join_home(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
     owner.incr(key(b"k"), 1, None, OWNER).unwrap();
     assert_eq!(value(&owner, b"k"), Some(12));
     assert_eq!(copy.beyond(&shown(&owner), &origins), None);
@@ -204,7 +204,7 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
 #[test]
 fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
     let ((gone, hand), (owner, _), (copy, _)) = (host(), host(), host());
-    let shown = |store: &Store| Copy { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
+    let shown = |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
     gone.set(key(b"k"), b"10", None, OWNER).unwrap();
     send(&gone, &owner, b"k");
     send(&gone, &copy, b"k");
@@ -214,7 +214,7 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
     send(&gone, &copy, b"k");
     assert_eq!(copy.outranks(&shown(&owner), 1 << 32), None, "the owner has told that itself");
     let state = copy.outranks(&shown(&owner), 2 << 32).expect("the delete");
-    owner.apply_copy(&Copy { key: KeyBuf::new(key(b"k")), state }, false);
+    owner.apply_copy(&KeyState { key: KeyBuf::new(key(b"k")), state }, false);
     assert_eq!((value(&owner, b"k"), copy.outranks(&shown(&owner), 2 << 32)), (None, None));
     // What is this host's own finds its way by itself.
     send(&gone, &owner, b"k");
@@ -226,7 +226,7 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
 fn a_share_that_comes_home_after_the_window_that_ended_it_does_not_begin_anew() {
     let ((owner, hand), (apart, _)) = (host(), host());
     apart.incr(key(b"k"), 5, Some(60_000), Standing::Degraded).unwrap();
-    let late = Copy { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };
+    let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };
     assert!(matches!(go_home(&apart, &owner, b"k"), Joined::Merged(_)));
     owner.set(key(b"k"), b"1", Some(300), Standing::Owner { term: 2 << 32 }).unwrap();
     hand.fetch_add(300, Ordering::Relaxed);

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::metrics::Lost;
-use ephpm_kv::record::{Body, Copy, Key, KeyBuf, Share, State};
+use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{Store, StoreOptions, Value, counter_value};
 
@@ -35,12 +35,12 @@ impl Host {
         self.store.read(KEY, int).unwrap()
     }
 
-    pub fn copy(&self) -> Option<Copy> {
+    pub fn copy(&self) -> Option<KeyState> {
         let state = self.store.state(KEY)?;
         if let Some(value) = counter_value(&state) {
             assert_eq!(self.value(), Some(value), "a state says what the store reads: {state:?}");
         }
-        Some(Copy { key: KeyBuf::new(KEY), state })
+        Some(KeyState { key: KeyBuf::new(KEY), state })
     }
 
     pub fn shares(&self) -> Vec<Share> {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use ephpm_kv::record::{Body, Copy, KeyBuf, Share, State, Window};
+use ephpm_kv::record::{Body, KeyBuf, KeyState, Share, State, Window};
 use ephpm_kv::store::{Applied, Joined, Replayed, Standing, Ttl, Value};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -28,7 +28,7 @@ fn go_home(from: &Host, to: &Host, term: u64) -> Joined {
     match &joined {
         Joined::Merged(state) => from.store.acknowledge_share(KEY, &from.own(&copy.state), state),
         Joined::Ended(Some(state)) => {
-            from.store.apply_copy(&Copy { key: KeyBuf::new(KEY), state: state.clone() }, true);
+            from.store.apply_copy(&KeyState { key: KeyBuf::new(KEY), state: state.clone() }, true);
         }
         Joined::Ended(None) | Joined::Early | Joined::Full => {}
     }
@@ -318,7 +318,7 @@ fn replay(from: &Host, to: &Host, term: u64) -> Replayed {
     let copy = from.copy().unwrap();
     let replayed = to.store.replay(&copy, term << 32);
     if let Replayed::Applied(state) | Replayed::Yielded(Some(state)) = &replayed {
-        let answer = Copy { key: KeyBuf::new(KEY), state: state.clone() };
+        let answer = KeyState { key: KeyBuf::new(KEY), state: state.clone() };
         let applied = matches!(replayed, Replayed::Applied(_));
         from.store.settle_replay(&answer, copy.state.diverged.unwrap(), applied);
         match from.own_share(&copy.state) {
@@ -415,7 +415,7 @@ fn a_change_made_while_an_earlier_one_is_replayed_is_one_over_that() {
     let sent = b.copy().unwrap();
     b.store.set(KEY, b"second", None, Standing::Degraded).unwrap();
     let Replayed::Applied(state) = a.store.replay(&sent, 1 << 32) else { panic!() };
-    let answer = Copy { key: KeyBuf::new(KEY), state };
+    let answer = KeyState { key: KeyBuf::new(KEY), state };
     b.store.settle_replay(&answer, sent.state.diverged.unwrap(), true);
     b.store.apply_copy(&answer, true);
     assert_eq!(b.text().as_deref(), Some("second"));
@@ -535,7 +535,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
                     }
                 }
                 Joined::Ended(Some(state)) => {
-                    from.store.apply_copy(&Copy { key: copy.key, state }, true);
+                    from.store.apply_copy(&KeyState { key: copy.key, state }, true);
                 }
                 Joined::Ended(None) | Joined::Early | Joined::Full => {}
             }

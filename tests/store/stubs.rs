@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::placement;
-use ephpm_kv::record::{Body, Copy, Key, KeyBuf, Share, State, Window};
+use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, Share, State, Window};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::Owner;
 use ephpm_kv::store::{Applied, Drained, Held, Standing, Store, StoreOptions, Ttl, Value};
@@ -45,19 +45,19 @@ impl Host {
     }
 
     /// The key's copy, with the bytes of values up to `whole_max`.
-    fn copy(&self, whole_max: u32) -> Copy {
-        Copy { key: KeyBuf::new(KEY), state: self.store.state_up_to(KEY, whole_max).unwrap() }
+    fn copy(&self, whole_max: u32) -> KeyState {
+        KeyState { key: KeyBuf::new(KEY), state: self.store.state_up_to(KEY, whole_max).unwrap() }
     }
 
-    fn whole(&self) -> Copy {
+    fn whole(&self) -> KeyState {
         self.copy(u32::MAX)
     }
 
-    fn stub(&self) -> Copy {
+    fn stub(&self) -> KeyState {
         self.copy(0)
     }
 
-    fn take(&self, copy: &Copy) -> Applied {
+    fn take(&self, copy: &KeyState) -> Applied {
         self.store.apply_copy(copy, true)
     }
 
@@ -238,10 +238,10 @@ fn what_stubs_have_replaced_is_kept_for_a_while_and_within_bounds() {
     let number = |number: usize| format!("{number}");
     for name in (0..1_100).map(number) {
         a.store.set(key(&name), b"short", None, OWNER).unwrap();
-        b.take(&Copy { key: KeyBuf::new(key(&name)), state: a.store.state(key(&name)).unwrap() });
+        b.take(&KeyState { key: KeyBuf::new(key(&name)), state: a.store.state(key(&name)).unwrap() });
         a.store.set(key(&name), &[b'l'; 600], None, OWNER).unwrap();
         b.hand.fetch_add(1, Ordering::Relaxed);
-        b.take(&Copy { key: KeyBuf::new(key(&name)), state: a.store.state_up_to(key(&name), 0).unwrap() });
+        b.take(&KeyState { key: KeyBuf::new(key(&name)), state: a.store.state_up_to(key(&name), 0).unwrap() });
     }
     let kept = |name: usize| b.store.replaced(key(&number(name))).is_some();
     // The first 76 had to go. The next is asked for now, so it stays longer than those that nobody wants.
@@ -324,7 +324,7 @@ fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_stubs() 
         } else {
             peer.store.set(key(name), &[b'o'; 2_000], None, OWNER).unwrap();
             let state = peer.store.state(key(name)).unwrap();
-            host.store.apply_copy(&Copy { key: KeyBuf::new(key(name)), state }, true);
+            host.store.apply_copy(&KeyState { key: KeyBuf::new(key(name)), state }, true);
             peer.store.set(key(name), b"", None, OWNER).unwrap();
         }
     }
@@ -394,7 +394,7 @@ fn a_copy_dropped_for_room_says_so() {
     let mut stored = 0_u64;
     while table.copies_dropped() == 0 {
         let name = name(stored as usize);
-        let copy = Copy { key: KeyBuf::new(key(&name)), state: state(stored) };
+        let copy = KeyState { key: KeyBuf::new(key(&name)), state: state(stored) };
         assert_eq!(host.store.apply_copy(&copy, true), Applied::Stored, "number {stored}");
         assert!(stored < 100_000);
         stored += 1;
@@ -414,7 +414,7 @@ fn the_bytes_of_a_copy_make_nothing_else_go() {
     for number in 0..3_000 {
         let name = name(number);
         peer.store.set(key(&name), &[b'o'; 2_000], None, OWNER).unwrap();
-        let copy = Copy { key: KeyBuf::new(key(&name)), state: peer.store.state(key(&name)).unwrap() };
+        let copy = KeyState { key: KeyBuf::new(key(&name)), state: peer.store.state(key(&name)).unwrap() };
         peer.store.del(key(&name), OWNER).unwrap();
         if host.store.apply_copy(&copy, true) == Applied::Full {
             refused = Some(number);
@@ -461,7 +461,7 @@ proptest! {
     #[test]
     fn no_order_of_deliveries_leaves_stale_bytes(steps in steps()) {
         let (owner, receiver) = (Host::new(), Host::new());
-        let mut history: Vec<Copy> = Vec::new();
+        let mut history: Vec<KeyState> = Vec::new();
         let mut written: HashMap<Window, Vec<u8>> = HashMap::new();
         let mut serial = 0_u8;
         for step in steps {
@@ -497,7 +497,7 @@ proptest! {
                 }
             }
             if let Some(state) = owner.store.state(KEY) {
-                history.push(Copy { key: KeyBuf::new(KEY), state });
+                history.push(KeyState { key: KeyBuf::new(KEY), state });
             }
             receiver.store.verify().unwrap();
             if let (Read::Bytes(bytes), Some(state)) = (receiver.read(KEY), receiver.store.state(KEY)) {
@@ -505,7 +505,7 @@ proptest! {
             }
         }
         let Some(state) = owner.store.state(KEY) else { return Ok(()) };
-        receiver.take(&Copy { key: KeyBuf::new(KEY), state: owner.store.state_up_to(KEY, 512).unwrap() });
+        receiver.take(&KeyState { key: KeyBuf::new(KEY), state: owner.store.state_up_to(KEY, 512).unwrap() });
         let expected = match owner.read(KEY) {
             Read::Bytes(bytes) if bytes.len() > 512 => vec![Read::Elsewhere(bytes.len() as u32), Read::Bytes(bytes)],
             other => vec![other],
@@ -525,7 +525,7 @@ fn a_late_share_does_a_stub_no_harm() {
     let window = Window { stamp: 5, origin: 77 };
     let share = Share { origin: 77, window, sequence: 9, amount: 3 };
     let late = State { term: 0, stamp: 0, window, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
-    assert_eq!(b.take(&Copy { key: KeyBuf::new(KEY), state: late }), Applied::Stale);
+    assert_eq!(b.take(&KeyState { key: KeyBuf::new(KEY), state: late }), Applied::Stale);
     assert_eq!(b.read(KEY), Read::Elsewhere(5_000));
 }
 

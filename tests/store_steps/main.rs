@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ephpm_kv::clock::Clock;
 use ephpm_kv::error::Cause;
 use ephpm_kv::error::NoReply::NotApplied;
-use ephpm_kv::record::{Body, Copy, Diverged, Key, KeyBuf, Share, State, Window};
+use ephpm_kv::record::{Body, Diverged, Key, KeyBuf, KeyState, Share, State, Window};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::{Owner, SLOTS};
 use ephpm_kv::store::{Op, RequestId, Standing, Store, StoreOptions, Value};
@@ -100,19 +100,19 @@ fn own_everything(world: &World) {
     (0..SLOTS as u16).for_each(|slot| table.set_owner(slot, Owner::Member(0), 1 << 32));
 }
 
-fn foreign(world: &World, amount: i64) -> Copy {
+fn foreign(world: &World, amount: i64) -> KeyState {
     let window = world.store.state(KEY).map_or(Window { stamp: 7, origin: 77 }, |state| state.window);
     let share = Share { origin: 77, window, sequence: world.round, amount };
     let state = State { term: 0, stamp: 0, window, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
-    Copy { key: KeyBuf::new(KEY), state }
+    KeyState { key: KeyBuf::new(KEY), state }
 }
 
 /// A set to 9 that another host made over what is here, without an owner.
-fn made_elsewhere(world: &World) -> Copy {
+fn made_elsewhere(world: &World) -> KeyState {
     let base = world.store.state(KEY).unwrap();
     let window = Window { stamp: base.stamp + 1, origin: 77 };
     let diverged = Some(Diverged { at: base.stamp + 1, amount: 9, sets: true });
-    Copy { key: KeyBuf::new(KEY), state: State { window, diverged, body: Body::Counter(Vec::new()), ..base } }
+    KeyState { key: KeyBuf::new(KEY), state: State { window, diverged, body: Body::Counter(Vec::new()), ..base } }
 }
 
 /// Lets the key expire, and has the next sweep begin with it.

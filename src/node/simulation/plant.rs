@@ -11,7 +11,7 @@ use crate::dataplane::{Answer, Handler, Peer};
 use crate::node::parts::Node;
 use crate::node::serve::PeerHandler;
 use crate::placement;
-use crate::record::{Body, Copy, KeyBuf};
+use crate::record::{Body, KeyBuf, KeyState};
 use crate::store::{Op, Outcome, Standing};
 use crate::wire::message::{Batch, Homecoming, Reply, Request, Response};
 
@@ -43,7 +43,7 @@ pub struct Planted {
     plant: Plant,
     log: Arc<Mutex<OwnerLog>>,
     /// What a plant keeps: a former copy of each key.
-    former: Mutex<BTreeMap<KeyBuf, Copy>>,
+    former: Mutex<BTreeMap<KeyBuf, KeyState>>,
 }
 
 impl Planted {
@@ -114,7 +114,7 @@ impl Planted {
         }
     }
 
-    fn repeat(&self, copy: &Copy) {
+    fn repeat(&self, copy: &KeyState) {
         let node = self.node();
         let table = node.segment.table();
         let (owner, term) = table.ownership(placement::slot(copy.key.as_key().name));

@@ -7,7 +7,7 @@ use super::super::frame::{HEADER_LEN, decode_frame};
 use super::*;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{Cause, Refusal};
-use crate::record::{Body, Copy, Diverged, Share, State, Window};
+use crate::record::{Body, Diverged, KeyState, Share, State, Window};
 
 const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
 /// Besides these.
@@ -47,8 +47,8 @@ fn arb_state() -> impl Strategy<Value = State> {
         .prop_map(|(term, stamp, window, ttl_ms, diverged, body)| State { term, stamp, window, ttl_ms, diverged, body })
 }
 
-fn arb_copies() -> impl Strategy<Value = Vec<Copy>> {
-    vec((arb_key(), arb_state()).prop_map(|(key, state)| Copy { key, state }), 0..4)
+fn arb_copies() -> impl Strategy<Value = Vec<KeyState>> {
+    vec((arb_key(), arb_state()).prop_map(|(key, state)| KeyState { key, state }), 0..4)
 }
 
 fn arb_limit() -> impl Strategy<Value = (Rule, Hit)> {
@@ -364,9 +364,9 @@ fn byte_counts_are_pinned() {
     let everything = vec![SlotRange { first: 0, count: 16_384 }];
     assert_eq!(request_len(Request::Claim { slots: everything, synced_to: 1 }), 8 + 4 + 4);
     let state = |body| State { term: 0, stamp: 0, window: Window::default(), ttl_ms: None, diverged: None, body };
-    let copy = Copy { key: key(b"k"), state: state(Body::Bytes(Bytes::new())) };
+    let copy = KeyState { key: key(b"k"), state: state(Body::Bytes(Bytes::new())) };
     assert_eq!(request_len(Request::Share(vec![copy.clone()])), 4 + COPY_LEN_MIN);
-    let stub = Copy { key: key(b"k"), state: state(Body::Elsewhere { len: 1 << 20 }) };
+    let stub = KeyState { key: key(b"k"), state: state(Body::Elsewhere { len: 1 << 20 }) };
     assert_eq!(request_len(Request::Share(vec![stub])), 4 + COPY_LEN_MIN);
     let sync = Request::Sync { cursor: 0, slots: Vec::new(), owned: true, wants: Some(Wants::All) };
     assert_eq!(request_len(sync), 8 + 4 + 1 + 1);
