@@ -1,4 +1,4 @@
-//! The vocabulary that store, wire and routing share: keys, windows, shares and copies.
+//! The vocabulary that store, wire and routing share: keys, incarnations, shares and copies.
 //!
 //! These are plain values. Nothing here reads a clock, allocates shared memory or does I/O.
 
@@ -84,7 +84,7 @@ impl KeyBuf {
 
 /// One life of a key, from creation to delete or deadline: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Window {
+pub struct Incarnation {
     /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). Of a session: its version, see
     /// `store::session`.
     pub stamp: u64,
@@ -92,15 +92,15 @@ pub struct Window {
     pub origin: u64,
 }
 
-/// One origin's cumulative part of a window's count. A delivery joins: per (origin, window) the larger sequence wins.
+/// One origin's cumulative part of an incarnation's count. A delivery joins: per (origin, incarnation) the larger sequence wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     /// The segment that counted, not 0.
     pub origin: u64,
-    /// The window it was counted in, which after a fault may differ from the owner's.
-    pub window: Window,
+    /// The incarnation it was counted in, which after a fault may differ from the owner's.
+    pub incarnation: Incarnation,
     /// Hybrid logical clock when the amount was read; names exactly that amount.
-    /// With the top bit set the share is a mark of the owner's (amount 0): windows of `window.origin` up to `window`
+    /// With the top bit set the share is a mark of the owner's (amount 0): incarnations of `window.origin` up to `incarnation`
     /// have ended.
     pub sequence: u64,
     /// The cumulative amount.
@@ -145,9 +145,9 @@ pub struct State {
     /// Stamp of the last change of bytes, deadline or liveness. Apart from shares, a copy is replaced only by a
     /// larger (term, stamp).
     pub stamp: u64,
-    /// The life of the key this state belongs to. Bytes of one window are the same bytes: every change of them begins a new
+    /// The life of the key this state belongs to. Bytes of one incarnation are the same bytes: every change of them begins a new
     /// one.
-    pub window: Window,
+    pub incarnation: Incarnation,
     /// Remaining time to live in milliseconds; `None`: no deadline.
     pub ttl_ms: Option<u64>,
     /// Set when this is a change that nobody has made who speaks for the cluster.
@@ -164,13 +164,13 @@ impl State {
 
     /// The write or delete that this comes from.
     pub fn write_id(&self) -> WriteId {
-        WriteId { window: self.window, deleted_at: if self.is_tombstone() { self.stamp } else { 0 } }
+        WriteId { incarnation: self.incarnation, deleted_at: if self.is_tombstone() { self.stamp } else { 0 } }
     }
 
     /// Whether this has bytes that an owner has written. A diverged state has them after an undo or a new expiry: then its
-    /// window is no younger than its base.
+    /// incarnation is no younger than its base.
     pub fn has_owners_bytes(&self) -> bool {
-        matches!(self.body, Body::Bytes(_)) && (self.diverged.is_none() || self.window.stamp <= self.stamp)
+        matches!(self.body, Body::Bytes(_)) && (self.diverged.is_none() || self.incarnation.stamp <= self.stamp)
     }
 
     /// Whether this is a delete.
@@ -194,7 +194,7 @@ impl State {
 
     /// Whether both are the same bytes, here or elsewhere.
     pub fn has_same_bytes(&self, other: &Self) -> bool {
-        self.window == other.window && self.byte_len().is_some_and(|len| other.byte_len() == Some(len))
+        self.incarnation == other.incarnation && self.byte_len().is_some_and(|len| other.byte_len() == Some(len))
     }
 }
 
@@ -242,8 +242,8 @@ pub struct RequestId {
 /// Names the write or delete that a state comes from. A takeover or a new expiry keeps it. The default: no such key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId {
-    /// The window of the state.
-    pub window: Window,
+    /// The incarnation of the state.
+    pub incarnation: Incarnation,
     /// The stamp of a tombstone; 0 for a value.
     pub deleted_at: u64,
 }

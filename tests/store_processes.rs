@@ -136,12 +136,12 @@ fn processes_count_exactly_while_other_keys_come_and_go() {
 }
 
 #[test]
-fn every_short_window_is_one_chain_with_one_creator() {
+fn every_short_incarnation_is_one_chain_with_one_creator() {
     for ttl in [1, 5] {
         let store = open(8 << 20, true);
         // Enough for an optimised build; pages that are not reached cost nothing.
         const LOG: usize = 4_000_000;
-        // Per process: (window stamp, value) of each of its increments.
+        // Per process: (incarnation stamp, value) of each of its increments.
         let logs = shared::<[AtomicU64; 2]>(3 * LOG);
         let lens = shared::<AtomicU64>(3);
         let children: Vec<Child> = (0..3)
@@ -156,7 +156,7 @@ fn every_short_window_is_one_chain_with_one_creator() {
                             return 1;
                         }
                         let cell = &logs.0[child * LOG + len];
-                        cell[0].store(counted.window.stamp, Ordering::Relaxed);
+                        cell[0].store(counted.incarnation.stamp, Ordering::Relaxed);
                         cell[1].store(counted.value as u64, Ordering::Relaxed);
                         len += 1;
                     }
@@ -166,16 +166,16 @@ fn every_short_window_is_one_chain_with_one_creator() {
             })
             .collect();
         assert!(children.into_iter().all(|child| child.wait() == 0));
-        let mut windows: HashMap<u64, Vec<u64>> = HashMap::new();
+        let mut incarnations: HashMap<u64, Vec<u64>> = HashMap::new();
         for child in 0..3 {
             let len = lens.0[child].load(Ordering::Relaxed) as usize;
             for cell in &logs.0[child * LOG..child * LOG + len] {
-                let [window, value] = [&cell[0], &cell[1]].map(|word| word.load(Ordering::Relaxed));
-                windows.entry(window).or_default().push(value);
+                let [incarnation, value] = [&cell[0], &cell[1]].map(|word| word.load(Ordering::Relaxed));
+                incarnations.entry(incarnation).or_default().push(value);
             }
         }
-        assert!(windows.len() > 30, "{} windows of {ttl} ms", windows.len());
-        for values in windows.values_mut() {
+        assert!(incarnations.len() > 30, "{} windows of {ttl} ms", incarnations.len());
+        for values in incarnations.values_mut() {
             values.sort_unstable();
             assert!(values.iter().zip(1..).all(|(have, due)| *have == due), "{values:?}");
         }

@@ -17,7 +17,7 @@ use crate::error::{Cause, Refusal};
 use crate::metrics::{Lost, OpKind, Path};
 use crate::node::Job;
 use crate::placement;
-use crate::record::{Body, Key, KeyBuf, State, Window};
+use crate::record::{Body, Incarnation, Key, KeyBuf, State};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::NodeState;
@@ -28,7 +28,7 @@ use crate::wire::message::{Call, Reply, Request, Response};
 const FLUSH_PATIENCE: u32 = 20;
 
 thread_local! {
-    static WINDOW: Cell<Window> = const { Cell::new(Window { stamp: 0, origin: 0 }) };
+    static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: 0, origin: 0 }) };
 }
 
 impl Host {
@@ -52,11 +52,11 @@ impl Host {
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
         let open = self.open_host()?;
         let counted = |counted: Result<Counted, Refusal>| {
-            let Counted { value, window, created, .. } = counted?;
+            let Counted { value, incarnation, created, .. } = counted?;
             if created {
                 open.sweep();
             }
-            remember(window);
+            remember(incarnation);
             Ok(value)
         };
         if open.clustered {
@@ -81,7 +81,7 @@ impl Host {
             }
             Place::Node => {
                 let reply = open.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
-                remember(reply.state.as_ref().map(|state| state.window).unwrap_or_default());
+                remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
                 reply.outcome.into_int()
             }
         }
@@ -182,7 +182,7 @@ impl Host {
         }
     }
 
-    /// Ends every window of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
+    /// Ends every incarnation of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
     pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
         let open = self.open_host()?;
         if !open.clustered {
@@ -216,11 +216,11 @@ impl Host {
         tally::degraded()
     }
 
-    /// Window of this thread's last increment: stamp and origin.
+    /// Incarnation of this thread's last increment: stamp and origin.
     #[cfg(feature = "testing")]
-    pub fn last_window(&self) -> (u64, u64) {
-        let window = WINDOW.get();
-        (window.stamp, window.origin)
+    pub fn last_incarnation(&self) -> (u64, u64) {
+        let incarnation = INCARNATION.get();
+        (incarnation.stamp, incarnation.origin)
     }
 }
 
@@ -373,11 +373,11 @@ impl Open {
     }
 }
 
-/// Keeps the window of an increment for the test build.
+/// Keeps the incarnation of an increment for the test build.
 #[inline]
-fn remember(window: Window) {
+fn remember(incarnation: Incarnation) {
     if cfg!(feature = "testing") {
-        WINDOW.set(window);
+        INCARNATION.set(incarnation);
     }
 }
 

@@ -22,7 +22,7 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
         // Repeating these does no harm, and the owner's state replaces what they leave here.
         _ => store.execute(call.key.as_key(), &call.op, Standing::Degraded),
     };
-    Reply { outcome, state: window_state(store, call), degraded: true }
+    Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }
 
 fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i64, Refusal>> {
@@ -49,11 +49,11 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
 /// The degraded answer of a host that counts for itself.
 pub fn count_here(store: &Store, call: &Call) -> Reply {
     let outcome = store.execute(call.key.as_key(), &call.op, Standing::Degraded);
-    Reply { outcome, state: window_state(store, call), degraded: true }
+    Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }
 
-/// The state whose window the test build reports.
-pub fn window_state(store: &Store, call: &Call) -> Option<State> {
+/// The state whose incarnation the test build reports.
+pub fn incarnation_state(store: &Store, call: &Call) -> Option<State> {
     if cfg!(any(test, feature = "testing")) { store.state(call.key.as_key()) } else { None }
 }
 
@@ -69,7 +69,7 @@ pub fn amount(call: &Call) -> u64 {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{Body, Key, KeyBuf, KeyState, Share, State, Window};
+    use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
     use crate::segment::Segment;
     use crate::store::StoreOptions;
 
@@ -79,9 +79,9 @@ mod tests {
         let store = Store::try_open(Segment::create(4 << 20).unwrap(), Clock::System, options).unwrap();
         let key = Key { namespace: b"", name: b"key" };
         // With a share of another host, so that its sum is not one word.
-        let window = Window { stamp: 1, origin: 7 };
-        let body = Body::Counter(vec![Share { origin: 7, window, sequence: 1, amount: 5 }]);
-        let state = State { term: 1, stamp: 1, window, ttl_ms: None, diverged: None, body };
+        let incarnation = Incarnation { stamp: 1, origin: 7 };
+        let body = Body::Counter(vec![Share { origin: 7, incarnation, sequence: 1, amount: 5 }]);
+        let state = State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body };
         store.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
         let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None } };
         let told = |store: &Store| estimate(store, &call).outcome;

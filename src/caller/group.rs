@@ -39,7 +39,7 @@ pub fn part_of(reply: &Reply, index: usize) -> Reply {
         },
         other => other.clone(),
     };
-    // The window is for the test build, which reports it.
+    // The incarnation is for the test build, which reports it.
     let state = if cfg!(any(test, feature = "testing")) { reply.state.clone() } else { None };
     Reply { outcome, state, degraded: reply.degraded }
 }

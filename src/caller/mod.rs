@@ -25,7 +25,7 @@ use crate::segment::Segment;
 use crate::store::Store;
 use crate::wire::message::{Call, Reply, Request};
 
-pub use degraded::{amount, count_here, estimate, window_state};
+pub use degraded::{amount, count_here, estimate, incarnation_state};
 pub use group::{Group, part_of};
 pub use route::{
     Look, Place, as_owner, direct_owner, has_moved, place, place_read, standing_of_hit, standing_of_write, still_speaks,

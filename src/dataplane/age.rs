@@ -24,7 +24,7 @@ const DRIFT: u64 = 5_000;
 const ALWAYS_LATE_MS: u64 = 5_000;
 
 /// Who sends changes, or brings home what was counted or changed apart, waits for an answer so long, and then begins anew:
-/// what is still on its way may be of a window that has ended meanwhile and left nothing behind.
+/// what is still on its way may be of an incarnation that has ended meanwhile and left nothing behind.
 pub const CHANGE_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Says what this side's clock shows.

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::link::{Link, LinkEvent, LinkTarget};
 use super::*;
-use crate::record::{Body, KeyBuf, KeyState, State, Window};
+use crate::record::{Body, Incarnation, KeyBuf, KeyState, State};
 use crate::seal::Seals;
 use crate::store::{Op, Outcome};
 use crate::wire::hello::{Hello, HelloAnswer, LocalHello, Settings, decode_answer, encode_hello};
@@ -140,7 +140,14 @@ impl Handler for Counter {
             // A page with as many bytes as the cursor says.
             Request::Sync { cursor, .. } => {
                 let body = Body::Bytes(vec![7; cursor as usize].into());
-                let state = State { term: 0, stamp: 0, window: Window::default(), ttl_ms: None, diverged: None, body };
+                let state = State {
+                    term: 0,
+                    stamp: 0,
+                    incarnation: Incarnation::default(),
+                    ttl_ms: None,
+                    diverged: None,
+                    body,
+                };
                 let key = KeyBuf::from_parts(Bytes::from_static(b"k"), 0).unwrap();
                 Answer::Now(Response::Page { copies: vec![KeyState { key, state }], next: None })
             }

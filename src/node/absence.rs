@@ -228,7 +228,7 @@ async fn start_clean(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Absence
     gossip.set_number(APART, 0).await;
 }
 
-/// Before a node that started clean is ready: what it counted in windows that have ended meanwhile has ended, too.
+/// Before a node that started clean is ready: what it counted in incarnations that have ended meanwhile has ended, too.
 pub(super) async fn confirm(node: &Arc<Node>, absence: &mut Absence) {
     let mut page = std::mem::take(&mut absence.confirming).then_some(0);
     while let Some(from) = page {

@@ -57,7 +57,7 @@ pub enum Job {
         /// Receives the reply.
         done: Done,
     },
-    /// End every window of a namespace, at every owner.
+    /// End every incarnation of a namespace, at every owner.
     Flush {
         /// The namespace.
         namespace: Vec<u8>,

@@ -113,7 +113,7 @@ impl Node {
         self.store.clock().now_ms()
     }
 
-    /// Ends every window of `namespace` at every owner; `false`: one was out of reach.
+    /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
     pub(super) async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view: Arc<View> = self.peers.view();

@@ -30,7 +30,7 @@ const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
 const RULES: Parameter = Parameter(c"rules", ARRAY, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
-const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
+const INCARNATION: Parameter = Parameter(c"window", INT | FLOAT, None);
 const COST: Parameter = Parameter(c"cost", INT, Some(c"1"));
 const POLICY: Parameter = Parameter(c"policy", STRING, Some(c"\"fixed\""));
 
@@ -64,15 +64,15 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_info", info_array, [], ARRAY;
     c"ephpm_kv_metrics", metrics, [], STRING;
     c"ephpm_kv_forget", forget, [NODE_IDS], BOOL;
-    c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, WINDOW, COST, POLICY], ARRAY;
-    c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
+    c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, INCARNATION, COST, POLICY], ARRAY;
+    c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, INCARNATION, POLICY], ARRAY;
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;
     c"ephpm_ratelimit_reset", limit::reset, [KEY], BOOL;
 };
 
 #[cfg(feature = "testing")]
 pub static TESTING: &[Function] = table! {
-    c"ephpm_kv_test_window", test_window, [], ARRAY;
+    c"ephpm_kv_test_incarnation", test_incarnation, [], ARRAY;
 };
 #[cfg(not(feature = "testing"))]
 pub static TESTING: &[Function] = &[];
@@ -273,11 +273,11 @@ functions! {
 
 #[cfg(feature = "testing")]
 functions! {
-    /// `ephpm_kv_test_window(): array`, only in test builds: stamp and origin of the window that this thread's last
+    /// `ephpm_kv_test_incarnation(): array`, only in test builds: stamp and origin of the incarnation that this thread's last
     /// increment counted in, as strings since they are unsigned.
-    fn test_window(args, result) {
+    fn test_incarnation(args, result) {
         args.none()?;
-        let (stamp, origin) = host().last_window();
+        let (stamp, origin) = host().last_incarnation();
         let mut array = ext_php_rs::types::ZendHashTable::with_capacity(2);
         for number in [stamp, origin] {
             let mut text = Zval::new();

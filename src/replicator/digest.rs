@@ -367,7 +367,9 @@ impl Replicator {
                 None if matches!(copy.state.body, Body::Tombstone(_)) => {}
                 None => _ = self.store.apply_copy(&copy, false),
                 Some(state) if copy.state.comes_after(&state) => _ = self.store.apply_copy(&copy, false),
-                Some(state) if state.window == copy.state.window => _ = self.store.join_home(&copy, table.term(slot)),
+                Some(state) if state.incarnation == copy.state.incarnation => {
+                    _ = self.store.join_home(&copy, table.term(slot))
+                }
                 Some(_) => {}
             }
         }

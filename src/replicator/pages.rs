@@ -160,7 +160,7 @@ impl Replicator {
             inner.unneeded.0.remove(&copy.key);
         } else if inner.unneeded.0.len() < UNNEEDED_MAX
             && let Some(held) = self.store.held(copy.key.as_key()).filter(|held| held.whole)
-            && held.window == copy.state.window
+            && held.incarnation == copy.state.incarnation
         {
             inner.unneeded.0.insert(copy.key.clone(), (Instant::now() + KEEP_FOR, held));
         }

@@ -127,12 +127,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::record::{Body, KeyState, State, Window};
+    use crate::record::{Body, Incarnation, KeyState, State};
     use crate::wire::message::AppliedIds;
 
     fn copy(name: &'static str, stamp: u64, ttl_ms: Option<u64>) -> KeyState {
-        let window = Window { stamp: 1, origin: 1 };
-        let state = State { term: 1, stamp, window, ttl_ms, diverged: None, body: Body::Bytes(b"v"[..].into()) };
+        let incarnation = Incarnation { stamp: 1, origin: 1 };
+        let state = State { term: 1, stamp, incarnation, ttl_ms, diverged: None, body: Body::Bytes(b"v"[..].into()) };
         KeyState { key: KeyBuf::from_parts(name.as_bytes().into(), 0).expect("a key"), state }
     }
 

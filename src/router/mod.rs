@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::caller::{
-    Group, can_be_abandoned, count_here, standing_of_hit, standing_of_write, still_speaks, window_state,
+    Group, can_be_abandoned, count_here, incarnation_state, standing_of_hit, standing_of_write, still_speaks,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
@@ -313,7 +313,7 @@ impl Router {
         }
         let outcome = self.store.execute(call.key.as_key(), &call.op, standing_of(&call.op, term, speaks()));
         let degraded = !self.still_speaks(placement::slot(call.key.as_key().name), term);
-        Reply { outcome, state: window_state(&self.store, call), degraded }
+        Reply { outcome, state: incarnation_state(&self.store, call), degraded }
     }
 
     /// Whether this host has spoken for the slot, as its owner of `term`, until now.

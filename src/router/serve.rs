@@ -80,7 +80,7 @@ impl Router {
         }
     }
 
-    /// Ends every window of `namespace` in the slots this host owns. `false`: some are changing hands.
+    /// Ends every incarnation of `namespace` in the slots this host owns. `false`: some are changing hands.
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
         let mut cursor = Some(0);

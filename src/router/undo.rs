@@ -45,7 +45,7 @@ pub(super) struct Undos {
 struct Lists {
     receipts: Recent<RequestId, (Receipt, Instant)>,
     refused: Recent<RequestId, Call>,
-    /// By a write that an undo has restored in a new window: the write that stands for it since. Its call
+    /// By a write that an undo has restored in a new incarnation: the write that stands for it since. Its call
     /// may be refused, too.
     restored: Recent<WriteId, WriteId>,
     /// By the request of a PHP thread to this node: the call that has succeeded for it, or `None` if the thread has stopped
@@ -161,10 +161,10 @@ impl Router {
         let table = self.peers.table();
         let standing = as_owner(table, placement::slot(key.name)).unwrap_or(Standing::Degraded);
         let standing = standing_of_write(standing, table.lease_holds(self.store.clock().now_ms()));
-        // The window of a counter or of a session cannot go back.
+        // The incarnation of a counter or of a session cannot go back.
         let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
-            self.store.restore(key, [receipt.before.window, held.window], to, ttl_ms, standing).ok()?;
+            self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, standing).ok()?;
         } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, standing) == Ok(true) {
             lists.restored.insert(receipt.before, self.write_id(key), 0);
         }

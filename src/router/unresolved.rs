@@ -135,7 +135,7 @@ impl Router {
         Some(Known { left: left || known.left, ..known })
     }
 
-    /// The owner did not apply it: it becomes this host's share, unless its window would be over by now.
+    /// The owner did not apply it: it becomes this host's share, unless its incarnation would be over by now.
     fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms } = &call.op else { return };
         if self.gave_up.load(Ordering::Relaxed) {

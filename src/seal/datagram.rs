@@ -37,7 +37,7 @@ const PEERS_MAX: usize = 1_024;
 const SENDERS_MAX: usize = 4_096;
 
 /// Datagrams may overtake each other by so many numbers of one sender.
-const WINDOW: u64 = u128::BITS as u64;
+const INCARNATION: u64 = u128::BITS as u64;
 
 /// Longer messages are not sent once more; the next one will do.
 const HELD_MAX: usize = 8 << 10;
@@ -69,12 +69,12 @@ impl Taken {
         if number > self.highest {
             let ahead = number - self.highest;
             let marked = self.before << 1 | 1;
-            self.before = if ahead > WINDOW { 0 } else { marked.checked_shl(ahead as u32 - 1).unwrap_or(0) };
+            self.before = if ahead > INCARNATION { 0 } else { marked.checked_shl(ahead as u32 - 1).unwrap_or(0) };
             self.highest = number;
             return true;
         }
         let back = self.highest - number;
-        if back == 0 || back > WINDOW {
+        if back == 0 || back > INCARNATION {
             return false;
         }
         let bit = 1 << (back - 1);
@@ -373,7 +373,7 @@ mod tests {
             let leap = if step % 997 == 0 { 500 } else { 0 };
             number = (number + leap + step * step % 201).saturating_sub(100).max(1);
             let highest = seen.last().copied().unwrap_or(0);
-            let due = !seen.contains(&number) && number + WINDOW >= highest;
+            let due = !seen.contains(&number) && number + INCARNATION >= highest;
             assert_eq!(taken.take(number), due, "{number} after {highest}");
             seen.insert(number);
         }

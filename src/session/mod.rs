@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
-use crate::record::{Body, Key, KeyBuf, SESSION_PREFIX, State, Window};
+use crate::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use crate::store::{Standing, Store};
 use lock::Lock;
 
@@ -68,7 +68,7 @@ pub struct Session {
     /// What was last read or written; `None`: no such session.
     data: Option<Bytes>,
     /// The version of that in this host's copy.
-    version: Option<Window>,
+    version: Option<Incarnation>,
     /// It was read without its owner.
     degraded: bool,
     /// When it was read, in coarse monotonic milliseconds.
@@ -185,8 +185,8 @@ impl Session {
         }
     }
 
-    fn held_version(&self, store: &Store) -> Option<Window> {
-        store.options().clustered.then(|| store.held(self.key.as_key())).flatten().map(|held| held.window)
+    fn held_version(&self, store: &Store) -> Option<Incarnation> {
+        store.options().clustered.then(|| store.held(self.key.as_key())).flatten().map(|held| held.incarnation)
     }
 
     fn awaits_replay(&self, store: &Store) -> bool {

@@ -10,7 +10,7 @@ use super::shard::Locked;
 use super::sweep::Room;
 use super::{Counted, Fail, RequestId, Standing, Store, Ttl, Value, session};
 use crate::error::Refusal;
-use crate::record::{Diverged, Key, State, Window, canonical_integer};
+use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
 use crate::segment::damage::guard;
 
 /// Longer bytes do not come back with the answer to a request: the caller has them, or reads them when it needs them.
@@ -48,7 +48,7 @@ impl Locked<'_> {
     }
 
     /// The head of an entry that begins a new life over `old`, and the share it loses by that.
-    fn new_life(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, deadline: u64) -> (Item, u64) {
+    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, deadline: u64) -> (Item, u64) {
         let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
         let (term, own_stamp, diverged) = match change.standing {
             Standing::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
@@ -67,10 +67,20 @@ impl Locked<'_> {
             Some(old) if self.inner.options.clustered => old.marks_for(origin, stamp),
             _ => Vec::new(),
         };
-        let window = Window { stamp, origin };
+        let incarnation = Incarnation { stamp, origin };
         let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
-        let item =
-            Item { kind, own: 0, flags, diverged, deadline, window, stamp: own_stamp, term, shares, folds: Vec::new() };
+        let item = Item {
+            kind,
+            own: 0,
+            flags,
+            diverged,
+            deadline,
+            incarnation,
+            stamp: own_stamp,
+            term,
+            shares,
+            folds: Vec::new(),
+        };
         (item, lost)
     }
 
@@ -104,7 +114,7 @@ impl Locked<'_> {
             Some((_, item)) if live => (item, 0),
             found => {
                 let deadline = self.inner.deadline(now_ms, ttl_ms);
-                self.new_life(change, found.as_ref().map(|(_, item)| item), Kind::Counter, deadline)
+                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Kind::Counter, deadline)
             }
         };
         if item.kind != Kind::Counter {
@@ -123,7 +133,7 @@ impl Locked<'_> {
         }
         let value = clamped(foreign + i128::from(item.own));
         let ttl_ms = (item.deadline != 0).then(|| item.deadline - now_ms);
-        let counted = Counted { value, window: item.window, created: !live, ttl_ms };
+        let counted = Counted { value, incarnation: item.incarnation, created: !live, ttl_ms };
         if !any {
             self.unclaim();
             return Ok((counted, at.filter(|_| live)));
@@ -164,25 +174,25 @@ impl Locked<'_> {
         value: &[u8],
         deadline: u64,
     ) -> Result<u32, Fail> {
-        let window = self.next_version(change.key, found.as_ref(), value);
-        self.replace_in(change, found, value, deadline, window)
+        let incarnation = self.next_version(change.key, found.as_ref(), value);
+        self.replace_in(change, found, value, deadline, incarnation)
     }
 
-    /// The same in this window; `None`: in a new one.
+    /// The same in this incarnation; `None`: in a new one.
     pub fn replace_in(
         &mut self,
         change: &Change<'_>,
         found: Option<(u32, Item)>,
         value: &[u8],
         deadline: u64,
-        window: Option<Window>,
+        incarnation: Option<Incarnation>,
     ) -> Result<u32, Fail> {
         if value.len() > self.inner.options.value_max as usize {
             return Err(Fail::Refused(Refusal::ValueTooLarge));
         }
         let integer = canonical_integer(value);
         let kind = integer.map_or(Kind::Bytes(value.len() as u32), |_| Kind::Counter);
-        let (mut item, lost) = self.new_life(change, found.as_ref().map(|(_, item)| item), kind, deadline);
+        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), kind, deadline);
         match (change.standing, integer) {
             (Standing::Owner { term }, integer) if item.term == term => {
                 if let Some(integer) = integer {
@@ -191,16 +201,16 @@ impl Locked<'_> {
                 }
             }
             (_, integer) => {
-                item.diverge(Diverged { at: item.window.stamp, amount: integer.unwrap_or(0), sets: true });
+                item.diverge(Diverged { at: item.incarnation.stamp, amount: integer.unwrap_or(0), sets: true });
             }
         }
-        if let Some(window) = window {
-            if session::is_version(window) {
+        if let Some(incarnation) = incarnation {
+            if session::is_version(incarnation) {
                 item.shares.clear();
-            } else if let Some((_, old)) = found.as_ref().filter(|_| window.origin != item.window.origin) {
-                item.shares = old.marks_for(window.origin, item.window.stamp);
+            } else if let Some((_, old)) = found.as_ref().filter(|_| incarnation.origin != item.incarnation.origin) {
+                item.shares = old.marks_for(incarnation.origin, item.incarnation.stamp);
             }
-            item.window = window;
+            item.incarnation = incarnation;
         }
         let content = if integer.is_some() { Content::Shares } else { Content::Bytes(value) };
         let reference = self.put_item(change, found.map(|(reference, _)| reference), &item, content)?;
@@ -229,7 +239,7 @@ impl Locked<'_> {
         }
         let was_counter = item.kind == Kind::Counter;
         if change.key.is_session() && !was_counter {
-            item.window = session::deleted(item.window);
+            item.incarnation = session::deleted(item.incarnation);
         }
         let content = item.end(self.inner.grace_deadline(now_ms));
         if change.standing != Standing::Degraded {
@@ -385,7 +395,7 @@ impl Store {
     }
 
     /// Counts without an owner, as [`incr`](Self::incr) does, what a caller was told at `told` (a stamp of this host's clock) to
-    /// be counted perhaps. If the key has been deleted since (with an owner or without) and is not there again, the window that it
+    /// be counted perhaps. If the key has been deleted since (with an owner or without) and is not there again, the incarnation that it
     /// belongs to is over, and it is lost with that.
     pub fn incr_late(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, told: u64) -> Result<(), Refusal> {
         let change = self.change(key, Standing::Degraded);
@@ -400,7 +410,7 @@ impl Store {
         })
     }
 
-    /// Replaces the value; a canonical integer becomes a counter. Always begins a new window. Errors (nothing changed):
+    /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing changed):
     /// ValueTooLarge, MemoryFull, Busy.
     pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, standing: Standing) -> Result<(), Refusal> {
         let change = self.change(key, standing);

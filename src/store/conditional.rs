@@ -5,7 +5,7 @@ use super::item::{Item, Kind};
 use super::shard::Locked;
 use super::{Fail, Standing, Store};
 use crate::error::Refusal;
-use crate::record::{Key, Window};
+use crate::record::{Incarnation, Key};
 
 impl Locked<'_> {
     /// The value of a live entry as a script reads it. Errors: an owner that does not have its bytes yet is busy.
@@ -77,12 +77,12 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Puts back the bytes that a key had in the window `before`, if it still is in the window `now`; whether it was. Every
+    /// Puts back the bytes that a key had in the incarnation `before`, if it still is in the incarnation `now`; whether it was. Every
     /// host that does so makes the same write. Errors (nothing changed): MemoryFull, Busy.
     pub fn restore(
         &self,
         key: Key<'_>,
-        [before, now]: [Window; 2],
+        [before, now]: [Incarnation; 2],
         bytes: &[u8],
         ttl_ms: Option<u64>,
         standing: Standing,
@@ -90,7 +90,7 @@ impl Store {
         let change = self.change(key, standing);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
-            if found.as_ref().is_none_or(|(_, item)| item.window != now || !item.is_live(now_ms)) {
+            if found.as_ref().is_none_or(|(_, item)| item.incarnation != now || !item.is_live(now_ms)) {
                 locked.unclaim();
                 return Ok(false);
             }

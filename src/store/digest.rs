@@ -2,7 +2,7 @@
 //!
 //! A digest is the sum of a hash per live entry, so it does not depend on their order. In the hash is what all copies
 //! have in common: key, value (a counter's sum; bytes only if short, since of long ones some hosts have stubs), whether
-//! there is a deadline, term, stamp and window. Tombstones are left out: each host keeps them as long as it must, and
+//! there is a deadline, term, stamp and incarnation. Tombstones are left out: each host keeps them as long as it must, and
 //! one that is missing shows where it matters, by the copy it should have ended.
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -92,8 +92,8 @@ impl Locked<'_> {
             u64::from(item.deadline != 0),
             item.term,
             item.stamp,
-            item.window.stamp,
-            item.window.origin,
+            item.incarnation.stamp,
+            item.incarnation.origin,
         ];
         words.iter().for_each(|word| key.extend_from_slice(&word.to_le_bytes()));
         Some((slot, xxh3_64(key)))
@@ -135,7 +135,7 @@ impl Store {
     pub fn contradicts(&self, copy: &KeyState, owner: u64) -> bool {
         let Some(mine) = self.state_up_to(copy.key.as_key(), u32::MAX) else { return false };
         let theirs = &copy.state;
-        (mine.term, mine.stamp, mine.window) == (theirs.term, theirs.stamp, theirs.window)
+        (mine.term, mine.stamp, mine.incarnation) == (theirs.term, theirs.stamp, theirs.incarnation)
             && differ(&mine, theirs, self.segment().origin(), owner)
     }
 
@@ -145,12 +145,12 @@ impl Store {
         let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key())?) else { return None };
         let Body::Counter(shares) = &mine.body else { return None };
         let later = |share: &Share| {
-            let same = |their: &&Share| their.origin == share.origin && their.window == share.window;
+            let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
             let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
             !told_by.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
         };
         let counts = |share: &&Share| !is_mark(share) && !share.is_fold();
-        (mine.window == copy.state.window && shares.iter().filter(counts).any(later)).then_some(mine)
+        (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
     }
 
     /// This host's state of a key, if it comes after `copy`, which its owner since `term` has shown: of an owner before it.
@@ -196,15 +196,15 @@ impl Store {
 }
 
 fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
-    let window = theirs.window;
+    let incarnation = theirs.incarnation;
     match (&mine.body, &theirs.body) {
         (Body::Counter(mine), Body::Counter(theirs)) => {
             // What has come since `theirs` was read is newer, not wrong. The own share is always the latest.
             let newer = |share: &Share| {
-                let same = |their: &&Share| their.origin == share.origin && their.window == share.window;
-                // The owner counts in no former window: what it says of a share of its own there is the last word, and one
+                let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
+                // The owner counts in no former incarnation: what it says of a share of its own there is the last word, and one
                 // that it does not have (any more) has ended.
-                let former = share.origin == owner && share.window != window;
+                let former = share.origin == owner && share.incarnation != incarnation;
                 // Whoever sends its own share gives it a fresh sequence, also where nothing was counted.
                 let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
                 share.origin != me && !former && theirs.iter().find(same).is_none_or(older)

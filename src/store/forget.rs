@@ -10,7 +10,7 @@ use crate::record::{Key, KeyBuf};
 /// Pages per call.
 const PAGES_PER_CALL: usize = 16;
 
-/// Stamp, in term 0, of what is kept although an owner has known its window: that one may have ended it since.
+/// Stamp, in term 0, of what is kept although an owner has known its incarnation: that one may have ended it since.
 const UNCONFIRMED: u64 = 1;
 
 /// What a walk over the entries does to one.
@@ -66,7 +66,7 @@ impl Store {
     }
 
     /// After what [`Store::forget_copies`] left has met every owner's state: drops (and counts as lost) own shares of
-    /// windows that owners knew and that none has shown since. Where to go on; `None`: all done.
+    /// incarnations that owners knew and that none has shown since. Where to go on; `None`: all done.
     pub fn end_unconfirmed(&self, from: usize) -> Option<usize> {
         self.walk(from, Walk::Confirm)
     }

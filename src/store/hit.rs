@@ -84,7 +84,7 @@ impl Inner {
     ) -> Option<Counted> {
         let Seen::Entry(reference, first) = self.look(key, hash) else { return None };
         let cell = self.area.pair(reference);
-        let window = self.area.window(reference);
+        let incarnation = self.area.incarnation(reference);
         let degraded = standing == Standing::Degraded || self.options.clustered && self.is_unheard();
         let set = self.flags(Meta::OWN | Meta::DIRTY | if degraded { Meta::PENDING } else { 0 });
         let (mut value, mut meta) = self.area.halves(reference);
@@ -102,7 +102,7 @@ impl Inner {
             }
             let after = next(value, ttl_ms)?;
             if after == value && cell.load(Ordering::Acquire) == pair(value, meta) {
-                return Some(Counted { value, window, created: false, ttl_ms });
+                return Some(Counted { value, incarnation, created: false, ttl_ms });
             }
             let swapped = pair(after, Meta(meta.0 | set));
             match cell.compare_exchange(pair(value, meta), swapped, Ordering::AcqRel, Ordering::Acquire) {
@@ -114,7 +114,7 @@ impl Inner {
                         self.count_pending(false, true);
                         self.count_degraded(key);
                     }
-                    return Some(Counted { value: after, window, created: false, ttl_ms });
+                    return Some(Counted { value: after, incarnation, created: false, ttl_ms });
                 }
                 Err(other) => (value, meta) = unpair(other),
             }

@@ -6,7 +6,7 @@ use super::layout::{Meta, Shape, entry_class, shard_of, tag_of, unpair};
 use super::shard::Locked;
 use super::{Fail, Inner, RequestId, TOMBSTONE_GRACE_MS};
 use crate::metrics::Lost;
-use crate::record::{Body, Diverged, Key, KeyBuf, KeyState, Share, State, Window};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
 
 /// The top bit of a sequence marks a share as ended: larger than any stamp, so it wins every join. The rest is when.
 pub(super) const ENDED: u64 = 1 << 63;
@@ -41,7 +41,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub kind: Kind,
-    /// This segment's share of `window`; of a tombstone, what it was.
+    /// This segment's share of `incarnation`; of a tombstone, what it was.
     pub own: i64,
     /// Among DIRTY, PENDING, OWN.
     pub flags: u64,
@@ -49,7 +49,7 @@ pub(super) struct Item {
     pub diverged: Option<Diverged>,
     /// Of a tombstone: when it may go.
     pub deadline: u64,
-    pub window: Window,
+    pub incarnation: Incarnation,
     pub stamp: u64,
     pub term: u64,
     /// Other shares that count, ended marks included. Of a tombstone: that counted.
@@ -74,9 +74,9 @@ pub(super) enum Content<'a> {
     Drop,
 }
 
-/// A mark that the windows of `window.origin` up to this one have ended. It has no amount.
-pub(super) fn ended_mark(window: Window, at: u64) -> Share {
-    Share { origin: window.origin, window, sequence: ENDED | at, amount: 0 }
+/// A mark that the incarnations of `window.origin` up to this one have ended. It has no amount.
+pub(super) fn ended_mark(incarnation: Incarnation, at: u64) -> Share {
+    Share { origin: incarnation.origin, incarnation, sequence: ENDED | at, amount: 0 }
 }
 
 pub(super) fn is_mark(share: &Share) -> bool {
@@ -156,23 +156,23 @@ impl Item {
             records.extend_from_slice(&self.folds);
         }
         if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != 0) {
-            let window = Window { stamp: sets.into(), origin: 0 };
-            records.push(Share { origin: DIVERGED_ORIGIN, window, sequence: at, amount });
+            let incarnation = Incarnation { stamp: sets.into(), origin: 0 };
+            records.push(Share { origin: DIVERGED_ORIGIN, incarnation, sequence: at, amount });
         }
         records
     }
 
-    /// How much of its own nobody else knows: what is lost if the window ends here and now.
+    /// How much of its own nobody else knows: what is lost if the incarnation ends here and now.
     pub fn own_amount(&self, origin: u64) -> u64 {
         let explicit = self.shares.iter().filter(|share| share.origin == origin && !is_mark(share));
         explicit.map(|share| share.amount.unsigned_abs()).sum::<u64>() + self.own.unsigned_abs()
     }
 
-    /// Marks for the windows that end when one of `origin` begins, and earlier marks that are still young.
+    /// Marks for the incarnations that end when one of `origin` begins, and earlier marks that are still young.
     pub fn marks_for(&self, origin: u64, now: u64) -> Vec<Share> {
         let mut marks: Vec<Share> = Vec::new();
         let mut add = |mark: Share| match marks.iter_mut().find(|have| have.origin == mark.origin) {
-            Some(have) if have.window.stamp < mark.window.stamp => *have = mark,
+            Some(have) if have.incarnation.stamp < mark.incarnation.stamp => *have = mark,
             Some(_) => {}
             None => marks.push(mark),
         };
@@ -182,12 +182,12 @@ impl Item {
                 if share.origin != origin && age_ms < TOMBSTONE_GRACE_MS {
                     add(*share);
                 }
-            } else if share.window.origin != origin {
-                add(ended_mark(share.window, now));
+            } else if share.incarnation.origin != origin {
+                add(ended_mark(share.incarnation, now));
             }
         }
-        if self.window.origin != origin {
-            add(ended_mark(self.window, now));
+        if self.incarnation.origin != origin {
+            add(ended_mark(self.incarnation, now));
         }
         marks
     }
@@ -228,7 +228,7 @@ impl Inner {
         }
     }
 
-    /// A window has its first change without an owner.
+    /// An incarnation has its first change without an owner.
     pub(super) fn count_degraded(&self, key: Key<'_>) {
         if key.is_limit() {
             self.area.segment().metrics().degraded_windows.fetch_add(1, Ordering::Relaxed);
@@ -300,7 +300,7 @@ impl Locked<'_> {
         let known = record.map_or(Diverged { at: 0, amount: 0, sets: false }, |record| Diverged {
             at: record.sequence,
             amount: record.amount,
-            sets: record.window.stamp != 0,
+            sets: record.incarnation.stamp != 0,
         });
         Item {
             kind,
@@ -308,7 +308,7 @@ impl Locked<'_> {
             flags: meta.0 & (Meta::DIRTY | Meta::PENDING | Meta::OWN),
             diverged: (shape.flags & Shape::DIVERGED != 0).then_some(known),
             deadline: meta.deadline(),
-            window: self.area.window(reference),
+            incarnation: self.area.incarnation(reference),
             stamp: self.area.word(reference, 5).load(Ordering::Relaxed),
             term: self.area.word(reference, 6).load(Ordering::Relaxed),
             shares,
@@ -322,7 +322,7 @@ impl Locked<'_> {
         let word = |share: &[u8], i: usize| share[i * 8..].first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
         let share = |share: &[u8]| Share {
             origin: word(share, 0),
-            window: Window { stamp: word(share, 1), origin: word(share, 2) },
+            incarnation: Incarnation { stamp: word(share, 1), origin: word(share, 2) },
             sequence: word(share, 3),
             amount: word(share, 4) as i64,
         };
@@ -391,8 +391,13 @@ impl Locked<'_> {
         let mut encoded = Vec::new();
         if matches!(content, Content::Shares | Content::Bytes(_)) {
             for share in &records {
-                let words =
-                    [share.origin, share.window.stamp, share.window.origin, share.sequence, share.amount as u64];
+                let words = [
+                    share.origin,
+                    share.incarnation.stamp,
+                    share.incarnation.origin,
+                    share.sequence,
+                    share.amount as u64,
+                ];
                 words.iter().for_each(|word| encoded.extend_from_slice(&word.to_le_bytes()));
             }
         }
@@ -422,11 +427,12 @@ impl Locked<'_> {
             namespace_len: key.namespace.len() as u8,
             flags: diverged | shortened | Shape::REFERENCED | if used { Shape::USED } else { 0 },
         };
-        let words = [item.window.stamp, item.window.origin, item.stamp, item.term, shape.encode()];
+        let words = [item.incarnation.stamp, item.incarnation.origin, item.stamp, item.term, shape.encode()];
         let reference = at.unwrap_or_else(|| self.alloc(class));
         let (_, old_meta) = unpair(area.pair(reference).load(Ordering::Acquire));
         let meta = old_meta.next(item.deadline, self.meta_flags(item));
-        let was_pending = || old_meta.has(Meta::PENDING) && at.is_some_and(|at| area.window(at) == item.window);
+        let was_pending =
+            || old_meta.has(Meta::PENDING) && at.is_some_and(|at| area.incarnation(at) == item.incarnation);
         let first_apart = meta.has(Meta::PENDING) && !was_pending();
         let records = match at {
             Some(at) if matches!(content, Content::Keep) => {
@@ -585,7 +591,7 @@ impl Locked<'_> {
             }
             if item.has(Meta::OWN) {
                 let (origin, sequence) = (self.inner.origin(), self.inner.hlc());
-                shares.push(Share { origin, window: item.window, sequence, amount: item.own });
+                shares.push(Share { origin, incarnation: item.incarnation, sequence, amount: item.own });
             }
             shares
         };
@@ -596,8 +602,8 @@ impl Locked<'_> {
             Kind::Bytes(len) if !whole => Body::Elsewhere { len },
             Kind::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
         };
-        let (term, stamp, window, diverged) = (item.term, item.stamp, item.window, item.diverged);
-        Some(State { term, stamp, window, ttl_ms, diverged, body })
+        let (term, stamp, incarnation, diverged) = (item.term, item.stamp, item.incarnation, item.diverged);
+        Some(State { term, stamp, incarnation, ttl_ms, diverged, body })
     }
 
     /// An entry with its key, as it leaves the host.

@@ -15,7 +15,7 @@ use portable_atomic::AtomicU128;
 use super::denied::Place as Denied;
 pub(super) use super::words::{Meta, PageState, Shape, pair, unpair};
 use crate::error::SetupError;
-use crate::record::{Key, Window};
+use crate::record::{Incarnation, Key};
 use crate::segment::Segment;
 use crate::segment::mutex::RobustMutex;
 
@@ -493,8 +493,8 @@ impl Area {
         shape.namespace_len as usize
     }
 
-    pub fn window(&self, reference: u32) -> Window {
-        Window {
+    pub fn incarnation(&self, reference: u32) -> Incarnation {
+        Incarnation {
             stamp: self.word(reference, 3).load(Ordering::Relaxed),
             origin: self.word(reference, 4).load(Ordering::Relaxed),
         }

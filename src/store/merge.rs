@@ -1,12 +1,12 @@
 //! How two states of a key become one.
 //!
-//! Shares join: per (origin, window) the larger sequence wins. Everything else about a key is the owner's, by
+//! Shares join: per (origin, incarnation) the larger sequence wins. Everything else about a key is the owner's, by
 //! (term, stamp). A diverged change keeps the stamp it was made over, its base: a clean state of that very stamp does not
-//! replace it, whoever owns the key by now; one that was written meanwhile does (`replay` brings it to the owner). A share whose window is known to have ended does not count: windows of the live window's origin that
-//! are older, windows listed in a tombstone, and windows under a mark (a share whose sequence has the top bit set),
-//! which an owner leaves when a new window follows one of another origin. Marks travel in the owner's states only.
+//! replace it, whoever owns the key by now; one that was written meanwhile does (`replay` brings it to the owner). A share whose incarnation is known to have ended does not count: incarnations of the live incarnation's origin that
+//! are older, incarnations listed in a tombstone, and incarnations under a mark (a share whose sequence has the top bit set),
+//! which an owner leaves when a new incarnation follows one of another origin. Marks travel in the owner's states only.
 //!
-//! Bytes of one window and one length are the same bytes. So a stub never takes away bytes that are still the key's,
+//! Bytes of one incarnation and one length are the same bytes. So a stub never takes away bytes that are still the key's,
 //! and whole bytes complete a stub of theirs, whichever of the two states is newer.
 
 use std::sync::atomic::Ordering;
@@ -16,14 +16,14 @@ use super::layout::{Meta, shard_of};
 use super::shard::Locked;
 use super::sweep::Room;
 use super::{Applied, Fail, Joined, Store};
-use crate::record::{Body, Diverged, Key, KeyState, Share, State, Window};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 
 /// Deadlines of one state that differ by less differ by the usual time on the way.
 const HELD_UP_MS: u64 = 100;
 
 /// Joins one share; whether it was new.
 fn join(shares: &mut Vec<Share>, share: Share) -> bool {
-    match shares.iter_mut().find(|have| have.origin == share.origin && have.window == share.window) {
+    match shares.iter_mut().find(|have| have.origin == share.origin && have.incarnation == share.incarnation) {
         Some(have) if have.sequence < share.sequence => {
             let changed = have.amount != share.amount || is_mark(&share) != is_mark(have);
             *have = share;
@@ -37,37 +37,41 @@ fn join(shares: &mut Vec<Share>, share: Share) -> bool {
     }
 }
 
-fn follows(later: Window, window: Window) -> bool {
-    window.origin == later.origin && window.stamp < later.stamp
+fn follows(later: Incarnation, incarnation: Incarnation) -> bool {
+    incarnation.origin == later.origin && incarnation.stamp < later.stamp
 }
 
-fn listed(list: &[Share], window: Window) -> bool {
-    list.iter().any(|share| window == share.window || follows(share.window, window))
+fn listed(list: &[Share], incarnation: Incarnation) -> bool {
+    list.iter().any(|share| incarnation == share.incarnation || follows(share.incarnation, incarnation))
 }
 
-fn marked(list: &[Share], window: Window) -> bool {
-    list.iter().filter(|share| is_mark(share)).any(|mark| window == mark.window || follows(mark.window, window))
+fn marked(list: &[Share], incarnation: Incarnation) -> bool {
+    list.iter()
+        .filter(|share| is_mark(share))
+        .any(|mark| incarnation == mark.incarnation || follows(mark.incarnation, incarnation))
 }
 
-/// Whether `window` has ended, as far as `item` knows.
-fn ended(item: &Item, window: Window) -> bool {
-    follows(item.window, window)
-        || marked(&item.shares, window)
-        || item.kind == Kind::Tombstone && (window == item.window || listed(&item.shares, window))
+/// Whether `incarnation` has ended, as far as `item` knows.
+fn ended(item: &Item, incarnation: Incarnation) -> bool {
+    follows(item.incarnation, incarnation)
+        || marked(&item.shares, incarnation)
+        || item.kind == Kind::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
 }
 
-/// Takes out what has ended under the live window.
+/// Takes out what has ended under the live incarnation.
 fn drop_ended(item: &mut Item) {
     let marks: Vec<Share> = item.shares.iter().copied().filter(is_mark).collect();
-    let window = item.window;
+    let incarnation = item.incarnation;
     item.shares.retain(|share| {
-        is_mark(share) || share.window == window || !(follows(window, share.window) || marked(&marks, share.window))
+        is_mark(share)
+            || share.incarnation == incarnation
+            || !(follows(incarnation, share.incarnation) || marked(&marks, share.incarnation))
     });
 }
 
-/// Brings this segment's share of the live window into its place, unless it is there already (then that is newer).
+/// Brings this segment's share of the live incarnation into its place, unless it is there already (then that is newer).
 fn adopt_own(item: &mut Item, origin: u64) {
-    let mine = |share: &Share| share.origin == origin && share.window == item.window && !is_mark(share);
+    let mine = |share: &Share| share.origin == origin && share.incarnation == item.incarnation && !is_mark(share);
     if let Some(at) = item.shares.iter().position(mine) {
         let share = item.shares.remove(at);
         if !item.has(Meta::OWN) {
@@ -84,7 +88,7 @@ fn adopt_own(item: &mut Item, origin: u64) {
 
 /// Whether both are the same bytes, here or elsewhere.
 fn same_bytes(local: &Item, state: &State) -> bool {
-    local.window == state.window && state.byte_len().is_some_and(|len| local.kind.len() == Some(len))
+    local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.kind.len() == Some(len))
 }
 
 enum Verdict<'a> {
@@ -130,8 +134,8 @@ fn read(state: &State) -> Item {
     if kind != Kind::Counter {
         folds.clear();
     }
-    let State { term, stamp, window, diverged, .. } = *state;
-    Item { kind, own: 0, flags, diverged, deadline: 0, window, stamp, term, shares, folds }
+    let State { term, stamp, incarnation, diverged, .. } = *state;
+    Item { kind, own: 0, flags, diverged, deadline: 0, incarnation, stamp, term, shares, folds }
 }
 
 /// The value of a counter's state; `None`: it is no counter's.
@@ -160,9 +164,9 @@ impl Locked<'_> {
     }
 
     fn verdict<'a>(&self, local: Option<&Item>, state: &'a State, now_ms: u64, sender_owns: bool) -> Verdict<'a> {
-        // It has expired on its way, and so have older states of its window; what was counted apart may not have.
+        // It has expired on its way, and so have older states of its incarnation; what was counted apart may not have.
         let over = state.ttl_ms == Some(0) && !matches!(state.body, Body::Tombstone(_));
-        let ends = |local: &Item| local.window == state.window || !local.has(Meta::PENDING);
+        let ends = |local: &Item| local.incarnation == state.incarnation || !local.has(Meta::PENDING);
         if over && !local.is_some_and(ends) {
             return Verdict::Stale;
         }
@@ -177,7 +181,7 @@ impl Locked<'_> {
             adopt_own(&mut item, origin);
             return Verdict::Write(item, content, lost);
         };
-        let same = local.window == state.window;
+        let same = local.incarnation == state.incarnation;
         let at = |diverged: Option<Diverged>| diverged.map_or(0, |diverged| diverged.at);
         if local.diverged.is_some() && state.diverged.is_none() && state.stamp == local.stamp {
             return self.over_its_base(local, state, theirs);
@@ -194,7 +198,7 @@ impl Locked<'_> {
         }
         // Not newer: only its shares can be, and only to a counter.
         let is_counter = matches!(state.body, Body::Counter(_));
-        if !is_counter || local.kind != Kind::Counter || !same && ended(local, state.window) {
+        if !is_counter || local.kind != Kind::Counter || !same && ended(local, state.incarnation) {
             return Verdict::Stale;
         }
         if expired && !same {
@@ -219,7 +223,7 @@ impl Locked<'_> {
         let mut item = local.clone();
         item.term = item.term.max(state.term);
         let counters = matches!(state.body, Body::Counter(_)) && local.kind == Kind::Counter;
-        let joined = counters && local.window == state.window && self.join_into(&mut item, theirs);
+        let joined = counters && local.incarnation == state.incarnation && self.join_into(&mut item, theirs);
         if item.term == local.term && !joined {
             return Verdict::Stale;
         }
@@ -245,9 +249,9 @@ impl Locked<'_> {
             if item.is_folded(share) {
                 continue;
             }
-            let window_is_live = share.window == item.window;
-            let mine = share.origin == origin && window_is_live;
-            if (window_is_live || !ended(item, share.window)) && !(mine && item.has(Meta::OWN)) {
+            let incarnation_is_live = share.incarnation == item.incarnation;
+            let mine = share.origin == origin && incarnation_is_live;
+            if (incarnation_is_live || !ended(item, share.incarnation)) && !(mine && item.has(Meta::OWN)) {
                 changed |= join(&mut item.shares, *share);
             }
         }
@@ -257,10 +261,10 @@ impl Locked<'_> {
     }
 
     /// The owner's newer state over what is here: what this host has counted and nobody has acknowledged stays, unless
-    /// its window has ended.
+    /// its incarnation has ended.
     fn replaced<'a>(&self, local: &Item, mut item: Item, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
         let origin = self.inner.origin();
-        let same = local.window == item.window;
+        let same = local.incarnation == item.incarnation;
         let pending = local.has(Meta::PENDING);
         let lost = if pending { local.own_amount(origin) } else { 0 };
         let dirty = local.flags & Meta::DIRTY;
@@ -268,14 +272,17 @@ impl Locked<'_> {
             // Nothing can be added to bytes.
             return Verdict::Write(item, content, lost);
         }
-        let inline = Share { origin, window: local.window, sequence: self.inner.hlc(), amount: local.own };
+        let inline = Share { origin, incarnation: local.incarnation, sequence: self.inner.hlc(), amount: local.own };
         if item.kind == Kind::Tombstone {
-            let ends =
-                |window: Window| window == item.window || follows(item.window, window) || listed(&item.shares, window);
-            if local.has(Meta::OWN) && local.is_live(now_ms) && !ends(local.window) {
-                // Counted apart, in a window that the tombstone knows nothing of: it still has to go home.
+            let ends = |incarnation: Incarnation| {
+                incarnation == item.incarnation
+                    || follows(item.incarnation, incarnation)
+                    || listed(&item.shares, incarnation)
+            };
+            if local.has(Meta::OWN) && local.is_live(now_ms) && !ends(local.incarnation) {
+                // Counted apart, in an incarnation that the tombstone knows nothing of: it still has to go home.
                 let mut kept = local.clone();
-                kept.shares.retain(|share| share.origin == origin && !is_mark(share) && !ends(share.window));
+                kept.shares.retain(|share| share.origin == origin && !is_mark(share) && !ends(share.incarnation));
                 (kept.term, kept.stamp, kept.diverged) = (item.term, item.stamp, item.diverged);
                 kept.flags |= Meta::PENDING | Meta::DIRTY;
                 return Verdict::Write(kept, Content::Shares, 0);
@@ -298,8 +305,9 @@ impl Locked<'_> {
                 local.has(Meta::OWN) || local.shares.iter().any(|share| share.origin == origin && !is_mark(share));
             let kept = Meta::OWN | if counted { Meta::PENDING } else { 0 };
             (item.own, item.flags) = (local.own, item.flags | local.flags & kept | dirty);
-            let known =
-                |share: &Share| share.origin == origin && share.window == local.window && share.amount == local.own;
+            let known = |share: &Share| {
+                share.origin == origin && share.incarnation == local.incarnation && share.amount == local.own
+            };
             if local.has(Meta::OWN) && !item.shares.iter().any(known) {
                 item.flags |= Meta::PENDING | Meta::DIRTY;
             }
@@ -317,9 +325,9 @@ impl Locked<'_> {
         let counts = local.is_live(now_ms) && local.kind == Kind::Counter;
         let counted = local.has(Meta::OWN).then_some(inline);
         for share in local.shares.iter().copied().chain(counted) {
-            let over = follows(item.window, share.window) || marked(&item.shares, share.window);
-            // What was counted here in a window that had ended here and lives on is not taken back.
-            let revived = share.origin == origin && share.window == item.window;
+            let over = follows(item.incarnation, share.incarnation) || marked(&item.shares, share.incarnation);
+            // What was counted here in an incarnation that had ended here and lives on is not taken back.
+            let revived = share.origin == origin && share.incarnation == item.incarnation;
             if is_mark(&share) || over || !(counts || revived) {
                 continue;
             }
@@ -327,7 +335,7 @@ impl Locked<'_> {
                 dropped = dropped.saturating_sub(share.amount.unsigned_abs());
                 // Counted here as the owner, perhaps: then it is pending only now that another has taken over.
                 let known = item.shares.iter().any(|their| {
-                    their.origin == origin && their.window == share.window && their.amount == share.amount
+                    their.origin == origin && their.incarnation == share.incarnation && their.amount == share.amount
                 });
                 item.flags |= if known { 0 } else { Meta::PENDING | Meta::DIRTY };
             }
@@ -392,12 +400,12 @@ impl Locked<'_> {
         let Body::Counter(theirs) = &state.body else { return Ok(Joined::Ended(None)) };
         let expired = local.as_ref().is_some_and(|item| item.has_expired(now_ms));
         let over = local.as_ref().is_some_and(|item| {
-            let same = item.window == state.window;
-            if same { expired || item.kind != Kind::Counter } else { ended(item, state.window) }
+            let same = item.incarnation == state.incarnation;
+            if same { expired || item.kind != Kind::Counter } else { ended(item, state.incarnation) }
         });
         let bytes = local.as_ref().is_some_and(|item| item.kind.len().is_some() && !expired);
-        // A window that this segment began and has no more has ended: what it has counted in is never evicted.
-        if local.is_none() && state.window.origin == self.inner.origin() {
+        // An incarnation that this segment began and has no more has ended: what it has counted in is never evicted.
+        if local.is_none() && state.incarnation.origin == self.inner.origin() {
             let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
             let told = State { term, stamp, ttl_ms: None, diverged: None, body, ..state.clone() };
             // What it tells one host of it has to know itself, or takes an older copy of another for news.
@@ -407,7 +415,7 @@ impl Locked<'_> {
                 flags: Meta::DIRTY,
                 diverged: None,
                 deadline: self.inner.grace_deadline(now_ms),
-                window: state.window,
+                incarnation: state.incarnation,
                 stamp,
                 term,
                 shares: Vec::new(),
@@ -440,16 +448,17 @@ impl Locked<'_> {
             Some(item) if item.kind == Kind::Counter && !expired => (Some(item), None),
             other => (None, other),
         };
-        let sent = theirs.iter().filter(|share| share.window == state.window && !is_mark(share) && !share.is_fold());
+        let sent =
+            theirs.iter().filter(|share| share.incarnation == state.incarnation && !is_mark(share) && !share.is_fold());
         let sent_at = sent.map(|share| share.sequence).max().unwrap_or(0);
         if before.as_ref().is_some_and(|item| item.kind == Kind::Tombstone && sent_at < item.stamp) {
-            // On its way since before the delete: its host may have ended the window meanwhile. If it has not, it sends it
+            // On its way since before the delete: its host may have ended the incarnation meanwhile. If it has not, it sends it
             // again, and knows of the delete by then.
             self.unclaim();
             return Ok(Joined::Early);
         }
         if live.is_none() && state.diverged.is_some() {
-            // The change is replayed: shares alone would begin its window without what was set, and the change, no longer
+            // The change is replayed: shares alone would begin its incarnation without what was set, and the change, no longer
             // over what it was made over, would yield to them.
             self.unclaim();
             return Ok(Joined::Ended(None));
@@ -467,10 +476,10 @@ impl Locked<'_> {
                     flags: 0,
                     diverged: None,
                     deadline: self.inner.deadline(now_ms, state.ttl_ms),
-                    window: state.window,
+                    incarnation: state.incarnation,
                     stamp,
                     term,
-                    shares: before.map_or(Vec::new(), |item| item.marks_for(state.window.origin, stamp)),
+                    shares: before.map_or(Vec::new(), |item| item.marks_for(state.incarnation.origin, stamp)),
                     folds: Vec::new(),
                 };
                 self.join_into(&mut item, theirs);
@@ -494,28 +503,31 @@ impl Locked<'_> {
             return Ok(());
         }
         let origin = self.inner.origin();
-        let known = |window: Window| told.iter().find(|share| share.origin == origin && share.window == window);
+        let known = |incarnation: Incarnation| {
+            told.iter().find(|share| share.origin == origin && share.incarnation == incarnation)
+        };
         let mut lost = 0;
         let before = item.shares.len();
-        let window = item.window;
+        let incarnation = item.incarnation;
         item.shares.retain(|share| {
             let gone = share.origin == origin
                 && !is_mark(share)
-                && share.window == sent.window
-                && share.window != window
-                && known(share.window).is_none()
-                && !Item::has_folded(told, origin, share.window, share.amount);
+                && share.incarnation == sent.incarnation
+                && share.incarnation != incarnation
+                && known(share.incarnation).is_none()
+                && !Item::has_folded(told, origin, share.incarnation, share.amount);
             lost += if gone { share.amount.unsigned_abs() } else { 0 };
             !gone
         });
-        let inline = item.has(Meta::OWN).then_some((item.window, item.own));
+        let inline = item.has(Meta::OWN).then_some((item.incarnation, item.own));
         let explicit = item.shares.iter().filter(|share| share.origin == origin && !is_mark(share));
-        let home = explicit.map(|share| (share.window, share.amount)).chain(inline).all(|(window, amount)| {
-            let said = known(window).is_some_and(|share| {
-                share.amount == amount && (window != sent.window || share.sequence >= sent.sequence)
+        let home =
+            explicit.map(|share| (share.incarnation, share.amount)).chain(inline).all(|(incarnation, amount)| {
+                let said = known(incarnation).is_some_and(|share| {
+                    share.amount == amount && (incarnation != sent.incarnation || share.sequence >= sent.sequence)
+                });
+                said || Item::has_folded(told, origin, incarnation, amount)
             });
-            said || Item::has_folded(told, origin, window, amount)
-        });
         if home && item.diverged.is_none() {
             item.flags &= !Meta::PENDING;
         } else if lost == 0 {
@@ -533,7 +545,7 @@ impl Store {
     pub(super) fn observe(&self, state: &State) {
         let (segment, clock) = (self.segment(), self.clock());
         segment.hlc_observe(state.stamp, clock);
-        segment.hlc_observe(state.window.stamp, clock);
+        segment.hlc_observe(state.incarnation.stamp, clock);
         if let Body::Counter(shares) | Body::Tombstone(shares) = &state.body {
             for share in shares.iter().filter(|share| !is_mark(share) && !share.is_fold()) {
                 segment.hlc_observe(share.sequence, clock);
@@ -565,7 +577,7 @@ impl Store {
     }
 
     /// The owner has merged `sent` (the latest own share sent for this key) and answered with its state: takes that in
-    /// and ends the wait for an acknowledgement, unless this host has counted on since. A share of a former window
+    /// and ends the wait for an acknowledgement, unless this host has counted on since. A share of a former incarnation
     /// that the owner's state lacks is dropped as ended and counted as lost.
     pub fn acknowledge_share(&self, key: Key<'_>, sent: &Share, owner_state: &State) {
         let copy = KeyState { key: crate::record::KeyBuf::new(key), state: owner_state.clone() };

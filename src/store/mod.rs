@@ -4,7 +4,7 @@
 //! {value, meta}. Everything else runs under the lock of the key's shard as a redo transaction (`shard`), so a process
 //! may be killed at any instruction.
 //!
-//! A counter is the sum of its *shares*, one per (origin, window). This segment's own share of the live window lies in
+//! A counter is the sum of its *shares*, one per (origin, incarnation). This segment's own share of the live incarnation lies in
 //! the entry, the others in a chain of pieces (`slab`). How two states of a key become one is `merge`'s business.
 
 mod applied;
@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
-use crate::record::{KeyState, State, Window};
+use crate::record::{Incarnation, KeyState, State};
 use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
@@ -86,7 +86,7 @@ pub struct Counted {
     /// The value afterwards.
     pub value: i64,
     /// The life of the key it was counted in.
-    pub window: Window,
+    pub incarnation: Incarnation,
     /// Whether this increment began that life.
     pub created: bool,
     /// Remaining milliseconds; `None`: no deadline.
@@ -131,9 +131,9 @@ pub enum Applied {
 pub enum Joined {
     /// It is in the count of this state.
     Merged(State),
-    /// Its window has ended here; the state that says so.
+    /// Its incarnation has ended here; the state that says so.
     Ended(Option<State>),
-    /// It was sent before the key was deleted, in a window that this host knows nothing of: nothing changed.
+    /// It was sent before the key was deleted, in an incarnation that this host knows nothing of: nothing changed.
     Early,
     /// No room (or a stopped process holds the shard): nothing changed.
     Full,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::item::{Item, Kind};
 use super::shard::Locked;
 use super::{Inner, Store};
-use crate::record::{Key, KeyBuf, KeyState, State, Window};
+use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
 
 /// How long after it was replaced, or asked for: an owner looks for the bytes of a stub for half a minute before it goes
 /// back to an older value.
@@ -18,8 +18,8 @@ const VALUES_MAX: usize = 1_024;
 const BYTES_MAX: usize = 16 << 20;
 
 struct Older {
-    /// Window and length of the bytes that replaced it.
-    by: (Window, u32),
+    /// Incarnation and length of the bytes that replaced it.
+    by: (Incarnation, u32),
     at_ms: u64,
     /// When it was asked for last.
     wanted_ms: u64,
@@ -82,13 +82,14 @@ impl Locked<'_> {
     /// came before the first is still the newest.
     pub fn keep_replaced(&self, key: Key<'_>, local: &Item, stub: &Item, replaced: Option<State>) {
         let Kind::Elsewhere(len) = stub.kind else { return };
-        let (by, at_ms) = ((stub.window, len), self.inner.clock.now_ms());
+        let (by, at_ms) = ((stub.incarnation, len), self.inner.clock.now_ms());
         let mut kept = self.inner.replaced.lock();
         if let Some(state) = replaced {
             kept.put(KeyBuf::new(key), Older { by, at_ms, wanted_ms: at_ms, state });
         } else if let Kind::Elsewhere(len) = local.kind
             && !kept.values.is_empty()
-            && let Some(older) = kept.values.get_mut(&KeyBuf::new(key)).filter(|older| older.by == (local.window, len))
+            && let Some(older) =
+                kept.values.get_mut(&KeyBuf::new(key)).filter(|older| older.by == (local.incarnation, len))
         {
             older.by = by;
         }
@@ -101,7 +102,7 @@ impl Store {
     pub fn replaced(&self, key: Key<'_>) -> Option<KeyState> {
         let held = self.held(key).filter(|held| !held.whole)?;
         let mut kept = self.inner.replaced.lock();
-        let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.window, held.len))?;
+        let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.incarnation, held.len))?;
         older.wanted_ms = self.inner.clock.now_ms();
         let mut state = older.state.clone();
         if let Some(ttl_ms) = &mut state.ttl_ms {

@@ -41,7 +41,7 @@ impl Locked<'_> {
             Body::Bytes(bytes) => {
                 let deadline = self.inner.deadline(now_ms, state.ttl_ms);
                 // The write keeps its name: a session's version is in it, and an undo looks for it.
-                Some(self.replace_in(change, found, bytes, deadline, Some(state.window))?)
+                Some(self.replace_in(change, found, bytes, deadline, Some(state.incarnation))?)
             }
             // Another host has the bytes that were set, or nobody has.
             Body::Elsewhere { .. } => {
@@ -64,7 +64,7 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// A set to an integer: the window that it began becomes the owner's, with what was counted on top of it.
+    /// A set to an integer: the incarnation that it began becomes the owner's, with what was counted on top of it.
     fn adopt(
         &mut self,
         change: &Change<'_>,
@@ -75,9 +75,10 @@ impl Locked<'_> {
     ) -> Result<u32, Fail> {
         let Standing::Owner { term } = change.standing else { return Err(Fail::Handled) };
         let stamp = self.inner.hlc();
-        let mut shares = found.as_ref().map_or(Vec::new(), |(_, old)| old.marks_for(state.window.origin, stamp));
-        // Shares of this window that came home before the change did.
-        let early = found.iter().flat_map(|(_, old)| &old.shares).filter(|share| share.window == state.window);
+        let mut shares = found.as_ref().map_or(Vec::new(), |(_, old)| old.marks_for(state.incarnation.origin, stamp));
+        // Shares of this incarnation that came home before the change did.
+        let early =
+            found.iter().flat_map(|(_, old)| &old.shares).filter(|share| share.incarnation == state.incarnation);
         shares.extend(early.copied());
         let mut item = Item {
             kind: Kind::Counter,
@@ -85,7 +86,7 @@ impl Locked<'_> {
             flags: Meta::OWN | Meta::DIRTY,
             diverged: None,
             deadline: self.inner.deadline(now_ms, state.ttl_ms),
-            window: state.window,
+            incarnation: state.incarnation,
             stamp,
             term,
             shares,

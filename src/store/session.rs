@@ -1,7 +1,7 @@
 //! What the store does differently for PHP sessions: their versions, and their rank when memory is full.
 //!
 //! Without an owner a visitor's requests write its session on several hosts, one after the other. By the rule for other
-//! keys the first of these writes would reach the owner, and the later ones would yield. So the stamp of a session's window
+//! keys the first of these writes would reach the owner, and the later ones would yield. So the stamp of a session's incarnation
 //! is a *version*. From the top: a flag, 22 random bits that name the session's *life*, 8 that count its deletes, 24 that
 //! count the writes since, and 8 random ones. Of two versions of one life the one with the higher counts wins, whatever
 //! their terms. A delete has the highest count of writes.
@@ -13,7 +13,7 @@ use super::layout::{Meta, SHARDS, Shape, unpair};
 use super::shard::Locked;
 use super::{Inner, Standing, Store};
 use crate::error::Refusal;
-use crate::record::{Body, Key, State, Window, canonical_integer};
+use crate::record::{Body, Incarnation, Key, State, canonical_integer};
 
 /// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
 const FLAG: u64 = 1 << 62;
@@ -31,36 +31,36 @@ const SPARED_OF_TEN: u64 = 9;
 /// Time between two warnings about evicted sessions, in milliseconds.
 const WARN_EVERY_MS: u64 = 60_000;
 
-/// Whether this is the window of a session.
-pub(super) fn is_version(window: Window) -> bool {
-    window.stamp & FLAG != 0
+/// Whether this is the incarnation of a session.
+pub(super) fn is_version(incarnation: Incarnation) -> bool {
+    incarnation.stamp & FLAG != 0
 }
 
-/// The version of a window. One of an earlier release begins a life, the same on every host.
-fn version(window: Window) -> u64 {
-    if is_version(window) { window.stamp } else { FLAG | mixed(window) & LIFE }
+/// The version of an incarnation. One of an earlier release begins a life, the same on every host.
+fn version(incarnation: Incarnation) -> u64 {
+    if is_version(incarnation) { incarnation.stamp } else { FLAG | mixed(incarnation) & LIFE }
 }
 
-fn mixed(window: Window) -> u64 {
-    xxhash_rust::xxh3::xxh3_64_with_seed(&window.stamp.to_le_bytes(), window.origin)
+fn mixed(incarnation: Incarnation) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(&incarnation.stamp.to_le_bytes(), incarnation.origin)
 }
 
-/// The origins of segments are odd. With an even one a version ends no window of a counter.
-fn window_of(version: u64, origin: u64) -> Window {
-    Window { stamp: version, origin: origin & !1 }
+/// The origins of segments are odd. With an even one a version ends no incarnation of a counter.
+fn incarnation_of(version: u64, origin: u64) -> Incarnation {
+    Incarnation { stamp: version, origin: origin & !1 }
 }
 
-/// The window that a delete of this one leaves.
-pub(super) fn deleted(window: Window) -> Window {
-    window_of(version(window) | DELETED, window.origin)
+/// The incarnation that a delete of this one leaves.
+pub(super) fn deleted(incarnation: Incarnation) -> Incarnation {
+    incarnation_of(version(incarnation) | DELETED, incarnation.origin)
 }
 
 /// Whether `a` is of the life of `b`, and has higher counts.
-fn is_after(a: Window, b: Window) -> bool {
+fn is_after(a: Incarnation, b: Incarnation) -> bool {
     is_same_life(a, b) && version(a) >> 8 > version(b) >> 8
 }
 
-fn is_same_life(a: Window, b: Window) -> bool {
+fn is_same_life(a: Incarnation, b: Incarnation) -> bool {
     version(a) & LIFE == version(b) & LIFE
 }
 
@@ -68,33 +68,33 @@ fn is_same_life(a: Window, b: Window) -> bool {
 fn is_written(state: &State) -> bool {
     match state.body {
         Body::Bytes(_) | Body::Elsewhere { .. } => state.ttl_ms != Some(0),
-        Body::Tombstone(_) => state.window == deleted(state.window),
+        Body::Tombstone(_) => state.incarnation == deleted(state.incarnation),
         Body::Counter(_) => false,
     }
 }
 
 /// Whether `a` is a later version of a session than `b`.
 pub(super) fn is_newer(a: &State, b: &State) -> bool {
-    is_written(a) && is_written(b) && is_after(a.window, b.window)
+    is_written(a) && is_written(b) && is_after(a.incarnation, b.incarnation)
 }
 
 impl Locked<'_> {
     /// The version of `value` as a write over what was `found`; `None`: it is no session. The same bytes keep their version:
     /// a write without an answer is made twice, by the owner and by the caller.
-    pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Window> {
+    pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Incarnation> {
         if !key.is_session() || canonical_integer(value).is_some() {
             return None;
         }
         Some(
-            match found
-                .filter(|(_, item)| item.is_live(self.inner.clock.now_ms()) || item.window == deleted(item.window))
-            {
+            match found.filter(|(_, item)| {
+                item.is_live(self.inner.clock.now_ms()) || item.incarnation == deleted(item.incarnation)
+            }) {
                 Some((at, item))
                     if item.kind == Kind::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value =>
                 {
-                    item.window
+                    item.incarnation
                 }
-                other => self.inner.version_after(other.map(|(_, item)| item.window)),
+                other => self.inner.version_after(other.map(|(_, item)| item.incarnation)),
             },
         )
     }
@@ -113,11 +113,11 @@ impl Locked<'_> {
 
 impl Inner {
     /// The version of a write over the version `over`; `None`: of a new life.
-    fn version_after(&self, over: Option<Window>) -> Window {
-        let now = Window { stamp: self.hlc(), origin: self.origin() };
+    fn version_after(&self, over: Option<Incarnation>) -> Incarnation {
+        let now = Incarnation { stamp: self.hlc(), origin: self.origin() };
         let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
         // Never 0xff, so that no write looks like a delete.
-        window_of(counts | (mixed(now) % 0xff), now.origin)
+        incarnation_of(counts | (mixed(now) % 0xff), now.origin)
     }
 
     /// Keeps the number of used sessions whose bytes are here, when an entry was one `before` and is one `after`.
@@ -140,13 +140,17 @@ impl Inner {
 impl Store {
     /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version with
     /// more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
-    pub fn write_session(&self, key: Key<'_>, read: Window, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
+    pub fn write_session(&self, key: Key<'_>, read: Incarnation, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
         let change = self.change(key, Standing::Degraded);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             let version = self.inner.version_after(Some(read));
             let wins = |held: &Item| {
-                if is_same_life(held.window, read) { is_after(held.window, version) } else { held.is_live(now_ms) }
+                if is_same_life(held.incarnation, read) {
+                    is_after(held.incarnation, version)
+                } else {
+                    held.is_live(now_ms)
+                }
             };
             if found.as_ref().is_some_and(|(_, held)| wins(held)) {
                 locked.unclaim();

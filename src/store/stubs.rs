@@ -7,7 +7,7 @@ use super::item::{Content, Kind};
 use super::layout::{Meta, shard_of, unpair};
 use super::shard::Locked;
 use super::{Fail, Standing, Store};
-use crate::record::{Body, Key, KeyBuf, KeyState, Window};
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
 
 /// Pages that one call of [`Store::values`] looks at.
 const PAGES_PER_CALL: usize = 256;
@@ -18,7 +18,7 @@ pub struct Held {
     /// Its key.
     pub key: KeyBuf,
     /// The life of the key it belongs to.
-    pub window: Window,
+    pub incarnation: Incarnation,
     /// How many bytes it has.
     pub len: u32,
     /// Whether they are here.
@@ -46,7 +46,7 @@ impl Store {
         let done = self.attempt(hash, |locked| {
             let Some(reference) = locked.find(key, hash) else { return Ok(false) };
             let item = locked.load(reference);
-            if item.window != held.window || item.kind.len() != Some(held.len) || item.diverged.is_some() {
+            if item.incarnation != held.incarnation || item.kind.len() != Some(held.len) || item.diverged.is_some() {
                 return Ok(false);
             }
             locked.stub(reference, key, hash)?;
@@ -62,7 +62,12 @@ impl Store {
         let reference = locked.find(key, hash)?;
         let item = locked.load(reference);
         let len = item.kind.len().filter(|_| item.is_live(self.inner.clock.now_ms()))?;
-        Some(Held { key: KeyBuf::new(key), window: item.window, len, whole: matches!(item.kind, Kind::Bytes(_)) })
+        Some(Held {
+            key: KeyBuf::new(key),
+            incarnation: item.incarnation,
+            len,
+            whole: matches!(item.kind, Kind::Bytes(_)),
+        })
     }
 
     /// An owner gives up a value whose bytes nobody has, unless it has changed: goes on from an older copy of it, until the
@@ -73,7 +78,7 @@ impl Store {
         let done = self.attempt(change.hash, |locked| {
             let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
             let item = locked.load(reference);
-            if item.window != held.window || item.kind != Kind::Elsewhere(held.len) {
+            if item.incarnation != held.incarnation || item.kind != Kind::Elsewhere(held.len) {
                 return Ok(false);
             }
             match older.map(|older| &older.state.body) {
@@ -112,8 +117,8 @@ impl Store {
                 let mut bytes = Vec::new();
                 let namespace_len = area.read_key(reference, &mut bytes);
                 if let Some(key) = KeyBuf::from_parts(bytes.into(), namespace_len) {
-                    let (window, whole) = (area.window(reference), meta.has_bytes());
-                    values.push(Held { key, window, len: value as u32, whole });
+                    let (incarnation, whole) = (area.incarnation(reference), meta.has_bytes());
+                    values.push(Held { key, incarnation, len: value as u32, whole });
                 }
             }
             drop(locked);

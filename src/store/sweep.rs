@@ -17,7 +17,7 @@ const RECLAIM_PAGES: usize = 512;
 /// Pages that it passes over, at most, to find them.
 const STEPS_MAX: usize = 1 << 16;
 
-/// A counter that has expired is kept for so long if windows had ended in it: a little longer than a share may be on its
+/// A counter that has expired is kept for so long if incarnations had ended in it: a little longer than a share may be on its
 /// way home.
 const MARKS_OUTLIVE_MS: u64 = 1_500;
 
@@ -189,7 +189,7 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// Whether this has expired so lately that what was counted in windows that had ended before may still come home. Its
+    /// Whether this has expired so lately that what was counted in incarnations that had ended before may still come home. Its
     /// marks keep that from beginning anew.
     fn still_tells(&self, reference: u32, meta: Meta, now_ms: u64) -> bool {
         let lately = !meta.expired(|| now_ms.saturating_sub(MARKS_OUTLIVE_MS));

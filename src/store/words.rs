@@ -56,7 +56,7 @@ impl Meta {
     pub const DIRTY: u64 = 1 << 44;
     /// An own share that no owner has acknowledged.
     pub const PENDING: u64 = 1 << 45;
-    /// The value is this segment's share of the window, even if it is 0.
+    /// The value is this segment's share of the incarnation, even if it is 0.
     pub const OWN: u64 = 1 << 46;
     const FLAGS: u64 = 0x7f << 40;
     pub const GENERATION: u32 = 47;

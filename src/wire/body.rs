@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::WireError;
 use super::frame::Frame;
 use crate::error::Refusal;
-use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, State, Window};
+use crate::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Share, State};
 
 /// Room is made for this many items at first, however many a count promises.
 const CAPACITY_FIRST: usize = 1_024;
@@ -16,9 +16,9 @@ const TOMBSTONE: u8 = 2;
 const ELSEWHERE: u8 = 3;
 
 /// Least bytes of a share, a state and a copy: what a list's count is checked against.
-pub(super) const SHARE_LEN: usize = 8 + WINDOW_LEN + 8 + 8;
-const WINDOW_LEN: usize = 16;
-const STATE_LEN_MIN: usize = 8 + 8 + WINDOW_LEN + 1 + 1 + 1 + 4;
+pub(super) const SHARE_LEN: usize = 8 + INCARNATION_LEN + 8 + 8;
+const INCARNATION_LEN: usize = 16;
+const STATE_LEN_MIN: usize = 8 + 8 + INCARNATION_LEN + 1 + 1 + 1 + 4;
 pub(super) const KEY_LEN_MIN: usize = 1 + 2 + 1;
 pub(super) const COPY_LEN_MIN: usize = KEY_LEN_MIN + STATE_LEN_MIN;
 
@@ -125,19 +125,19 @@ impl Reader {
         KeyBuf::from_parts(bytes, namespace_len.into()).ok_or_else(|| self.invalid("key"))
     }
 
-    pub(super) fn window(&mut self) -> Result<Window, WireError> {
-        Ok(Window { stamp: self.u64()?, origin: self.u64()? })
+    pub(super) fn incarnation(&mut self) -> Result<Incarnation, WireError> {
+        Ok(Incarnation { stamp: self.u64()?, origin: self.u64()? })
     }
 
     fn share(&mut self) -> Result<Share, WireError> {
-        Ok(Share { origin: self.u64()?, window: self.window()?, sequence: self.u64()?, amount: self.i64()? })
+        Ok(Share { origin: self.u64()?, incarnation: self.incarnation()?, sequence: self.u64()?, amount: self.i64()? })
     }
 
     pub(super) fn state(&mut self) -> Result<State, WireError> {
         Ok(State {
             term: self.u64()?,
             stamp: self.u64()?,
-            window: self.window()?,
+            incarnation: self.incarnation()?,
             ttl_ms: self.option(Self::u64)?,
             diverged: self.option(|r| Ok(Diverged { at: r.u64()?, amount: r.i64()?, sets: r.flag()? }))?,
             body: match self.u8()? {
@@ -203,14 +203,14 @@ pub(super) fn put_key(out: &mut BytesMut, key: &KeyBuf) {
     out.put_slice(key.as_bytes());
 }
 
-pub(super) fn put_window(out: &mut BytesMut, window: &Window) {
-    out.put_u64_le(window.stamp);
-    out.put_u64_le(window.origin);
+pub(super) fn put_incarnation(out: &mut BytesMut, incarnation: &Incarnation) {
+    out.put_u64_le(incarnation.stamp);
+    out.put_u64_le(incarnation.origin);
 }
 
 fn put_share(out: &mut BytesMut, share: &Share) {
     out.put_u64_le(share.origin);
-    put_window(out, &share.window);
+    put_incarnation(out, &share.incarnation);
     out.put_u64_le(share.sequence);
     out.put_i64_le(share.amount);
 }
@@ -222,7 +222,7 @@ pub(super) fn put_ttl(out: &mut BytesMut, ttl_ms: Option<u64>) {
 pub(super) fn put_state(out: &mut BytesMut, state: &State) {
     out.put_u64_le(state.term);
     out.put_u64_le(state.stamp);
-    put_window(out, &state.window);
+    put_incarnation(out, &state.incarnation);
     put_ttl(out, state.ttl_ms);
     put_option(out, state.diverged, |out, diverged| {
         out.put_u64_le(diverged.at);

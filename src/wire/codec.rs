@@ -7,8 +7,8 @@ use bytes::{BufMut, BytesMut};
 
 use super::WireError;
 use super::body::{
-    COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_key, put_list, put_option, put_state, put_text, put_ttl,
-    put_window,
+    COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_incarnation, put_key, put_list, put_option, put_state,
+    put_text, put_ttl,
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
@@ -127,7 +127,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| {
             put_request_id(out, receipt.request);
             for write in [receipt.before, receipt.after] {
-                put_window(out, &write.window);
+                put_incarnation(out, &write.incarnation);
                 out.put_u64_le(write.deleted_at);
             }
             put_ttl(out, receipt.ttl_ms);
@@ -417,7 +417,7 @@ fn request_id(r: &mut Reader) -> Result<RequestId, WireError> {
 }
 
 fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
-    Ok(WriteId { window: r.window()?, deleted_at: r.u64()? })
+    Ok(WriteId { incarnation: r.incarnation()?, deleted_at: r.u64()? })
 }
 
 /// A stream, and the frame of the call as it was sent.

@@ -111,7 +111,7 @@ pub struct SlotRange {
 pub enum Homecoming {
     /// In the owner's count (or applied), whose state this is.
     Merged(State),
-    /// Its window has ended at the owner (or the key was written meanwhile): dropped. The owner's state, if it has one.
+    /// Its incarnation has ended at the owner (or the key was written meanwhile): dropped. The owner's state, if it has one.
     Ended(Option<State>),
     /// The receiver does not own the key, or does not speak for the cluster; the share stays with its host.
     NotOwner,
@@ -175,7 +175,7 @@ pub enum Request {
         /// Who was asked: node id and segment.
         of: (String, u64),
     },
-    /// Ends every window of a namespace in the slots that the receiver owns.
+    /// Ends every incarnation of a namespace in the slots that the receiver owns.
     Flush {
         /// The namespace; empty is a namespace too.
         namespace: Bytes,

@@ -129,11 +129,11 @@ pub fn judge(run: &Run) -> Verdict {
         totals::at_most_once(run),
         order::order(run, &troubles),
         order::deadlines(run, &troubles),
-        order::windows_in_turn(run, &troubles),
+        order::incarnations_in_turn(run, &troubles),
         degraded_calls_return(run),
         bounded(run),
         whole(run),
-        order::deleted_windows(run, &troubles),
+        order::deleted_incarnations(run, &troubles),
     ];
     findings.extend(values::values(run, &troubles));
     findings.push(order::remaining_time(run));
@@ -229,7 +229,7 @@ pub fn line(run: &Run, event: &Event) -> String {
         event.key,
         event.argument,
         event.out,
-        event.window,
+        event.incarnation,
         event.owner
     )
 }

@@ -1,4 +1,4 @@
-//! Promises 1, 2, 7 and 8 of counters: one order of calls, windows that end on time and never come back.
+//! Promises 1, 2, 7 and 8 of counters: one order of calls, incarnations that end on time and never come back.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -21,13 +21,13 @@ const REPLICATED_NS: u64 = 500_000_000;
 
 const TTL_NS: u64 = TTL_MS * 1_000_000;
 
-/// The increments of a key that were answered by an owner, by window.
-fn windows<'a>(events: &[&'a Event]) -> BTreeMap<(u64, u64), Vec<&'a Event>> {
-    let mut windows: BTreeMap<(u64, u64), Vec<&Event>> = BTreeMap::new();
+/// The increments of a key that were answered by an owner, by incarnation.
+fn incarnations<'a>(events: &[&'a Event]) -> BTreeMap<(u64, u64), Vec<&'a Event>> {
+    let mut incarnations: BTreeMap<(u64, u64), Vec<&Event>> = BTreeMap::new();
     for event in events.iter().filter(|event| event.is_increment() && !event.degraded && event.out.int().is_some()) {
-        windows.entry(event.window).or_default().push(event);
+        incarnations.entry(event.incarnation).or_default().push(event);
     }
-    windows
+    incarnations
 }
 
 /// Promise 1: in calm stretches, changes of owner included, values are distinct, in the order of real time, and grow
@@ -38,14 +38,14 @@ pub fn order(run: &Run, troubles: &Troubles) -> Finding {
     let calm_ns: u64 = stretches.iter().map(|(from, to)| to - from).sum();
     for prefix in ["c:", "t:", "d:"] {
         for (key, events) in run.record.by_key(prefix) {
-            for (window, calls) in windows(&events) {
-                // A counter that nobody ends is one, whatever windows faults have made of it.
+            for (incarnation, calls) in incarnations(&events) {
+                // A counter that nobody ends is one, whatever incarnations faults have made of it.
                 let calls = if prefix == "c:" { events.clone() } else { calls };
                 for (from, to) in &stretches {
                     let (checked, result) = stretch(run, &events, &calls, *from, *to);
                     finding.checked += checked;
                     if let Err(reason) = result {
-                        finding.violations.push(format!("{key}, window {window:?}: {reason}"));
+                        finding.violations.push(format!("{key}, window {incarnation:?}: {reason}"));
                     }
                 }
                 if prefix == "c:" {
@@ -58,7 +58,7 @@ pub fn order(run: &Run, troubles: &Troubles) -> Finding {
     finding
 }
 
-/// One key and window in one calm stretch.
+/// One key and incarnation in one calm stretch.
 fn stretch(run: &Run, all: &[&Event], calls: &[&Event], from: u64, to: u64) -> (usize, Result<(), String>) {
     let inside = |event: &&&Event| event.start >= from && event.end <= to && event.is_increment() && !event.degraded;
     let calls: Vec<Call> = calls.iter().filter(inside).map(|event| event.as_call()).collect();
@@ -70,7 +70,7 @@ fn stretch(run: &Run, all: &[&Event], calls: &[&Event], from: u64, to: u64) -> (
     let late =
         |event: &&&Event| event.is_increment() && event.degraded && event.end + LATE_NS >= from && event.start <= to;
     let elsewhere: i128 = all.iter().filter(late).map(|event| i128::from(event.delta())).sum();
-    // Counted apart, in a window of its own, a share comes into the owner's window and leaves it when its own has ended.
+    // Counted apart, in an incarnation of its own, a share comes into the owner's incarnation and leaves it when its own has ended.
     if elsewhere > 0 && !all.first().is_some_and(|event| event.key.starts_with("c:")) {
         return (0, Ok(()));
     }
@@ -87,12 +87,12 @@ fn stretch(run: &Run, all: &[&Event], calls: &[&Event], from: u64, to: u64) -> (
     (calls.len(), result)
 }
 
-/// Promise 2: nothing is counted past a window's deadline.
+/// Promise 2: nothing is counted past an incarnation's deadline.
 pub fn deadlines(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(2, "deadlines");
     let mut latest = 0;
     for (_, events) in run.record.by_key("t:") {
-        for calls in windows(&events).values() {
+        for calls in incarnations(&events).values() {
             let Some(created) = calls.iter().map(|event| event.end).min() else { continue };
             for event in calls {
                 let over = event.start.saturating_sub(created + TTL_NS);
@@ -130,11 +130,11 @@ fn travel(run: &Run, troubles: &Troubles, from: u64, to: u64) -> u64 {
     hard.map(|span| span.to - span.from).max().unwrap_or(0) + slow + 2 * late + 1_000_000_000
 }
 
-/// Promise 2: no window is replaced before its time.
-pub fn windows_in_turn(run: &Run, troubles: &Troubles) -> Finding {
+/// Promise 2: no incarnation is replaced before its time.
+pub fn incarnations_in_turn(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(2, "windows in turn");
     for (key, events) in run.record.by_key("t:") {
-        let mut lives: Vec<(u64, u64, Vec<&Event>)> = windows(&events)
+        let mut lives: Vec<(u64, u64, Vec<&Event>)> = incarnations(&events)
             .into_values()
             .filter_map(|calls| {
                 let creator = calls
@@ -166,8 +166,8 @@ pub fn windows_in_turn(run: &Run, troubles: &Troubles) -> Finding {
     finding
 }
 
-/// Promise 7: a window that an owner has ended stays ended, whatever happens later.
-pub fn deleted_windows(run: &Run, troubles: &Troubles) -> Finding {
+/// Promise 7: an incarnation that an owner has ended stays ended, whatever happens later.
+pub fn deleted_incarnations(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(7, "deleted windows");
     for (key, events) in run.record.by_key("d:") {
         let deletes = events.iter().filter(|event| {
@@ -182,10 +182,12 @@ pub fn deleted_windows(run: &Run, troubles: &Troubles) -> Finding {
                 .iter()
                 .filter(counted)
                 .filter(|event| event.end < delete.start)
-                .map(|event| event.window)
+                .map(|event| event.incarnation)
                 .collect();
-            let again =
-                events.iter().filter(counted).find(|event| event.start > delete.end && before.contains(&event.window));
+            let again = events
+                .iter()
+                .filter(counted)
+                .find(|event| event.start > delete.end && before.contains(&event.incarnation));
             finding.check(again.is_none(), || {
                 let again = again.map(|event| line(run, event)).unwrap_or_default();
                 format!("{key}: {} and yet: {again}", line(run, delete))

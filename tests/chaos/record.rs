@@ -45,8 +45,8 @@ pub struct Event {
     pub out: Out,
     /// Flagged degraded.
     pub degraded: bool,
-    /// Stamp and origin of the window of an increment.
-    pub window: (u64, u64),
+    /// Stamp and origin of the incarnation of an increment.
+    pub incarnation: (u64, u64),
     /// The owner by this host's table right after; empty: nobody.
     pub owner: String,
 }
@@ -124,7 +124,7 @@ impl Event {
             ttl_ms: self.ttl_ms,
             ret: self.out.int(),
             degraded: self.degraded,
-            window: self.window,
+            incarnation: self.incarnation,
         }
     }
 }
@@ -214,7 +214,7 @@ fn parse_event(host: usize, fields: &[&str]) -> Option<Event> {
         ttl_ms: ttl.parse().ok()?,
         out: Out::read(out)?,
         degraded: *degraded == "1",
-        window: (stamp.parse().ok()?, origin.parse().ok()?),
+        incarnation: (stamp.parse().ok()?, origin.parse().ok()?),
         owner: (*owner).to_owned(),
     })
 }

@@ -101,7 +101,7 @@ pub fn sums(run: &Run) -> Finding {
     finding
 }
 
-/// Sum of increments that the metrics call lost, but for ended windows: the counters here never end.
+/// Sum of increments that the metrics call lost, but for ended incarnations: the counters here never end.
 fn dropped(run: &Run) -> i128 {
     run.lost.iter().filter(|(reason, _)| *reason != "window_ended").map(|(_, amount)| i128::from(*amount)).sum()
 }

@@ -274,8 +274,8 @@ mod tests {
         let (argument, out) = (Out::Text("v".to_owned()), Out::Bool(out));
         let (key, owner) = ("b:1".to_owned(), String::new());
         let op = op.to_owned();
-        let (host, pid, change, degraded, window) = (0, 1, None, false, (0, 0));
-        Event { start: at, end: at, host, pid, key, op, argument, change, ttl_ms, out, degraded, window, owner }
+        let (host, pid, change, degraded, incarnation) = (0, 1, None, false, (0, 0));
+        Event { start: at, end: at, host, pid, key, op, argument, change, ttl_ms, out, degraded, incarnation, owner }
     }
 
     #[test]

@@ -18,7 +18,7 @@ fn call(pid: u32, start: u64, end: u64, delta: i64, ret: i64) -> Call {
         ttl_ms: 0,
         ret: Some(ret),
         degraded: false,
-        window: (1, 1),
+        incarnation: (1, 1),
     }
 }
 
@@ -130,37 +130,47 @@ fn a_final_value_that_is_not_the_chains_end_is_found() {
 
 const MS: u64 = 1_000_000;
 
-fn in_window(window: u64, at_ms: u64, ret: i64) -> Call {
-    Call { op: "incr_ttl".into(), ttl_ms: 200, window: (window, 1), ..call(1, at_ms * MS, at_ms * MS + 1, 5, ret) }
+fn in_incarnation(incarnation: u64, at_ms: u64, ret: i64) -> Call {
+    Call {
+        op: "incr_ttl".into(),
+        ttl_ms: 200,
+        incarnation: (incarnation, 1),
+        ..call(1, at_ms * MS, at_ms * MS + 1, 5, ret)
+    }
 }
 
-fn windows(calls: &[Call]) -> Result<usize, String> {
-    History { calls: calls.to_vec(), unfinished: Vec::new() }.windows(200, 10)
+fn incarnations(calls: &[Call]) -> Result<usize, String> {
+    History { calls: calls.to_vec(), unfinished: Vec::new() }.incarnations(200, 10)
 }
 
 #[test]
-fn windows_in_turn_pass() {
+fn incarnations_in_turn_pass() {
     assert_eq!(
-        windows(&[in_window(1, 0, 5), in_window(1, 199, 10), in_window(2, 205, 5), in_window(2, 300, 10)]),
+        incarnations(&[
+            in_incarnation(1, 0, 5),
+            in_incarnation(1, 199, 10),
+            in_incarnation(2, 205, 5),
+            in_incarnation(2, 300, 10)
+        ]),
         Ok(2)
     );
 }
 
 #[test]
-fn each_broken_rule_of_windows_is_found() {
+fn each_broken_rule_of_incarnations_is_found() {
     let expect = |calls: &[Call], words: &str| {
-        let reason = windows(calls).expect_err(words);
+        let reason = incarnations(calls).expect_err(words);
         assert!(reason.contains(words), "{reason}");
     };
-    expect(&[in_window(1, 0, 5), in_window(1, 250, 10)], "after the window was created");
-    expect(&[in_window(1, 0, 5), in_window(2, 100, 5)], "was replaced after");
-    expect(&[in_window(1, 0, 5), in_window(2, 205, 10)], "no order explains");
+    expect(&[in_incarnation(1, 0, 5), in_incarnation(1, 250, 10)], "after the window was created");
+    expect(&[in_incarnation(1, 0, 5), in_incarnation(2, 100, 5)], "was replaced after");
+    expect(&[in_incarnation(1, 0, 5), in_incarnation(2, 205, 10)], "no order explains");
     expect(
-        &[in_window(1, 0, 5), in_window(2, 205, 5), Call { pid: 2, ..in_window(1, 206, 10) }],
+        &[in_incarnation(1, 0, 5), in_incarnation(2, 205, 5), Call { pid: 2, ..in_incarnation(1, 206, 10) }],
         "after a call of the next one",
     );
     let immortal = Call { op: "pttl".into(), ..call(1, 0, 1, 0, -1) };
-    expect(&[in_window(1, 0, 5), immortal], "without a deadline");
+    expect(&[in_incarnation(1, 0, 5), immortal], "without a deadline");
 }
 
 fn degraded(start: u64, end: u64, delta: i64) -> Call {
@@ -217,7 +227,7 @@ fn a_log_is_read_with_what_a_kill_left_open() {
     );
     assert_eq!(history.calls.len(), 1);
     assert_eq!(
-        (history.calls[0].key.as_str(), history.calls[0].ret, history.calls[0].window),
+        (history.calls[0].key.as_str(), history.calls[0].ret, history.calls[0].incarnation),
         ("a:1", Some(2), (11, 12))
     );
     assert_eq!(history.unfinished.len(), 1);

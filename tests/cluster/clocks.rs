@@ -111,7 +111,7 @@ fn one_count_and_ttl(minutes: &str) {
     for host in &mut cluster.hosts {
         wait(host, Duration::from_secs(60));
     }
-    history(&short).windows(200, 20).expect("windows");
+    history(&short).incarnations(200, 20).expect("windows");
     cluster.quit();
 }
 

@@ -28,10 +28,10 @@ fn hammer(mix: &str, by: i64) -> (crate::support::checker::History, Cluster) {
 #[test]
 fn incr_ttl_never_leaves_a_key_without_its_deadline() {
     let (history, cluster) = hammer("incr_ttl,incr_ttl,pttl", 5);
-    let windows = history.windows(TTL_MS, RESOLUTION_MS).expect("windows");
-    println!("{} calls in {windows} windows", history.calls.len());
+    let incarnations = history.incarnations(TTL_MS, RESOLUTION_MS).expect("windows");
+    println!("{} calls in {incarnations} windows", history.calls.len());
     // Six keys that live 0.2 s each, for seconds.
-    assert!(windows as u64 >= 6 * 2 * number("EPHPM_KV_TEST_SECONDS", 3), "{windows} windows");
+    assert!(incarnations as u64 >= 6 * 2 * number("EPHPM_KV_TEST_SECONDS", 3), "{incarnations} windows");
     assert!(history.calls.iter().filter(|call| call.op == "pttl").count() > 100);
     cluster.quit();
 }
@@ -40,15 +40,15 @@ fn incr_ttl_never_leaves_a_key_without_its_deadline() {
 fn incr_then_expire_when_the_result_is_one_never_goes_back() {
     let (mut history, cluster) = hammer("incr_expire", 1);
     for (key, calls) in history.increments() {
-        let mut windows: std::collections::BTreeMap<_, Vec<_>> = std::collections::BTreeMap::new();
+        let mut incarnations: std::collections::BTreeMap<_, Vec<_>> = std::collections::BTreeMap::new();
         for call in calls {
-            windows.entry(call.window).or_default().push(call);
+            incarnations.entry(call.incarnation).or_default().push(call);
         }
-        assert!(windows.len() > 3, "{key}: {} windows", windows.len());
+        assert!(incarnations.len() > 3, "{key}: {} windows", incarnations.len());
     }
-    // Between the increment and its expire there is no deadline, so a window may live longer than its TTL by as long
+    // Between the increment and its expire there is no deadline, so an incarnation may live longer than its TTL by as long
     // as that takes, but never less, and each is one chain.
     history.calls.retain(|call| call.op == "incr");
-    history.windows(TTL_MS, 1_000).expect("windows");
+    history.incarnations(TTL_MS, 1_000).expect("windows");
     cluster.quit();
 }

@@ -98,7 +98,7 @@ fn visit(stage: &str, cluster: &mut Cluster, visitors: &mut [Visitor]) {
 
 /// Sets up sessions, and checks which module the host runs: only today's is built for tests.
 fn prepare(host: &mut Host, released: bool) {
-    let found = host.run("use_sessions(); echo json_encode(!function_exists('ephpm_kv_test_window'));");
+    let found = host.run("use_sessions(); echo json_encode(!function_exists('ephpm_kv_test_incarnation'));");
     assert_eq!(found, released.to_string(), "whether {} runs the released module", host.spec.name);
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use ephpm_kv::clock::Clock;
 use ephpm_kv::error::Refusal;
 use ephpm_kv::ratelimit::{Hit, Policy, Rule};
-use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, LIMIT_MARK, Share, State, Window};
+use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_MARK, Share, State};
 use ephpm_kv::segment::damage::guard;
 use ephpm_kv::segment::{MEMORY_MIN, Segment};
 use ephpm_kv::store::{Drained, Op, RequestId, Standing, Store, StoreOptions, Value};
@@ -116,13 +116,13 @@ fn work(store: &Store, round: u64) -> Seen {
         },
         &|| {
             let share = |origin: u64| {
-                let window = Window { stamp: 5 << 16, origin: 3 };
-                Share { origin, window, sequence: 6 << 16, amount: origin as i64 }
+                let incarnation = Incarnation { stamp: 5 << 16, origin: 3 };
+                Share { origin, incarnation, sequence: 6 << 16, amount: origin as i64 }
             };
             let state = State {
                 term: 5,
                 stamp: 5 << 16,
-                window: share(3).window,
+                incarnation: share(3).incarnation,
                 ttl_ms: None,
                 diverged: None,
                 body: Body::Counter((3..9).map(share).collect()),

@@ -57,7 +57,7 @@ function decode(string $field): mixed
 
 function window(): array
 {
-    return function_exists('ephpm_kv_test_window') ? ephpm_kv_test_window() : ['0', '0'];
+    return function_exists('ephpm_kv_test_incarnation') ? ephpm_kv_test_incarnation() : ['0', '0'];
 }
 
 function live_members(array $info): int

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::metrics::Lost;
-use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, Share, Window};
+use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{Joined, Standing, Store, StoreOptions, Value};
 
@@ -91,7 +91,7 @@ fn copies_and_tombstones_go_and_unacknowledged_shares_stay() {
 }
 
 #[test]
-fn a_share_of_a_window_that_no_owner_shows_any_more_has_ended() {
+fn a_share_of_an_incarnation_that_no_owner_shows_any_more_has_ended() {
     let ((owner, _), (away, _)) = (host(), host());
     owner.incr(key(b"k"), 10, None, OWNER).unwrap();
     send(&owner, &away, b"k");
@@ -143,8 +143,8 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
     // The same share, sent once more since, is no newer.
     if let Body::Counter(shares) = &mut wrong.state.body {
         shares[0].sequence -= 1;
-        let window = Window { origin: 77, stamp: 1 };
-        shares.push(Share { origin: 77, window, sequence: 1, amount: 1 });
+        let incarnation = Incarnation { origin: 77, stamp: 1 };
+        shares.push(Share { origin: 77, incarnation, sequence: 1, amount: 1 });
         shares[0].amount -= 1;
     }
     assert!(copy.contradicts(&wrong, owner.segment().origin()));
@@ -154,7 +154,7 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
 }
 
 #[test]
-fn a_late_share_of_a_window_that_its_owner_has_ended_is_wrong() {
+fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     let ((owner, hand), (other, _), (copy, _)) = (host(), host(), host());
     owner.incr(key(b"k"), 10, Some(500), OWNER).unwrap();
     let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
@@ -223,7 +223,7 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
 }
 
 #[test]
-fn a_share_that_comes_home_after_the_window_that_ended_it_does_not_begin_anew() {
+fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_anew() {
     let ((owner, hand), (apart, _)) = (host(), host());
     apart.incr(key(b"k"), 5, Some(60_000), Standing::Degraded).unwrap();
     let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };

@@ -42,7 +42,10 @@ fn a_counter_keeps_its_deadline_and_starts_anew_after_it() {
     assert_eq!((first.value, first.created, first.ttl_ms), (5, true, Some(1_000)));
     hand.fetch_add(400, Ordering::Relaxed);
     let second = store.incr(key(b"k"), 5, Some(9_000), OWNER).unwrap();
-    assert_eq!((second.value, second.created, second.ttl_ms, second.window), (10, false, Some(600), first.window));
+    assert_eq!(
+        (second.value, second.created, second.ttl_ms, second.incarnation),
+        (10, false, Some(600), first.incarnation)
+    );
     assert_eq!(store.ttl(key(b"k")), Ok(Ttl::Ms(600)));
     hand.fetch_add(600, Ordering::Relaxed);
     assert_eq!(get(&store, b"k"), None);
@@ -50,7 +53,7 @@ fn a_counter_keeps_its_deadline_and_starts_anew_after_it() {
     assert_eq!(store.expire(key(b"k"), None, OWNER), Ok(false));
     let third = store.incr(key(b"k"), 3, None, OWNER).unwrap();
     assert_eq!((third.value, third.created, third.ttl_ms), (3, true, None));
-    assert_ne!(third.window, first.window);
+    assert_ne!(third.incarnation, first.incarnation);
     assert_eq!(store.ttl(key(b"k")), Ok(Ttl::NoDeadline));
     assert_eq!(store.expire(key(b"k"), Some(50), OWNER), Ok(true));
     assert_eq!(store.incr(key(b"k"), 1, None, OWNER).unwrap().ttl_ms, Some(50));
@@ -119,12 +122,12 @@ fn keys_of_all_lengths_and_namespaces_are_different_keys() {
 fn tombstones_stay_for_their_grace() {
     let (store, hand) = store(4 << 20, true);
     store.incr(key(b"k"), 1, None, OWNER).unwrap();
-    let window = store.state(key(b"k")).unwrap().window;
+    let incarnation = store.state(key(b"k")).unwrap().incarnation;
     assert_eq!(store.del(key(b"k"), OWNER), Ok(true));
     assert_eq!(store.del(key(b"k"), OWNER), Ok(false));
     assert_eq!(get(&store, b"k"), None);
     let state = store.state(key(b"k")).unwrap();
-    assert_eq!(state.window, window);
+    assert_eq!(state.incarnation, incarnation);
     assert!(matches!(state.body, Body::Tombstone(_)));
     let sweep_all = || {
         while !store.sweep(1_000).round_ended {}

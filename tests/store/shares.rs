@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use ephpm_kv::record::{Body, KeyBuf, KeyState, Share, State, Window};
+use ephpm_kv::record::{Body, Incarnation, KeyBuf, KeyState, Share, State};
 use ephpm_kv::store::{Applied, Joined, Replayed, Standing, Ttl, Value};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -77,9 +77,9 @@ fn counting_on_keeps_the_share_pending() {
 }
 
 #[test]
-fn windows_created_apart_are_summed_under_the_owners() {
+fn incarnations_created_apart_are_summed_under_the_owners() {
     let (a, b, c) = (Host::new(1_000), Host::new(2_000), Host::new(3_000));
-    let window = a.store.incr(KEY, 10, Some(60_000), owner(1)).unwrap().window;
+    let incarnation = a.store.incr(KEY, 10, Some(60_000), owner(1)).unwrap().incarnation;
     b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), Some(15), "counted apart, and not yet home");
@@ -88,7 +88,7 @@ fn windows_created_apart_are_summed_under_the_owners() {
     replicate(&a, &c);
     for host in [&a, &b, &c] {
         assert_eq!(host.value(), Some(15));
-        assert_eq!(host.store.state(KEY).unwrap().window, window);
+        assert_eq!(host.store.state(KEY).unwrap().incarnation, incarnation);
         host.store.verify().unwrap();
     }
     assert_eq!((b.store.rescan_dirty(), b.lost()), (0, 0));
@@ -99,7 +99,7 @@ fn windows_created_apart_are_summed_under_the_owners() {
 }
 
 #[test]
-fn a_share_of_a_window_that_ended_is_dropped_and_counted() {
+fn a_share_of_an_incarnation_that_ended_is_dropped_and_counted() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
@@ -127,7 +127,7 @@ fn what_a_new_owner_ended_stays_ended_although_it_began_elsewhere() {
     replicate(&a, &c);
     b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
     let old = b.copy().unwrap();
-    // C takes over, deletes and begins anew; B hears of the new window only.
+    // C takes over, deletes and begins anew; B hears of the new incarnation only.
     c.store.del(KEY, owner(2)).unwrap();
     c.store.incr(KEY, 1, None, owner(2)).unwrap();
     replicate(&c, &b);
@@ -145,7 +145,7 @@ fn what_a_new_owner_ended_stays_ended_although_it_began_elsewhere() {
 }
 
 #[test]
-fn what_was_counted_apart_does_not_bring_back_a_window_that_its_own_beginner_has_ended() {
+fn what_was_counted_apart_does_not_bring_back_an_incarnation_that_its_own_beginner_has_ended() {
     let (owns, apart) = (Host::new(1_000), Host::new(9_000));
     owns.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&owns, &apart);
@@ -189,7 +189,7 @@ fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
 }
 
 #[test]
-fn a_share_that_comes_home_late_is_not_taken_back_where_its_window_had_ended() {
+fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ended() {
     let (owns, apart) = (Host::new(1_000), Host::new(9_000));
     apart.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
     let early = apart.copy().unwrap();
@@ -198,7 +198,7 @@ fn a_share_that_comes_home_late_is_not_taken_back_where_its_window_had_ended() {
     owns.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&owns, &apart);
     assert_eq!(apart.value(), Some(13));
-    // The owner has never heard of the share when it ends its own window.
+    // The owner has never heard of the share when it ends its own incarnation.
     owns.store.del(KEY, owner(1)).unwrap();
     replicate(&owns, &apart);
     assert!(matches!(owns.store.join_home(&early, 1 << 32), Joined::Merged(_)));
@@ -237,7 +237,7 @@ fn a_tombstone_travels_and_an_older_copy_does_not_bring_the_key_back() {
     assert_eq!(b.store.apply_copy(&old, true), Applied::Stale);
     assert!(matches!(b.store.join_home(&old, 1 << 32), Joined::Ended(_)));
     assert_eq!(b.value(), None);
-    // A share counted apart survives the tombstone of a window it had nothing to do with.
+    // A share counted apart survives the tombstone of an incarnation it had nothing to do with.
     let c = Host::new(5_000);
     c.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
     replicate(&a, &c);
@@ -256,12 +256,12 @@ fn remaining_time_travels_and_clocks_may_differ() {
     assert_eq!(b.value(), Some(10));
     b.hand.fetch_add(1, Ordering::Relaxed);
     assert_eq!(b.value(), None);
-    // Degraded after the deadline: a new window, whose share the owner takes in when its own has expired, too.
+    // Degraded after the deadline: a new incarnation, whose share the owner takes in when its own has expired, too.
     b.store.incr(KEY, 2, Some(1_000), Standing::Degraded).unwrap();
     a.hand.fetch_add(300, Ordering::Relaxed);
     assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), b.value()), (Some(2), Some(2)));
-    // Expired here but not at the owner, whose clock rules: counted under the owner's window.
+    // Expired here but not at the owner, whose clock rules: counted under the owner's incarnation.
     b.hand.fetch_add(1_000, Ordering::Relaxed);
     b.store.incr(KEY, 4, Some(1_000), Standing::Degraded).unwrap();
     assert_eq!(b.value(), Some(4));
@@ -446,7 +446,7 @@ fn a_minority_owner_s_changes_reach_its_side_and_are_replayed_by_whoever_is_left
 }
 
 #[test]
-fn what_was_counted_on_a_change_does_not_begin_its_window_before_the_change_is_there() {
+fn what_was_counted_on_a_change_does_not_begin_its_incarnation_before_the_change_is_there() {
     let (majority, minority) = (Host::new(1_000), Host::new(1_000));
     minority.store.incr(KEY, 3, Some(100), owner(1)).unwrap();
     replicate(&minority, &majority);
@@ -465,7 +465,7 @@ fn what_was_counted_on_a_change_does_not_begin_its_window_before_the_change_is_t
 }
 
 #[test]
-fn a_copy_that_has_expired_on_its_way_ends_older_ones_of_its_window() {
+fn a_copy_that_has_expired_on_its_way_ends_older_ones_of_its_incarnation() {
     let (owns, copy) = (Host::new(1_000), Host::new(9_000));
     owns.store.incr(KEY, 1, Some(60_000), owner(1)).unwrap();
     replicate(&owns, &copy);
@@ -474,7 +474,7 @@ fn a_copy_that_has_expired_on_its_way_ends_older_ones_of_its_window() {
     late.state.ttl_ms = Some(0);
     assert_eq!(copy.store.apply_copy(&late, true), Applied::Stored);
     assert_eq!(copy.value(), None);
-    // But not what was counted apart, in a window of its own.
+    // But not what was counted apart, in an incarnation of its own.
     let apart = Host::new(9_000);
     apart.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
     assert_eq!(apart.store.apply_copy(&late, true), Applied::Stale);
@@ -496,7 +496,7 @@ fn a_counter_in_which_a_host_has_nothing_is_not_pending() {
 // -- shared histories: one key, forks of ownership, lost hosts, repeated and reordered delivery
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Id(u64, Window);
+struct Id(u64, Incarnation);
 
 /// One random history, with or without deletes and sets; what went wrong.
 fn history(seed: u64, with_ends: bool) -> Result<(), String> {
@@ -508,7 +508,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
     let (mut side, mut view) = (vec![0; n], vec![0; n]);
     // What each share truly is, and the latest that somebody other than its origin has seen.
     let mut truth: HashMap<Id, i64> = HashMap::new();
-    let id = |share: &Share| Id(share.origin, share.window);
+    let id = |share: &Share| Id(share.origin, share.incarnation);
     let held = |hosts: &[Host]| {
         let mut held: HashMap<Id, (u64, i64)> = HashMap::new();
         for share in hosts.iter().flat_map(Host::shares) {
@@ -595,7 +595,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
                 continue;
             }
             let counted = hosts[at].store.incr(KEY, by, None, standing).map_err(|error| error.to_string())?;
-            *truth.entry(Id(hosts[at].origin(), counted.window)).or_default() += by;
+            *truth.entry(Id(hosts[at].origin(), counted.incarnation)).or_default() += by;
         } else {
             let j = dice.below(n);
             if i != j && side[i] == side[j] {

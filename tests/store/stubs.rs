@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::placement;
-use ephpm_kv::record::{Body, Key, KeyBuf, KeyState, Share, State, Window};
+use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::Owner;
 use ephpm_kv::store::{Applied, Drained, Held, Standing, Store, StoreOptions, Ttl, Value};
@@ -386,7 +386,7 @@ fn a_copy_dropped_for_room_says_so() {
     let state = |number: u64| State {
         term: 1 << 32,
         stamp: number + 1,
-        window: Window { stamp: number + 1, origin: 9 },
+        incarnation: Incarnation { stamp: number + 1, origin: 9 },
         diverged: None,
         ttl_ms: None,
         body: Body::Elsewhere { len: 1 << 20 },
@@ -462,7 +462,7 @@ proptest! {
     fn no_order_of_deliveries_leaves_stale_bytes(steps in steps()) {
         let (owner, receiver) = (Host::new(), Host::new());
         let mut history: Vec<KeyState> = Vec::new();
-        let mut written: HashMap<Window, Vec<u8>> = HashMap::new();
+        let mut written: HashMap<Incarnation, Vec<u8>> = HashMap::new();
         let mut serial = 0_u8;
         for step in steps {
             match step {
@@ -470,11 +470,11 @@ proptest! {
                     serial = serial.wrapping_add(1);
                     let value = vec![b'A' + serial % 26; [3, 700, 5_000][size]];
                     owner.store.set(KEY, &value, ttl_ms, OWNER).unwrap();
-                    written.insert(owner.whole().state.window, value);
+                    written.insert(owner.whole().state.incarnation, value);
                 }
                 Step::Count => {
                     owner.store.set(KEY, b"7", None, OWNER).unwrap();
-                    written.insert(owner.whole().state.window, b"7".to_vec());
+                    written.insert(owner.whole().state.incarnation, b"7".to_vec());
                 }
                 Step::Expire(ttl_ms) => {
                     owner.store.expire(KEY, ttl_ms, OWNER).unwrap();
@@ -501,7 +501,7 @@ proptest! {
             }
             receiver.store.verify().unwrap();
             if let (Read::Bytes(bytes), Some(state)) = (receiver.read(KEY), receiver.store.state(KEY)) {
-                prop_assert_eq!(Some(&bytes), written.get(&state.window));
+                prop_assert_eq!(Some(&bytes), written.get(&state.incarnation));
             }
         }
         let Some(state) = owner.store.state(KEY) else { return Ok(()) };
@@ -522,9 +522,9 @@ fn a_late_share_does_a_stub_no_harm() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
     b.take(&a.stub());
-    let window = Window { stamp: 5, origin: 77 };
-    let share = Share { origin: 77, window, sequence: 9, amount: 3 };
-    let late = State { term: 0, stamp: 0, window, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
+    let incarnation = Incarnation { stamp: 5, origin: 77 };
+    let share = Share { origin: 77, incarnation, sequence: 9, amount: 3 };
+    let late = State { term: 0, stamp: 0, incarnation, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
     assert_eq!(b.take(&KeyState { key: KeyBuf::new(KEY), state: late }), Applied::Stale);
     assert_eq!(b.read(KEY), Read::Elsewhere(5_000));
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ephpm_kv::clock::Clock;
 use ephpm_kv::error::Cause;
 use ephpm_kv::error::NoReply::NotApplied;
-use ephpm_kv::record::{Body, Diverged, Key, KeyBuf, KeyState, Share, State, Window};
+use ephpm_kv::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::{Owner, SLOTS};
 use ephpm_kv::store::{Op, RequestId, Standing, Store, StoreOptions, Value};
@@ -101,18 +101,19 @@ fn own_everything(world: &World) {
 }
 
 fn foreign(world: &World, amount: i64) -> KeyState {
-    let window = world.store.state(KEY).map_or(Window { stamp: 7, origin: 77 }, |state| state.window);
-    let share = Share { origin: 77, window, sequence: world.round, amount };
-    let state = State { term: 0, stamp: 0, window, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
+    let incarnation = world.store.state(KEY).map_or(Incarnation { stamp: 7, origin: 77 }, |state| state.incarnation);
+    let share = Share { origin: 77, incarnation, sequence: world.round, amount };
+    let state =
+        State { term: 0, stamp: 0, incarnation, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
     KeyState { key: KeyBuf::new(KEY), state }
 }
 
 /// A set to 9 that another host made over what is here, without an owner.
 fn made_elsewhere(world: &World) -> KeyState {
     let base = world.store.state(KEY).unwrap();
-    let window = Window { stamp: base.stamp + 1, origin: 77 };
+    let incarnation = Incarnation { stamp: base.stamp + 1, origin: 77 };
     let diverged = Some(Diverged { at: base.stamp + 1, amount: 9, sets: true });
-    KeyState { key: KeyBuf::new(KEY), state: State { window, diverged, body: Body::Counter(Vec::new()), ..base } }
+    KeyState { key: KeyBuf::new(KEY), state: State { incarnation, diverged, body: Body::Counter(Vec::new()), ..base } }
 }
 
 /// Lets the key expire, and has the next sweep begin with it.
@@ -422,7 +423,7 @@ macro_rules! each_killed {
 each_killed! {
     killed_in_an_increment: "increment";
     killed_in_a_creation: "create";
-    killed_in_a_window_reset: "new window";
+    killed_in_an_incarnation_reset: "new window";
     killed_in_a_replacement: "replace";
     killed_in_an_append: "append";
     killed_in_a_set_without_an_owner: "set without an owner";

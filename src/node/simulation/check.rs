@@ -289,10 +289,10 @@ fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted
 
 /// While an owner stays the owner, each increment starts from what the one before left, or from more (shares came home).
 fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verdict) {
-    let mut last: BTreeMap<(u64, u64, crate::record::Window), i64> = BTreeMap::new();
+    let mut last: BTreeMap<(u64, u64, crate::record::Incarnation), i64> = BTreeMap::new();
     for one in counted {
         let from = one.value.wrapping_sub(one.delta);
-        let before = last.insert((one.origin, one.term, one.window), one.value);
+        let before = last.insert((one.origin, one.term, one.incarnation), one.value);
         let may_fall = || began_apart(one, calls) || was_left(one, calls, counted) || was_rivalled(one, calls, counted);
         if let Some(before) = before.filter(|before| from < *before && !may_fall()) {
             verdict.violations.push(format!(
@@ -303,39 +303,40 @@ fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verd
     }
 }
 
-/// Whether the window began with a set without an owner. That may yield to a delete, and takes what it set with it, while
+/// Whether the incarnation began with a set without an owner. That may yield to a delete, and takes what it set with it, while
 /// what was counted on top of it stays, since increments are no write.
 fn began_apart(at: &Counted, calls: &[&Record]) -> bool {
-    let is_it = |record: &Record| matches!(record.op, Op::Set { .. }) && record.window == Some(at.window);
+    let is_it = |record: &Record| matches!(record.op, Op::Set { .. }) && record.incarnation == Some(at.incarnation);
     calls.iter().any(|record| record.degraded && is_it(record))
 }
 
-/// Whether a host that takes part in the window had ended it before by a change without an owner. Of two such changes one
-/// yields: where it was made the window is the other's again, without what had been counted in it before and had ended
+/// Whether a host that takes part in the incarnation had ended it before by a change without an owner. Of two such changes one
+/// yields: where it was made the incarnation is the other's again, without what had been counted in it before and had ended
 /// with the change.
 fn was_left(at: &Counted, calls: &[&Record], counted: &[Counted]) -> bool {
-    let is_in_it = |record: &&&Record| record.delta() != 0 && record.window == Some(at.window);
+    let is_in_it = |record: &&&Record| record.delta() != 0 && record.incarnation == Some(at.incarnation);
     let Some(begun) = calls.iter().filter(is_in_it).map(|record| record.at).min() else { return false };
     let takes_part = |place| {
         calls.iter().filter(is_in_it).any(|record| record.place == place)
-            || counted.iter().any(|one| one.place == place && one.window == at.window)
+            || counted.iter().any(|one| one.place == place && one.incarnation == at.incarnation)
     };
     let ends = |record: &Record| matches!(record.op, Op::Set { .. } | Op::Del) && record.ret == Ret::Done(true);
     calls.iter().any(|record| {
-        let deletes = matches!(record.op, Op::Del) || record.window != Some(at.window);
+        let deletes = matches!(record.op, Op::Del) || record.incarnation != Some(at.incarnation);
         let other = record.degraded && ends(record) && deletes;
         other && (begun..=at.at).contains(&record.at) && takes_part(record.place)
     })
 }
 
-/// Whether another host has counted in a window of its own that lived at the same time: when that ends (it has a deadline)
+/// Whether another host has counted in an incarnation of its own that lived at the same time: when that ends (it has a deadline)
 /// at an owner, all that was counted in it ends for both, or the owner goes on in this one with what it finds of it.
 fn was_rivalled(at: &Counted, calls: &[&Record], counted: &[Counted]) -> bool {
-    let begun = counted.iter().filter(|one| one.window == at.window).map(|one| one.at).min().unwrap_or(at.at);
+    let begun = counted.iter().filter(|one| one.incarnation == at.incarnation).map(|one| one.at).min().unwrap_or(at.at);
     let meanwhile = begun.saturating_sub(SHORT_TTL_MS)..=at.at;
-    let rival = |one: &Counted| one.origin != at.origin && one.window != at.window && meanwhile.contains(&one.at);
+    let rival =
+        |one: &Counted| one.origin != at.origin && one.incarnation != at.incarnation && meanwhile.contains(&one.at);
     let apart = |record: &&Record| record.degraded && record.delta() != 0 && record.origin != at.origin;
-    let elsewhere = |record: &&Record| record.window != Some(at.window) && meanwhile.contains(&record.at);
+    let elsewhere = |record: &&Record| record.incarnation != Some(at.incarnation) && meanwhile.contains(&record.at);
     counted.iter().any(rival) || calls.iter().copied().any(|record| apart(&record) && elsewhere(&record))
 }
 

@@ -1,7 +1,7 @@
 //! What was called, what came back, and what owners counted.
 
 use crate::error::Refusal;
-use crate::record::{KeyBuf, Window};
+use crate::record::{Incarnation, KeyBuf};
 use crate::store::Op;
 
 use super::network::Place;
@@ -74,7 +74,7 @@ pub struct Record {
     pub how: How,
     pub ret: Ret,
     pub degraded: bool,
-    pub window: Option<Window>,
+    pub incarnation: Option<Incarnation>,
 }
 
 impl Record {
@@ -100,7 +100,7 @@ pub struct Counted {
     pub origin: u64,
     pub key: u32,
     pub term: u64,
-    pub window: Window,
+    pub incarnation: Incarnation,
     pub delta: i64,
     pub value: i64,
 }

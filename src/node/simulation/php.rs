@@ -144,10 +144,10 @@ impl Thread {
 
     fn call(&mut self, now: u64, key: usize, op: Op, host: &mut Host, workload: &mut Workload) {
         let Some(machine) = &host.machine else { return };
-        let (how, ret, window) = (How::Open, Ret::Nothing, None);
+        let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
         let origin = machine.segment.origin();
         let record =
-            Record { place: self.place, origin, key, op, at: now, done: now, how, ret, degraded: true, window };
+            Record { place: self.place, origin, key, op, at: now, done: now, how, ret, degraded: true, incarnation };
         workload.records.push(record);
         let record = workload.records.len() - 1;
         match place(machine.segment.table(), workload.keys[key].slot, machine.now_ms()) {
@@ -276,7 +276,7 @@ impl Thread {
         self.doing = Doing::Nothing;
         let record = &mut workload.records[record];
         (record.done, record.how, record.degraded) = (now, how, reply.degraded);
-        record.window = reply.state.as_ref().map(|state| state.window);
+        record.incarnation = reply.state.as_ref().map(|state| state.incarnation);
         record.ret = match &reply.outcome {
             Outcome::Values(values) => match values.first() {
                 Some(Ok(value)) => Ret::Value(*value),
@@ -357,10 +357,10 @@ impl Workload {
         let (place, origin, key) = (record.place, machine.segment.origin(), record.key as u32);
         let mut log = self.log.lock();
         if let (Op::Incr { deltas, .. }, Outcome::Values(values)) = (&record.op, &reply.outcome) {
-            let window = reply.state.as_ref().map(|state| state.window).unwrap_or_default();
+            let incarnation = reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default();
             for (delta, value) in deltas.iter().zip(values) {
                 let Ok(value) = *value else { continue };
-                log.counted.push(Counted { at, place, origin, key, term, window, delta: *delta, value });
+                log.counted.push(Counted { at, place, origin, key, term, incarnation, delta: *delta, value });
             }
         }
     }

@@ -83,10 +83,10 @@ impl Planted {
         let mut log = self.log.lock();
         let (Some(key), at) = (log.keys.get(name).copied(), log.now) else { return };
         if let (Op::Incr { deltas, .. }, Outcome::Values(values), Some(state)) = (op, &reply.outcome, &reply.state) {
-            let (place, origin, window) = (self.place, self.node().segment.origin(), state.window);
+            let (place, origin, incarnation) = (self.place, self.node().segment.origin(), state.incarnation);
             for (delta, value) in deltas.iter().zip(values) {
                 let Ok(value) = *value else { continue };
-                log.counted.push(Counted { at, place, origin, key, term, window, delta: *delta, value });
+                log.counted.push(Counted { at, place, origin, key, term, incarnation, delta: *delta, value });
             }
         }
     }

@@ -523,7 +523,7 @@ impl Run {
                     record.ret,
                     record.how,
                     record.done,
-                    record.window
+                    record.incarnation
                 ),
             ));
         }
@@ -603,7 +603,7 @@ fn brief(state: Option<State>, now: u64) -> String {
     let body = match &state.body {
         Body::Counter(shares) => {
             let of = |share: &Share| {
-                format!("{:x}/{:x}={}", share.origin & 0xfff, share.window.stamp & 0xff_ffff, share.amount)
+                format!("{:x}/{:x}={}", share.origin & 0xfff, share.incarnation.stamp & 0xff_ffff, share.amount)
             };
             shares.iter().map(of).collect::<Vec<_>>().join(" ")
         }
@@ -612,9 +612,13 @@ fn brief(state: Option<State>, now: u64) -> String {
         Body::Tombstone(shares) => format!("deleted, {} shares", shares.len()),
     };
     let until = state.ttl_ms.map_or(String::new(), |ttl_ms| format!(", until {}", (now + ttl_ms) / 5 * 5));
-    let (window, stamp) = (state.window.stamp & 0xff_ffff, state.stamp & 0xff_ffff);
+    let (incarnation, stamp) = (state.incarnation.stamp & 0xff_ffff, state.stamp & 0xff_ffff);
     let diverged = if state.diverged.is_some() { ", diverged" } else { "" };
-    format!("{body}{diverged} (window {window:x}, {}.{:x} {stamp:x}{until})", state.term >> 32, state.term & 0xffff)
+    format!(
+        "{body}{diverged} (window {incarnation:x}, {}.{:x} {stamp:x}{until})",
+        state.term >> 32,
+        state.term & 0xffff
+    )
 }
 
 fn keys(random: &mut Random) -> Vec<KeyUse> {

@@ -7,7 +7,7 @@ use super::super::frame::{HEADER_LEN, decode_frame};
 use super::*;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{Cause, Refusal};
-use crate::record::{Body, Diverged, KeyState, Share, State, Window};
+use crate::record::{Body, Diverged, Incarnation, KeyState, Share, State};
 
 const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
 /// Besides these.
@@ -25,13 +25,13 @@ fn arb_key() -> impl Strategy<Value = KeyBuf> {
     })
 }
 
-fn arb_window() -> impl Strategy<Value = Window> {
-    any::<(u64, u64)>().prop_map(|(stamp, origin)| Window { stamp, origin })
+fn arb_incarnation() -> impl Strategy<Value = Incarnation> {
+    any::<(u64, u64)>().prop_map(|(stamp, origin)| Incarnation { stamp, origin })
 }
 
 fn arb_shares() -> impl Strategy<Value = Vec<Share>> {
-    let share = (any::<u64>(), arb_window(), any::<u64>(), any::<i64>())
-        .prop_map(|(origin, window, sequence, amount)| Share { origin, window, sequence, amount });
+    let share = (any::<u64>(), arb_incarnation(), any::<u64>(), any::<i64>())
+        .prop_map(|(origin, incarnation, sequence, amount)| Share { origin, incarnation, sequence, amount });
     vec(share, 0..4)
 }
 
@@ -43,8 +43,9 @@ fn arb_state() -> impl Strategy<Value = State> {
         any::<u32>().prop_map(|len| Body::Elsewhere { len }),
     ];
     let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged { at, amount, sets }));
-    (any::<u64>(), any::<u64>(), arb_window(), any::<Option<u64>>(), diverged, body)
-        .prop_map(|(term, stamp, window, ttl_ms, diverged, body)| State { term, stamp, window, ttl_ms, diverged, body })
+    (any::<u64>(), any::<u64>(), arb_incarnation(), any::<Option<u64>>(), diverged, body).prop_map(
+        |(term, stamp, incarnation, ttl_ms, diverged, body)| State { term, stamp, incarnation, ttl_ms, diverged, body },
+    )
 }
 
 fn arb_copies() -> impl Strategy<Value = Vec<KeyState>> {
@@ -115,7 +116,8 @@ fn arb_request() -> impl Strategy<Value = Request> {
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
         any::<([u64; 8], Option<u64>)>().prop_map(|(n, ttl_ms)| {
-            let write = |n: &[u64]| WriteId { window: Window { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
+            let write =
+                |n: &[u64]| WriteId { incarnation: Incarnation { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
             let request = RequestId { stream: n[0], id: n[1] };
             Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms })
         }),
@@ -312,10 +314,15 @@ fn golden_bytes() {
     let state = State {
         term: 1,
         stamp: 2,
-        window: Window { stamp: 3, origin: 4 },
+        incarnation: Incarnation { stamp: 3, origin: 4 },
         ttl_ms: None,
         diverged: Some(Diverged { at: 7, amount: -1, sets: true }),
-        body: Body::Counter(vec![Share { origin: 5, window: Window { stamp: 3, origin: 4 }, sequence: 6, amount: -1 }]),
+        body: Body::Counter(vec![Share {
+            origin: 5,
+            incarnation: Incarnation { stamp: 3, origin: 4 },
+            sequence: 6,
+            amount: -1,
+        }]),
     };
     out.clear();
     let reply = Reply { outcome: Outcome::Values(vec![Ok(-1)]), state: Some(state), degraded: false };
@@ -363,7 +370,8 @@ fn byte_counts_are_pinned() {
     assert_eq!(request_len(call(key(b"k"), Op::Get { bytes: true })), 3 + 1 + 1);
     let everything = vec![SlotRange { first: 0, count: 16_384 }];
     assert_eq!(request_len(Request::Claim { slots: everything, synced_to: 1 }), 8 + 4 + 4);
-    let state = |body| State { term: 0, stamp: 0, window: Window::default(), ttl_ms: None, diverged: None, body };
+    let state =
+        |body| State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged: None, body };
     let copy = KeyState { key: key(b"k"), state: state(Body::Bytes(Bytes::new())) };
     assert_eq!(request_len(Request::Share(vec![copy.clone()])), 4 + COPY_LEN_MIN);
     let stub = KeyState { key: key(b"k"), state: state(Body::Elsewhere { len: 1 << 20 }) };

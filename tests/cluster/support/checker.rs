@@ -3,7 +3,7 @@
 //! # One chain
 //! Each increment that returned `ret` for `delta` claims that the counter went from `ret - delta` to `ret`. A key's
 //! calls are right when they can be put in one order in which each call starts from the value the one before it left,
-//! beginning at the window's start, and in which a call that had returned before another was made comes first
+//! beginning at the incarnation's start, and in which a call that had returned before another was made comes first
 //! (linearizability of a counter). With mixed signs values repeat, so the order is not evident from the values; it is
 //! searched for: processes are sequential, so a state of the search is how many calls of each process are placed, and
 //! the counter's value there is the sum of their deltas whatever their order was. A call may be placed next if it
@@ -36,8 +36,8 @@ pub struct Call {
     pub ret: Option<i64>,
     /// Flagged degraded.
     pub degraded: bool,
-    /// Creation stamp and origin of the window it was counted in; zeros in a build that does not tell.
-    pub window: (u64, u64),
+    /// Creation stamp and origin of the incarnation it was counted in; zeros in a build that does not tell.
+    pub incarnation: (u64, u64),
 }
 
 /// A call that a process announced and that never returned, because the process was killed.
@@ -84,7 +84,7 @@ impl History {
                         ttl_ms: ttl.parse().expect("ttl"),
                         ret: if *ret == "F" { None } else { Some(ret.parse().expect("ret")) },
                         degraded: *degraded == "1",
-                        window: (stamp.parse().expect("stamp"), origin.parse().expect("origin")),
+                        incarnation: (stamp.parse().expect("stamp"), origin.parse().expect("origin")),
                     });
                 }
                 // The last line of a killed process may be cut short; what it announced stays unfinished.
@@ -122,34 +122,34 @@ impl History {
         }
     }
 
-    /// Promise 2 for every key: each window is one chain from nothing, windows follow each other in real time, nothing
-    /// is counted in a window after its deadline and none ends before it, and no key is seen without a deadline.
-    /// With `resolution_ms` of slack for the coarse clock. Gives the number of windows.
-    pub fn windows(&self, ttl_ms: u64, resolution_ms: u64) -> Result<usize, String> {
+    /// Promise 2 for every key: each incarnation is one chain from nothing, incarnations follow each other in real time, nothing
+    /// is counted in an incarnation after its deadline and none ends before it, and no key is seen without a deadline.
+    /// With `resolution_ms` of slack for the coarse clock. Gives the number of incarnations.
+    pub fn incarnations(&self, ttl_ms: u64, resolution_ms: u64) -> Result<usize, String> {
         if let Some(call) = self.calls.iter().find(|call| call.op == "pttl" && call.ret.is_none_or(|left| left == -1)) {
             return Err(format!("{}: seen without a deadline: {call:?}", call.key));
         }
         let mut count = 0;
         for (key, calls) in self.increments() {
-            let mut windows: BTreeMap<(u64, u64), Vec<&Call>> = BTreeMap::new();
+            let mut incarnations: BTreeMap<(u64, u64), Vec<&Call>> = BTreeMap::new();
             for call in calls {
-                windows.entry(call.window).or_default().push(call);
+                incarnations.entry(call.incarnation).or_default().push(call);
             }
-            if windows.contains_key(&(0, 0)) {
+            if incarnations.contains_key(&(0, 0)) {
                 return Err("the module does not tell windows: not built with `testing`".into());
             }
-            count += windows.len();
+            count += incarnations.len();
             let fail = |reason: String| format!("{key}: {reason}");
-            for (window, calls) in &windows {
-                one_chain(calls).map_err(|reason| fail(format!("window {window:?}: {reason}")))?;
+            for (incarnation, calls) in &incarnations {
+                one_chain(calls).map_err(|reason| fail(format!("window {incarnation:?}: {reason}")))?;
             }
-            in_turn(windows.into_values().collect(), ttl_ms, resolution_ms).map_err(fail)?;
+            in_turn(incarnations.into_values().collect(), ttl_ms, resolution_ms).map_err(fail)?;
         }
         Ok(count)
     }
 }
 
-/// The calls of one window form one chain from 0; gives its last value.
+/// The calls of one incarnation form one chain from 0; gives its last value.
 pub fn one_chain(calls: &[&Call]) -> Result<i64, String> {
     if let Some(call) = calls.iter().find(|call| call.degraded || call.ret.is_none()) {
         return Err(format!("degraded or refused: {call:?}"));
@@ -226,37 +226,37 @@ impl Search<'_> {
     }
 }
 
-/// Windows of one key: in turn, none beyond its deadline, none cut short.
-fn in_turn(mut windows: Vec<Vec<&Call>>, ttl_ms: u64, resolution_ms: u64) -> Result<(), String> {
+/// Incarnations of one key: in turn, none beyond its deadline, none cut short.
+fn in_turn(mut incarnations: Vec<Vec<&Call>>, ttl_ms: u64, resolution_ms: u64) -> Result<(), String> {
     let ns = |ms: u64| ms * 1_000_000;
-    // A window is created between the start and the end of the call that found nothing: the one that returned its delta.
+    // An incarnation is created between the start and the end of the call that found nothing: the one that returned its delta.
     // With values that come back to the delta the earliest such call is meant.
-    let creator = |window: &[&Call]| {
-        let created = window.iter().filter(|call| call.ret == Some(call.delta)).min_by_key(|call| call.start);
+    let creator = |incarnation: &[&Call]| {
+        let created = incarnation.iter().filter(|call| call.ret == Some(call.delta)).min_by_key(|call| call.start);
         created
             .map(|call| (call.start, call.end))
-            .ok_or_else(|| format!("nobody created the window of {:?}", window[0]))
+            .ok_or_else(|| format!("nobody created the window of {:?}", incarnation[0]))
     };
-    windows.sort_by_key(|window| window.iter().map(|call| call.end).min());
-    // What each process did before must be in an earlier window; so must what any process had finished before.
-    for pair in windows.windows(2) {
+    incarnations.sort_by_key(|incarnation| incarnation.iter().map(|call| call.end).min());
+    // What each process did before must be in an earlier incarnation; so must what any process had finished before.
+    for pair in incarnations.windows(2) {
         let first_end = pair[1].iter().map(|call| call.end).min().unwrap_or(u64::MAX);
         if let Some(late) = pair[0].iter().find(|call| call.start > first_end) {
             return Err(format!("counted in a window after a call of the next one had returned: {late:?}"));
         }
     }
-    for (index, window) in windows.iter().enumerate() {
-        let (created_from, created_to) = creator(window)?;
+    for (index, incarnation) in incarnations.iter().enumerate() {
+        let (created_from, created_to) = creator(incarnation)?;
         let deadline = created_to + ns(ttl_ms + resolution_ms);
-        if let Some(late) = window.iter().find(|call| call.start > deadline) {
+        if let Some(late) = incarnation.iter().find(|call| call.start > deadline) {
             let over = (late.start - created_to) / 1_000_000;
             return Err(format!("counted {over} ms after the window was created, its TTL is {ttl_ms} ms: {late:?}"));
         }
-        if let Some(next) = windows.get(index + 1) {
+        if let Some(next) = incarnations.get(index + 1) {
             let (_, next_to) = creator(next)?;
             if next_to + ns(resolution_ms) < created_from + ns(ttl_ms) {
                 let lived = (next_to.saturating_sub(created_from)) / 1_000_000;
-                return Err(format!("a window of {ttl_ms} ms was replaced after {lived} ms: {:?}", window[0]));
+                return Err(format!("a window of {ttl_ms} ms was replaced after {lived} ms: {:?}", incarnation[0]));
             }
         }
     }
