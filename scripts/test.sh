@@ -115,7 +115,7 @@ chaos)
     for ((round = 1; round <= EPHPM_KV_CHAOS_ROUNDS; round++)); do
         echo "round $round"
         rust chaos --test cluster --test fpm --test servers --no-capture -- owner_killed timeout_safety disagreeing_views \
-            fork_and_exit members one_count create_with_deadline kill_storm reload orderly_end stop_and_start \
+            fork_and_exit members one_count create_with_expiry kill_storm reload orderly_end stop_and_start \
             recycled_workers graceful_restarts
     done
     ;;

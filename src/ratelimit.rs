@@ -1,6 +1,6 @@
 //! Rate limits as arithmetic: what a rule makes of a hit, given what is remembered of a key. No clock, no store, no host.
 //!
-//! What is remembered has a deadline, at which nothing of it counts any more, and every time here is told as what is left
+//! What is remembered has an expiry, at which nothing of it counts any more, and every time here is told as what is left
 //! until then. So it means the same on every host, whatever its clock says.
 
 /// How hits are counted against the limit.

@@ -82,7 +82,7 @@ impl KeyBuf {
     }
 }
 
-/// One life of a key, from creation to delete or deadline: the creation stamp and the segment that created it.
+/// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Incarnation {
     /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). Of a session: its version, see
@@ -142,13 +142,13 @@ pub enum Body {
 pub struct State {
     /// Term of the owner that wrote it.
     pub term: u64,
-    /// Stamp of the last change of bytes, deadline or liveness. Apart from shares, a copy is replaced only by a
+    /// Stamp of the last change of bytes, expiry or liveness. Apart from shares, a copy is replaced only by a
     /// larger (term, stamp).
     pub stamp: u64,
     /// The life of the key this state belongs to. Bytes of one incarnation are the same bytes: every change of them begins a new
     /// one.
     pub incarnation: Incarnation,
-    /// Remaining time to live in milliseconds; `None`: no deadline.
+    /// Remaining time to live in milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
     /// Set when this is a change that nobody has made who speaks for the cluster.
     pub diverged: Option<Diverged>,
@@ -198,7 +198,7 @@ impl State {
     }
 }
 
-/// A set, delete or new deadline made without an owner that speaks for the cluster. The state keeps the (term, stamp) that
+/// A set, delete or new expiry made without an owner that speaks for the cluster. The state keeps the (term, stamp) that
 /// it was made over, its base: an owner applies the change when the key still has that stamp, otherwise it yields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diverged {
@@ -206,7 +206,7 @@ pub struct Diverged {
     pub at: u64,
     /// The integer that a set put there, to which the shares add; otherwise 0.
     pub amount: i64,
-    /// The value was set, not only the deadline.
+    /// The value was set, not only the expiry.
     pub sets: bool,
 }
 

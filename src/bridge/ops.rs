@@ -176,7 +176,7 @@ impl Host {
         let reply = open.ask(key, Op::Get { bytes: false });
         match reply.state {
             Some(State { body: Body::Tombstone(_), .. }) => Ok(Ttl::NoKey),
-            Some(state) => Ok(state.ttl_ms.map_or(Ttl::NoDeadline, |left| Ttl::Ms(left.max(1)))),
+            Some(state) => Ok(state.ttl_ms.map_or(Ttl::NoExpiry, |left| Ttl::Ms(left.max(1)))),
             None if reply.degraded => open.store.ttl(key),
             None => Ok(Ttl::NoKey),
         }

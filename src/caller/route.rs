@@ -84,7 +84,7 @@ pub fn still_speaks(table: &Table, slot: u16, standing: Standing, now_ms: u64) -
     !has_moved(table, slot, standing) && table.lease_holds(now_ms)
 }
 
-/// As whom a set, delete or new deadline is made: an owner that does not speak for the cluster makes it as a change to be
+/// As whom a set, delete or new expiry is made: an owner that does not speak for the cluster makes it as a change to be
 /// replayed. (An increment needs nothing of that: its share counts whoever owns the key.)
 pub fn standing_of_write(standing: Standing, speaks: bool) -> Standing {
     if speaks { standing } else { Standing::Degraded }

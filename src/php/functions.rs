@@ -327,7 +327,7 @@ fn decide(result: &mut Zval, key: &[u8], decided: Result<bool, Refusal>) {
 fn remaining(result: &mut Zval, key: &[u8], unit: fn(u64) -> u64) {
     let answer = host().ttl(in_namespace(key));
     result.set_long(match answer {
-        Ok(Ttl::NoDeadline) => -1,
+        Ok(Ttl::NoExpiry) => -1,
         // A key that is still there has time left, though it may be less than a millisecond.
         Ok(Ttl::Ms(ms)) => unit(ms.max(1)) as i64,
         Ok(Ttl::NoKey) | Err(_) => -2,

@@ -48,7 +48,7 @@ impl Locked<'_> {
     }
 
     /// The head of an entry that begins a new life over `old`, and the share it loses by that.
-    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, deadline: u64) -> (Item, u64) {
+    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, expires_at: u64) -> (Item, u64) {
         let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
         let (term, own_stamp, diverged) = match change.standing {
             Standing::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
@@ -74,7 +74,7 @@ impl Locked<'_> {
             own: 0,
             flags,
             diverged,
-            deadline,
+            expires_at,
             incarnation,
             stamp: own_stamp,
             term,
@@ -113,8 +113,8 @@ impl Locked<'_> {
         let (mut item, lost) = match found {
             Some((_, item)) if live => (item, 0),
             found => {
-                let deadline = self.inner.deadline(now_ms, ttl_ms);
-                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Kind::Counter, deadline)
+                let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Kind::Counter, expires_at)
             }
         };
         if item.kind != Kind::Counter {
@@ -132,7 +132,7 @@ impl Locked<'_> {
             each(total.ok_or(Refusal::Overflow));
         }
         let value = clamped(foreign + i128::from(item.own));
-        let ttl_ms = (item.deadline != 0).then(|| item.deadline - now_ms);
+        let ttl_ms = (item.expires_at != 0).then(|| item.expires_at - now_ms);
         let counted = Counted { value, incarnation: item.incarnation, created: !live, ttl_ms };
         if !any {
             self.unclaim();
@@ -162,20 +162,20 @@ impl Locked<'_> {
 
     pub fn replace(&mut self, change: &Change<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<u32, Fail> {
         let (found, now_ms) = self.open(change);
-        let deadline = self.inner.deadline(now_ms, ttl_ms);
-        self.replace_at(change, found, value, deadline)
+        let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+        self.replace_at(change, found, value, expires_at)
     }
 
-    /// Replaces what was [opened](Self::open) by a value with a deadline in coarse monotonic milliseconds.
+    /// Replaces what was [opened](Self::open) by a value with an expiry in coarse monotonic milliseconds.
     pub fn replace_at(
         &mut self,
         change: &Change<'_>,
         found: Option<(u32, Item)>,
         value: &[u8],
-        deadline: u64,
+        expires_at: u64,
     ) -> Result<u32, Fail> {
         let incarnation = self.next_version(change.key, found.as_ref(), value);
-        self.replace_in(change, found, value, deadline, incarnation)
+        self.replace_in(change, found, value, expires_at, incarnation)
     }
 
     /// The same in this incarnation; `None`: in a new one.
@@ -184,7 +184,7 @@ impl Locked<'_> {
         change: &Change<'_>,
         found: Option<(u32, Item)>,
         value: &[u8],
-        deadline: u64,
+        expires_at: u64,
         incarnation: Option<Incarnation>,
     ) -> Result<u32, Fail> {
         if value.len() > self.inner.options.value_max as usize {
@@ -192,7 +192,7 @@ impl Locked<'_> {
         }
         let integer = canonical_integer(value);
         let kind = integer.map_or(Kind::Bytes(value.len() as u32), |_| Kind::Counter);
-        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), kind, deadline);
+        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), kind, expires_at);
         match (change.standing, integer) {
             (Standing::Owner { term }, integer) if item.term == term => {
                 if let Some(integer) = integer {
@@ -229,7 +229,7 @@ impl Locked<'_> {
                 return Ok((false, None));
             }
             // Nothing is there; what was made apart before now, and is still on its way here, yields all the same.
-            item.deadline = self.inner.grace_deadline(now_ms);
+            item.expires_at = self.inner.tombstone_expiry(now_ms);
             self.restamp(change, &mut item);
             return Ok((false, Some(self.put_item(change, Some(reference), &item, Content::Keep)?)));
         }
@@ -241,7 +241,7 @@ impl Locked<'_> {
         if change.key.is_session() && !was_counter {
             item.incarnation = session::deleted(item.incarnation);
         }
-        let content = item.end(self.inner.grace_deadline(now_ms));
+        let content = item.end(self.inner.tombstone_expiry(now_ms));
         if change.standing != Standing::Degraded {
             // What the owner counted is home. A degraded delete may yet yield to the owner's state, and then what was
             // counted before it still has to go home.
@@ -266,13 +266,13 @@ impl Locked<'_> {
         }
     }
 
-    pub fn redate(&mut self, change: &Change<'_>, ttl_ms: Option<u64>) -> Result<(bool, Option<u32>), Fail> {
+    pub fn set_expiry(&mut self, change: &Change<'_>, ttl_ms: Option<u64>) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
         let Some((reference, mut item)) = found.filter(|(_, item)| item.is_live(now_ms)) else {
             self.unclaim();
             return Ok((false, None));
         };
-        item.deadline = self.inner.deadline(now_ms, ttl_ms);
+        item.expires_at = self.inner.expiry_after(now_ms, ttl_ms);
         let before = item.diverged;
         self.restamp(change, &mut item);
         let mut bytes = Vec::new();
@@ -379,7 +379,7 @@ impl Store {
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
-    /// keeps its deadline. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
+    /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
     #[inline]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, standing: Standing) -> Result<Counted, Refusal> {
         let change = self.change(key, standing);
@@ -426,7 +426,7 @@ impl Store {
     /// Sets the time to live (milliseconds, above 0), or removes it. Whether the key was there. Errors: Busy.
     pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, standing: Standing) -> Result<bool, Refusal> {
         let change = self.change(key, standing);
-        self.run(change.hash, |locked| locked.redate(&change, ttl_ms).map(|(was_there, _)| was_there))
+        self.run(change.hash, |locked| locked.set_expiry(&change, ttl_ms).map(|(was_there, _)| was_there))
     }
 
     /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
@@ -461,10 +461,10 @@ impl Store {
             let Some(reference) = locked.find(key, hash) else { return Ok(Ttl::NoKey) };
             let item = locked.load(reference);
             let now_ms = self.inner.clock.now_ms();
-            Ok(match item.deadline {
+            Ok(match item.expires_at {
                 _ if !item.is_live(now_ms) => Ttl::NoKey,
-                0 => Ttl::NoDeadline,
-                deadline => Ttl::Ms(deadline - now_ms),
+                0 => Ttl::NoExpiry,
+                expires_at => Ttl::Ms(expires_at - now_ms),
             })
         })?
     }

@@ -28,15 +28,15 @@ impl Locked<'_> {
         self.cas(change, None, Some(value), ttl_ms)
     }
 
-    /// The new length, and the entry. A key that is not there begins without a deadline.
+    /// The new length, and the entry. A key that is not there begins without an expiry.
     pub fn append(&mut self, change: &Change<'_>, more: &[u8]) -> Result<(usize, u32), Fail> {
         let (found, now_ms) = self.open(change);
-        let (mut value, deadline) = match &found {
-            Some((reference, item)) if item.is_live(now_ms) => (self.text_of(*reference, item)?, item.deadline),
+        let (mut value, expires_at) = match &found {
+            Some((reference, item)) if item.is_live(now_ms) => (self.text_of(*reference, item)?, item.expires_at),
             _ => (Vec::new(), 0),
         };
         value.extend_from_slice(more);
-        let reference = self.replace_at(change, found, &value, deadline)?;
+        let reference = self.replace_at(change, found, &value, expires_at)?;
         Ok((value.len(), reference))
     }
 
@@ -64,8 +64,8 @@ impl Locked<'_> {
         }
         match new {
             Some(new) => {
-                let deadline = self.inner.deadline(now_ms, ttl_ms);
-                Ok((true, Some(self.replace_at(change, found, new, deadline)?)))
+                let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+                Ok((true, Some(self.replace_at(change, found, new, expires_at)?)))
             }
             None => {
                 self.unclaim();
@@ -94,7 +94,9 @@ impl Store {
                 locked.unclaim();
                 return Ok(false);
             }
-            locked.replace_in(&change, found, bytes, self.inner.deadline(now_ms, ttl_ms), Some(before)).map(|_| true)
+            locked
+                .replace_in(&change, found, bytes, self.inner.expiry_after(now_ms, ttl_ms), Some(before))
+                .map(|_| true)
         })
     }
 
@@ -104,7 +106,7 @@ impl Store {
         self.cas(key, None, Some(value), ttl_ms, standing)
     }
 
-    /// Adds bytes at the end of the value; the new length. A key that is there keeps its deadline, one that is not
+    /// Adds bytes at the end of the value; the new length. A key that is there keeps its expiry, one that is not
     /// begins without. A canonical integer becomes a counter, as with [`Store::set`]. Errors (nothing changed):
     /// ValueTooLarge, MemoryFull, Busy.
     pub fn append(&self, key: Key<'_>, more: &[u8], standing: Standing) -> Result<usize, Refusal> {

@@ -2,7 +2,7 @@
 //!
 //! A digest is the sum of a hash per live entry, so it does not depend on their order. In the hash is what all copies
 //! have in common: key, value (a counter's sum; bytes only if short, since of long ones some hosts have stubs), whether
-//! there is a deadline, term, stamp and incarnation. Tombstones are left out: each host keeps them as long as it must, and
+//! there is an expiry, term, stamp and incarnation. Tombstones are left out: each host keeps them as long as it must, and
 //! one that is missing shows where it matters, by the copy it should have ended.
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -89,7 +89,7 @@ impl Locked<'_> {
             namespace_len as u64,
             u64::from(item.kind == Kind::Counter),
             value,
-            u64::from(item.deadline != 0),
+            u64::from(item.expires_at != 0),
             item.term,
             item.stamp,
             item.incarnation.stamp,

@@ -96,9 +96,9 @@ impl Inner {
                 return None;
             }
             let mut ttl_ms = None;
-            if meta.deadline() != 0 {
-                // Read after the pair: an increment never counts past the deadline it saw.
-                ttl_ms = Some(meta.deadline().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
+            if meta.expires_at() != 0 {
+                // Read after the pair: an increment never counts past the expiry it saw.
+                ttl_ms = Some(meta.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
             }
             let after = next(value, ttl_ms)?;
             if after == value && cell.load(Ordering::Acquire) == pair(value, meta) {
@@ -180,12 +180,12 @@ impl Inner {
         }
     }
 
-    /// Reads a deadline without the lock.
+    /// Reads an expiry without the lock.
     #[inline]
     pub(super) fn peek_ttl(&self, key: Key<'_>, hash: u64) -> Quick<Ttl> {
         match self.peek(key, hash) {
-            Quick::Found((_, meta, _)) if meta.deadline() == 0 => Quick::Found(Ttl::NoDeadline),
-            Quick::Found((_, meta, _)) => match meta.deadline().checked_sub(self.clock.now_ms()) {
+            Quick::Found((_, meta, _)) if meta.expires_at() == 0 => Quick::Found(Ttl::NoExpiry),
+            Quick::Found((_, meta, _)) => match meta.expires_at().checked_sub(self.clock.now_ms()) {
                 Some(left) if left > 0 => Quick::Found(Ttl::Ms(left)),
                 _ => Quick::Found(Ttl::NoKey),
             },

@@ -10,7 +10,7 @@ use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, S
 
 /// The top bit of a sequence marks a share as ended: larger than any stamp, so it wins every join. The rest is when.
 pub(super) const ENDED: u64 = 1 << 63;
-/// A deadline that is earlier by less is the same one, as another host has told it.
+/// An expiry that is earlier by less is the same one, as another host has told it.
 const SHORTER_MS: u64 = 100;
 /// More shares than this are refused as full.
 pub(super) const SHARES_MAX: usize = 1_000;
@@ -48,7 +48,7 @@ pub(super) struct Item {
     /// Changed without an owner over the state (term, stamp).
     pub diverged: Option<Diverged>,
     /// Of a tombstone: when it may go.
-    pub deadline: u64,
+    pub expires_at: u64,
     pub incarnation: Incarnation,
     pub stamp: u64,
     pub term: u64,
@@ -95,7 +95,7 @@ pub(super) fn clamped(sum: i128) -> i64 {
 
 impl Item {
     pub fn is_live(&self, now_ms: u64) -> bool {
-        self.kind != Kind::Tombstone && (self.deadline == 0 || now_ms < self.deadline)
+        self.kind != Kind::Tombstone && (self.expires_at == 0 || now_ms < self.expires_at)
     }
 
     /// The stamp of its delete, if that is the last that happened to it.
@@ -103,7 +103,7 @@ impl Item {
         (self.kind == Kind::Tombstone).then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
     }
 
-    /// Whether it was there, and its deadline has passed.
+    /// Whether it was there, and its expiry has passed.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.kind != Kind::Tombstone && !self.is_live(now_ms)
     }
@@ -112,13 +112,13 @@ impl Item {
         self.flags & flag != 0
     }
 
-    /// Makes this a tombstone until `deadline`. The shares stay where they are, which needs no memory.
-    pub fn end(&mut self, deadline: u64) -> Content<'static> {
+    /// Makes this a tombstone until `expires_at`. The shares stay where they are, which needs no memory.
+    pub fn end(&mut self, expires_at: u64) -> Content<'static> {
         let content = if self.kind.len().is_some() { Content::Drop } else { Content::Keep };
         if matches!(content, Content::Drop) {
             self.shares.clear();
         }
-        (self.kind, self.deadline) = (Kind::Tombstone, deadline);
+        (self.kind, self.expires_at) = (Kind::Tombstone, expires_at);
         content
     }
 
@@ -208,12 +208,12 @@ impl Inner {
     }
 
     /// Until when a tombstone that is made now is kept, at the most.
-    pub(super) fn grace_deadline(&self, now_ms: u64) -> u64 {
-        self.deadline(now_ms, Some(TOMBSTONE_GRACE_MS))
+    pub(super) fn tombstone_expiry(&self, now_ms: u64) -> u64 {
+        self.expiry_after(now_ms, Some(TOMBSTONE_GRACE_MS))
     }
 
-    pub(super) fn deadline(&self, now_ms: u64, ttl_ms: Option<u64>) -> u64 {
-        ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Meta::DEADLINE_MAX))
+    pub(super) fn expiry_after(&self, now_ms: u64, ttl_ms: Option<u64>) -> u64 {
+        ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Meta::EXPIRES_AT_MAX))
     }
 
     /// Whether counts as an owner are not home either, see [`crate::segment::table::Table::is_heard`].
@@ -307,7 +307,7 @@ impl Locked<'_> {
             own: if kind.len().is_some() { 0 } else { value },
             flags: meta.0 & (Meta::DIRTY | Meta::PENDING | Meta::OWN),
             diverged: (shape.flags & Shape::DIVERGED != 0).then_some(known),
-            deadline: meta.deadline(),
+            expires_at: meta.expires_at(),
             incarnation: self.area.incarnation(reference),
             stamp: self.area.word(reference, 5).load(Ordering::Relaxed),
             term: self.area.word(reference, 6).load(Ordering::Relaxed),
@@ -430,7 +430,7 @@ impl Locked<'_> {
         let words = [item.incarnation.stamp, item.incarnation.origin, item.stamp, item.term, shape.encode()];
         let reference = at.unwrap_or_else(|| self.alloc(class));
         let (_, old_meta) = unpair(area.pair(reference).load(Ordering::Acquire));
-        let meta = old_meta.next(item.deadline, self.meta_flags(item));
+        let meta = old_meta.next(item.expires_at, self.meta_flags(item));
         let was_pending =
             || old_meta.has(Meta::PENDING) && at.is_some_and(|at| area.incarnation(at) == item.incarnation);
         let first_apart = meta.has(Meta::PENDING) && !was_pending();
@@ -495,8 +495,8 @@ impl Locked<'_> {
     fn shortens(&self, at: Option<u32>, item: &Item) -> bool {
         let outlives = |at: u32| {
             let (_, meta) = unpair(self.area.pair(at).load(Ordering::Relaxed));
-            // A tombstone's deadline is when it may go: until then there may be copies of what it ended.
-            item.deadline != 0 && (meta.deadline() == 0 || meta.deadline() > item.deadline + SHORTER_MS)
+            // A tombstone's expiry is when it may go: until then there may be copies of what it ended.
+            item.expires_at != 0 && (meta.expires_at() == 0 || meta.expires_at() > item.expires_at + SHORTER_MS)
         };
         // What a change made apart was made over is the owner's, whatever this host has of it.
         let apart = item.diverged.is_some();
@@ -581,8 +581,8 @@ impl Locked<'_> {
     pub fn state_with(&self, reference: u32, item: &Item, now_ms: u64, whole: bool) -> Option<State> {
         let ttl_ms = match item.kind {
             Kind::Tombstone => None,
-            _ if item.deadline == 0 => None,
-            _ => Some(item.deadline.checked_sub(now_ms).filter(|left| *left > 0)?),
+            _ if item.expires_at == 0 => None,
+            _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
         };
         let shares = || {
             let mut shares = item.shares.clone();

@@ -1,6 +1,6 @@
 //! Rate limits: deciding and counting a hit in one step. The rules are in [`crate::ratelimit`].
 //!
-//! A fixed window is a counter with a deadline, so its hits are exact wherever they are counted. What the other policies
+//! A fixed window is a counter with an expiry, so its hits are exact wherever they are counted. What the other policies
 //! remember is a value, which has one writer: the owner.
 
 use super::change::Change;
@@ -15,11 +15,11 @@ impl Locked<'_> {
     /// What `rule` says, and the entry if the hit was counted.
     pub fn limit(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(Decision, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
-        let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.deadline != 0);
+        let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.expires_at != 0);
         if rule.policy == Policy::Fixed {
             let held = held.filter(|(_, item)| item.kind == Kind::Counter);
             let count = held.map_or(0, |(_, item)| item.total(self.inner.origin()));
-            let (decision, delta) = rule.count(hit, count, held.map(|(_, item)| item.deadline - now_ms));
+            let (decision, delta) = rule.count(hit, count, held.map(|(_, item)| item.expires_at - now_ms));
             if delta == 0 {
                 self.unclaim();
                 return Ok((decision, None));
@@ -30,22 +30,22 @@ impl Locked<'_> {
             }
             // What another policy has left.
             let value = delta.to_string();
-            let deadline = self.inner.deadline(now_ms, Some(rule.window_ms));
-            return Ok((decision, Some(self.replace_at(change, found, value.as_bytes(), deadline)?)));
+            let expires_at = self.inner.expiry_after(now_ms, Some(rule.window_ms));
+            return Ok((decision, Some(self.replace_at(change, found, value.as_bytes(), expires_at)?)));
         }
         if held.is_some_and(|(_, item)| matches!(item.kind, Kind::Elsewhere(_))) {
             // What there was no room for here. It must not look like nothing.
             return Err(Fail::Refused(Refusal::Busy));
         }
         let held = held.filter(|(_, item)| matches!(item.kind, Kind::Bytes(_)));
-        let bytes = held.map(|(reference, item)| (self.load_bytes(*reference, item), item.deadline - now_ms));
+        let bytes = held.map(|(reference, item)| (self.load_bytes(*reference, item), item.expires_at - now_ms));
         let (decision, memory) = rule.weigh(hit, bytes.as_ref().map(|(bytes, left_ms)| (&bytes[..], *left_ms)));
         let Some((bytes, left_ms)) = memory else {
             self.unclaim();
             return Ok((decision, None));
         };
-        let deadline = self.inner.deadline(now_ms, Some(left_ms));
-        Ok((decision, Some(self.replace_at(change, found, &bytes, deadline)?)))
+        let expires_at = self.inner.expiry_after(now_ms, Some(left_ms));
+        Ok((decision, Some(self.replace_at(change, found, &bytes, expires_at)?)))
     }
 }
 

@@ -18,7 +18,7 @@ use super::sweep::Room;
 use super::{Applied, Fail, Joined, Store};
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 
-/// Deadlines of one state that differ by less differ by the usual time on the way.
+/// Expiries of one state that differ by less differ by the usual time on the way.
 const HELD_UP_MS: u64 = 100;
 
 /// Joins one share; whether it was new.
@@ -97,7 +97,7 @@ enum Verdict<'a> {
     Write(Item, Content<'a>, u64),
 }
 
-/// Two states of the same bytes: the newer one's deadline and stamp, and the bytes of whichever has them.
+/// Two states of the same bytes: the newer one's expiry and stamp, and the bytes of whichever has them.
 fn completed<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
     let brings = matches!(local.kind, Kind::Elsewhere(_)) && matches!(content, Content::Bytes(_));
     if !(newer || brings && local.is_live(now_ms)) {
@@ -118,7 +118,7 @@ fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
     }
 }
 
-/// A state as an entry that has no deadline yet.
+/// A state as an entry that has no expiry yet.
 fn read(state: &State) -> Item {
     let kind = match &state.body {
         Body::Counter(_) => Kind::Counter,
@@ -135,7 +135,7 @@ fn read(state: &State) -> Item {
         folds.clear();
     }
     let State { term, stamp, incarnation, diverged, .. } = *state;
-    Item { kind, own: 0, flags, diverged, deadline: 0, incarnation, stamp, term, shares, folds }
+    Item { kind, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, folds }
 }
 
 /// The value of a counter's state; `None`: it is no counter's.
@@ -148,19 +148,19 @@ impl Locked<'_> {
     /// The entry that a state makes where nothing is known of the key.
     fn item_of(&self, state: &State, now_ms: u64, sender_owns: bool) -> Item {
         let mut item = read(state);
-        item.deadline = match item.kind {
-            Kind::Tombstone => self.inner.grace_deadline(now_ms),
-            Kind::Counter | Kind::Bytes(_) | Kind::Elsewhere(_) => self.inner.deadline(now_ms, state.ttl_ms),
+        item.expires_at = match item.kind {
+            Kind::Tombstone => self.inner.tombstone_expiry(now_ms),
+            Kind::Counter | Kind::Bytes(_) | Kind::Elsewhere(_) => self.inner.expiry_after(now_ms, state.ttl_ms),
         };
         item.flags |= if sender_owns { 0 } else { Meta::DIRTY };
         item
     }
 
-    /// The deadline by `state`, which is the one that is here, if it is much the earlier: what is here was held up on its way,
+    /// The expiry by `state`, which is the one that is here, if it is much the earlier: what is here was held up on its way,
     /// and did not know for how long.
-    fn truer_deadline(&self, local: &Item, state: &State, now_ms: u64) -> Option<u64> {
-        let deadline = self.inner.deadline(now_ms, state.ttl_ms);
-        (deadline != 0 && deadline + HELD_UP_MS < local.deadline).then_some(deadline)
+    fn earlier_expiry(&self, local: &Item, state: &State, now_ms: u64) -> Option<u64> {
+        let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
+        (expires_at != 0 && expires_at + HELD_UP_MS < local.expires_at).then_some(expires_at)
     }
 
     fn verdict<'a>(&self, local: Option<&Item>, state: &'a State, now_ms: u64, sender_owns: bool) -> Verdict<'a> {
@@ -189,7 +189,7 @@ impl Locked<'_> {
         let order = (state.term, state.stamp, at(state.diverged)).cmp(&(local.term, local.stamp, at(local.diverged)));
         let newer = order.is_gt() || order.is_eq() && sender_owns && !same;
         let clean = local.diverged.is_none() && state.diverged.is_none();
-        let truer = self.truer_deadline(local, state, now_ms).filter(|_| sender_owns && order.is_eq() && same && clean);
+        let truer = self.earlier_expiry(local, state, now_ms).filter(|_| sender_owns && order.is_eq() && same && clean);
         if clean && same_bytes(local, state) {
             return completed(local, fresh(), newer || truer.is_some(), content, now_ms);
         }
@@ -208,7 +208,7 @@ impl Locked<'_> {
             let lost = if local.has(Meta::PENDING) { local.own_amount(origin) } else { 0 };
             return Verdict::Write(item, content, lost);
         }
-        let mut item = Item { deadline: truer.unwrap_or(local.deadline), ..local.clone() };
+        let mut item = Item { expires_at: truer.unwrap_or(local.expires_at), ..local.clone() };
         if !self.join_into(&mut item, theirs) && truer.is_none() {
             return Verdict::Stale;
         }
@@ -414,7 +414,7 @@ impl Locked<'_> {
                 own: 0,
                 flags: Meta::DIRTY,
                 diverged: None,
-                deadline: self.inner.grace_deadline(now_ms),
+                expires_at: self.inner.tombstone_expiry(now_ms),
                 incarnation: state.incarnation,
                 stamp,
                 term,
@@ -434,7 +434,7 @@ impl Locked<'_> {
             item.term = item.term.max(term);
             if item.diverged.take().is_none() {
                 self.unclaim();
-                (item.kind, item.deadline, item.stamp) = (Kind::Tombstone, 0, self.inner.hlc());
+                (item.kind, item.expires_at, item.stamp) = (Kind::Tombstone, 0, self.inner.hlc());
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
             // And so does this host, of a change made apart: what that was made over may live on elsewhere.
@@ -475,7 +475,7 @@ impl Locked<'_> {
                     own: 0,
                     flags: 0,
                     diverged: None,
-                    deadline: self.inner.deadline(now_ms, state.ttl_ms),
+                    expires_at: self.inner.expiry_after(now_ms, state.ttl_ms),
                     incarnation: state.incarnation,
                     stamp,
                     term,

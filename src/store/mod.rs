@@ -89,7 +89,7 @@ pub struct Counted {
     pub incarnation: Incarnation,
     /// Whether this increment began that life.
     pub created: bool,
-    /// Remaining milliseconds; `None`: no deadline.
+    /// Remaining milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
 }
 
@@ -109,8 +109,8 @@ pub enum Value<'a> {
 pub enum Ttl {
     /// No such key.
     NoKey,
-    /// The key has no deadline.
-    NoDeadline,
+    /// The key has no expiry.
+    NoExpiry,
     /// Remaining milliseconds, at least 1.
     Ms(u64),
 }

@@ -19,10 +19,10 @@ pub enum Op {
     Incr {
         /// At least one delta, all of one sign.
         deltas: Vec<i64>,
-        /// Milliseconds; `None`: no deadline on creation.
+        /// Milliseconds; `None`: no expiry on creation.
         ttl_ms: Option<u64>,
     },
-    /// Replaces the value. `None`: no deadline.
+    /// Replaces the value. `None`: no expiry.
     Set {
         /// The new value.
         value: Bytes,
@@ -61,7 +61,7 @@ pub enum Op {
     LimitAll(Vec<Limited>),
     /// Deletes the key.
     Del,
-    /// Sets the deadline; `None` removes it.
+    /// Sets the expiry; `None` removes it.
     Expire {
         /// Milliseconds.
         ttl_ms: Option<u64>,
@@ -165,7 +165,7 @@ impl Locked<'_> {
             Op::Incr { deltas, ttl_ms } => {
                 let mut values = Vec::with_capacity(deltas.len());
                 let (counted, reference) = self.increment(change, deltas, *ttl_ms, |value| values.push(value))?;
-                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| self.load(reference).deadline - left);
+                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| self.load(reference).expires_at - left);
                 (Outcome::Values(values), reference)
             }
             Op::Set { value, ttl_ms } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
@@ -182,7 +182,7 @@ impl Locked<'_> {
                 (Outcome::Decided(decision), reference)
             }
             Op::Del => done(self.remove(change)?),
-            Op::Expire { ttl_ms } => done(self.redate(change, *ttl_ms)?),
+            Op::Expire { ttl_ms } => done(self.set_expiry(change, *ttl_ms)?),
             Op::Get { .. } | Op::LimitAll(_) => unreachable!("these are no transaction on one key"),
         };
         Ok(Executed { outcome, reference, at_ms })

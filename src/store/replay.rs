@@ -36,12 +36,12 @@ impl Locked<'_> {
                     self.join_before(change, *reference, item, theirs)?;
                 }
                 self.unclaim();
-                self.redate(change, state.ttl_ms)?.1
+                self.set_expiry(change, state.ttl_ms)?.1
             }
             Body::Bytes(bytes) => {
-                let deadline = self.inner.deadline(now_ms, state.ttl_ms);
+                let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
                 // The write keeps its name: a session's version is in it, and an undo looks for it.
-                Some(self.replace_in(change, found, bytes, deadline, Some(state.incarnation))?)
+                Some(self.replace_in(change, found, bytes, expires_at, Some(state.incarnation))?)
             }
             // Another host has the bytes that were set, or nobody has.
             Body::Elsewhere { .. } => {
@@ -54,7 +54,7 @@ impl Locked<'_> {
         Ok(applied.map_or(Replayed::Yielded(None), Replayed::Applied))
     }
 
-    /// The shares that come with a new deadline.
+    /// The shares that come with a new expiry.
     fn join_before(&mut self, change: &Change<'_>, reference: u32, item: &Item, theirs: &[Share]) -> Result<(), Fail> {
         let mut joined = item.clone();
         if joined.kind == Kind::Counter && self.join_into(&mut joined, theirs) {
@@ -85,7 +85,7 @@ impl Locked<'_> {
             own: state.diverged.map_or(0, |diverged| diverged.amount),
             flags: Meta::OWN | Meta::DIRTY,
             diverged: None,
-            deadline: self.inner.deadline(now_ms, state.ttl_ms),
+            expires_at: self.inner.expiry_after(now_ms, state.ttl_ms),
             incarnation: state.incarnation,
             stamp,
             term,

@@ -157,7 +157,7 @@ impl Store {
                 return Ok(false);
             }
             locked
-                .replace_in(&change, found, value, self.inner.deadline(now_ms, Some(ttl_ms)), Some(version))
+                .replace_in(&change, found, value, self.inner.expiry_after(now_ms, Some(ttl_ms)), Some(version))
                 .map(|_| true)
         })
     }

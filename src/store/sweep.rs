@@ -177,7 +177,7 @@ impl Locked<'_> {
             return Err(Fail::Refused(Refusal::Busy));
         }
         // No counter: nothing of its chain stays.
-        let content = item.end(self.inner.grace_deadline(self.inner.clock.now_ms()));
+        let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
         item.diverged = None;
         (item.term, item.stamp) = (term, self.inner.hlc());
         item.flags = Meta::DIRTY;
@@ -248,7 +248,7 @@ impl Locked<'_> {
         dirty: u64,
     ) -> Result<u32, Fail> {
         let lost = self.not_home(reference, pending);
-        let content = item.end(self.inner.grace_deadline(self.inner.clock.now_ms()));
+        let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
         item.flags = item.flags & Meta::OWN | dirty;
         let reference = self.save(key, hash, Some(reference), &item, content, None)?;
         self.inner.lose(lost);
@@ -257,7 +257,7 @@ impl Locked<'_> {
 }
 
 impl Inner {
-    /// How much earlier than their deadline says tombstones may go by now: it was set for the longest grace.
+    /// How much earlier than their expiry says tombstones may go by now: it was set for the longest grace.
     fn tombstones_early_ms(&self) -> u64 {
         match self.area.segment().table().tombstone_grace_ms.load(Ordering::Relaxed) {
             0 => 0,

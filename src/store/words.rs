@@ -37,12 +37,12 @@ impl PageState {
     }
 }
 
-/// The meta word: deadline (40 bits, coarse monotonic ms, 0 none), flags, generation (17 bits).
+/// The meta word: expiry (40 bits, coarse monotonic ms, 0 none), flags, generation (17 bits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta(pub u64);
 
 impl Meta {
-    pub const DEADLINE_MAX: u64 = (1 << 40) - 1;
+    pub const EXPIRES_AT_MAX: u64 = (1 << 40) - 1;
     pub const LIVE: u64 = 1 << 40;
     /// With LIVE: an integer. Without: bytes.
     pub const COUNTER: u64 = 1 << 41;
@@ -65,8 +65,8 @@ impl Meta {
         self.0 & flags == flags
     }
 
-    pub fn deadline(self) -> u64 {
-        self.0 & Self::DEADLINE_MAX
+    pub fn expires_at(self) -> u64 {
+        self.0 & Self::EXPIRES_AT_MAX
     }
 
     /// Whether these are bytes that this host has.
@@ -75,13 +75,13 @@ impl Meta {
     }
 
     pub fn expired(self, now_ms: impl FnOnce() -> u64) -> bool {
-        self.deadline() != 0 && now_ms() >= self.deadline()
+        self.expires_at() != 0 && now_ms() >= self.expires_at()
     }
 
-    /// The next generation, with this deadline and these flags.
-    pub fn next(self, deadline: u64, flags: u64) -> Self {
+    /// The next generation, with this expiry and these flags.
+    pub fn next(self, expires_at: u64, flags: u64) -> Self {
         let generation = (self.0 >> Self::GENERATION).wrapping_add(1);
-        Self(deadline & Self::DEADLINE_MAX | flags & Self::FLAGS | generation << Self::GENERATION)
+        Self(expires_at & Self::EXPIRES_AT_MAX | flags & Self::FLAGS | generation << Self::GENERATION)
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
     fn words_read_back() {
         let meta = Meta(0).next(77, Meta::LIVE | Meta::OWN);
         assert!(meta.has(Meta::LIVE | Meta::OWN) && !meta.has(Meta::COUNTER));
-        assert_eq!(meta.deadline(), 77);
+        assert_eq!(meta.expires_at(), 77);
         assert_ne!(meta.next(77, Meta::LIVE | Meta::OWN), meta);
         assert_eq!(unpair(pair(-5, meta)), (-5, meta));
         let state = PageState { free: 1, carved: 2, used: 3, class: 4, shard: 5 };

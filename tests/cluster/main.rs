@@ -8,7 +8,7 @@ mod bad_network_input;
 mod bad_peer;
 mod checker_rejects;
 mod clocks;
-mod create_with_deadline;
+mod create_with_expiry;
 mod damaged_lock;
 mod direct;
 mod disagreeing_views;

@@ -180,7 +180,7 @@ fn without_a_cluster_nothing_is_left() {
 
 /// The first thing on a new connection does not say how long it was on its way.
 #[test]
-fn a_copy_that_was_held_up_takes_the_deadline_of_one_that_was_not() {
+fn a_copy_that_was_held_up_takes_the_expiry_of_one_that_was_not() {
     let begin: [Op; 2] = [
         |store| _ = store.incr(KEY, 1, Some(60_000), OWNER).unwrap(),
         |store| store.set(KEY, b"text", Some(60_000), OWNER).unwrap(),
@@ -206,7 +206,7 @@ fn a_copy_that_was_held_up_takes_the_deadline_of_one_that_was_not() {
 }
 
 #[test]
-fn a_whole_copy_over_a_stub_that_was_held_up_brings_its_bytes_and_its_deadline() {
+fn a_whole_copy_over_a_stub_that_was_held_up_brings_its_bytes_and_its_expiry() {
     let (from, _) = owner();
     from.set(KEY, b"text", Some(60_000), OWNER).unwrap();
     let (to, _) = host();

@@ -69,14 +69,14 @@ type Model = HashMap<u8, (Vec<u8>, Option<u64>)>;
 
 fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<(), TestCaseError> {
     let owner = Standing::Owner { term: 3 };
-    model.retain(|_, (_, deadline)| deadline.is_none_or(|deadline| *now < deadline));
+    model.retain(|_, (_, expires_at)| expires_at.is_none_or(|expires_at| *now < expires_at));
     let name = |index: u8| key_name(index);
     match step {
         Step::Incr(index, by, ttl) => {
             let name = name(*index);
             let got = store.incr(Key { namespace: namespace(*index), name: &name }, *by, *ttl, owner);
             let fresh = !model.contains_key(index);
-            let (value, deadline) =
+            let (value, expires_at) =
                 model.get(index).cloned().unwrap_or_else(|| (b"0".to_vec(), ttl.map(|ttl| *now + ttl)));
             match canonical_integer(&value).map(|value| value.checked_add(*by)) {
                 None => prop_assert_eq!(got, Err(Refusal::NotAnInteger)),
@@ -84,8 +84,8 @@ fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<
                 Some(Some(sum)) => {
                     let counted = got.unwrap();
                     prop_assert_eq!((counted.value, counted.created), (sum, fresh));
-                    prop_assert_eq!(counted.ttl_ms, deadline.map(|deadline| deadline - *now));
-                    model.insert(*index, (sum.to_string().into_bytes(), deadline));
+                    prop_assert_eq!(counted.ttl_ms, expires_at.map(|expires_at| expires_at - *now));
+                    model.insert(*index, (sum.to_string().into_bytes(), expires_at));
                 }
             }
         }
@@ -129,8 +129,8 @@ fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<
             let name = name(*index);
             let got = store.expire(Key { namespace: namespace(*index), name: &name }, *ttl, owner);
             prop_assert_eq!(got, Ok(model.contains_key(index)));
-            if let Some((_, deadline)) = model.get_mut(index) {
-                *deadline = ttl.map(|ttl| *now + ttl);
+            if let Some((_, expires_at)) = model.get_mut(index) {
+                *expires_at = ttl.map(|ttl| *now + ttl);
             }
         }
         Step::Pass(ms) => *now += ms,
@@ -155,10 +155,11 @@ fn same(store: &Store, model: &Model, now: u64) -> Result<(), TestCaseError> {
             Value::Bytes(bytes) => bytes.to_vec(),
             Value::Elsewhere(len) => panic!("{len} bytes elsewhere"),
         };
-        let live = model.get(&index).filter(|(_, deadline)| deadline.is_none_or(|deadline| now < deadline));
+        let live = model.get(&index).filter(|(_, expires_at)| expires_at.is_none_or(|expires_at| now < expires_at));
         prop_assert_eq!(store.read(key, copy).unwrap(), live.map(|(value, _)| value.clone()));
-        let ttl = live
-            .map_or(Ttl::NoKey, |(_, deadline)| deadline.map_or(Ttl::NoDeadline, |deadline| Ttl::Ms(deadline - now)));
+        let ttl = live.map_or(Ttl::NoKey, |(_, expires_at)| {
+            expires_at.map_or(Ttl::NoExpiry, |expires_at| Ttl::Ms(expires_at - now))
+        });
         prop_assert_eq!(store.ttl(key), Ok(ttl));
     }
     Ok(())
@@ -167,7 +168,7 @@ fn same(store: &Store, model: &Model, now: u64) -> Result<(), TestCaseError> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn the_store_is_a_map_with_deadlines(steps in steps(), clustered in any::<bool>()) {
+    fn the_store_is_a_map_with_expiries(steps in steps(), clustered in any::<bool>()) {
         let mut now = 1_000_000;
         let (clock, hand) = Clock::manual(now);
         let segment = Segment::create(6 << 20).unwrap();

@@ -36,7 +36,7 @@ fn get(store: &Store, name: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_counter_keeps_its_deadline_and_starts_anew_after_it() {
+fn a_counter_keeps_its_expiry_and_starts_anew_after_it() {
     let (store, hand) = store(4 << 20, true);
     let first = store.incr(key(b"k"), 5, Some(1_000), OWNER).unwrap();
     assert_eq!((first.value, first.created, first.ttl_ms), (5, true, Some(1_000)));
@@ -54,7 +54,7 @@ fn a_counter_keeps_its_deadline_and_starts_anew_after_it() {
     let third = store.incr(key(b"k"), 3, None, OWNER).unwrap();
     assert_eq!((third.value, third.created, third.ttl_ms), (3, true, None));
     assert_ne!(third.incarnation, first.incarnation);
-    assert_eq!(store.ttl(key(b"k")), Ok(Ttl::NoDeadline));
+    assert_eq!(store.ttl(key(b"k")), Ok(Ttl::NoExpiry));
     assert_eq!(store.expire(key(b"k"), Some(50), OWNER), Ok(true));
     assert_eq!(store.incr(key(b"k"), 1, None, OWNER).unwrap().ttl_ms, Some(50));
     store.verify().unwrap();

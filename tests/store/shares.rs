@@ -149,7 +149,7 @@ fn what_was_counted_apart_does_not_bring_back_an_incarnation_that_its_own_beginn
     let (owns, apart) = (Host::new(1_000), Host::new(9_000));
     owns.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&owns, &apart);
-    // The other host is cut off, and learns neither of the deadline nor of what follows.
+    // The other host is cut off, and learns neither of the expiry nor of what follows.
     owns.store.expire(KEY, Some(100), owner(1)).unwrap();
     owns.hand.fetch_add(100, Ordering::Relaxed);
     while !owns.store.sweep(1_000).round_ended {}
@@ -256,7 +256,7 @@ fn remaining_time_travels_and_clocks_may_differ() {
     assert_eq!(b.value(), Some(10));
     b.hand.fetch_add(1, Ordering::Relaxed);
     assert_eq!(b.value(), None);
-    // Degraded after the deadline: a new incarnation, whose share the owner takes in when its own has expired, too.
+    // Degraded after the expiry: a new incarnation, whose share the owner takes in when its own has expired, too.
     b.store.incr(KEY, 2, Some(1_000), Standing::Degraded).unwrap();
     a.hand.fetch_add(300, Ordering::Relaxed);
     assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
@@ -282,7 +282,7 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     replicate(&a, &b);
     assert_eq!((b.value(), b.store.rescan_dirty()), (Some(101), 1));
-    // A new deadline is one.
+    // A new expiry is one.
     a.store.expire(KEY, Some(60_000), owner(1)).unwrap();
     replicate(&a, &b);
     assert_eq!(b.value(), Some(12));
@@ -359,13 +359,13 @@ fn degraded_changes_are_replayed_where_nothing_was_written() {
     go_home(&b, &a, 2);
     share();
     agree(&all, Some("106"));
-    // A new deadline, with increments.
+    // A new expiry, with increments.
     b.store.incr(KEY, 4, None, Standing::Degraded).unwrap();
     b.store.expire(KEY, None, Standing::Degraded).unwrap();
     assert!(matches!(replay(&b, &a, 2), Replayed::Applied(_)));
     share();
     agree(&all, Some("110"));
-    assert_eq!(c.store.ttl(KEY), Ok(Ttl::NoDeadline));
+    assert_eq!(c.store.ttl(KEY), Ok(Ttl::NoExpiry));
     // A delete; then a set of a key that is gone.
     b.store.del(KEY, Standing::Degraded).unwrap();
     assert!(matches!(replay(&b, &a, 2), Replayed::Applied(_)));

@@ -126,14 +126,14 @@ fn whole_bytes_replace_a_stub_of_the_same_write_and_not_the_other_way_round() {
 }
 
 #[test]
-fn a_newer_stub_of_the_same_bytes_keeps_them_and_takes_its_deadline() {
+fn a_newer_stub_of_the_same_bytes_keeps_them_and_takes_its_expiry() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(1_000), OWNER).unwrap();
     b.take(&a.whole());
     a.store.expire(KEY, Some(60_000), OWNER).unwrap();
     assert_eq!(b.take(&a.stub()), Applied::Stored);
     assert_eq!((b.read(KEY), b.store.ttl(KEY).unwrap()), (Read::Bytes(long(b'a')), Ttl::Ms(60_000)));
-    // A former deadline's bytes complete it as well, and do not bring that deadline back.
+    // A former expiry's bytes complete it as well, and do not bring that expiry back.
     let old = a.whole();
     a.store.expire(KEY, Some(90_000), OWNER).unwrap();
     let c = Host::new();
@@ -218,7 +218,7 @@ fn an_owner_goes_back_to_what_a_stub_has_replaced_and_only_for_that_stub() {
 #[test]
 fn what_an_owner_goes_back_to_lives_no_longer_than_either() {
     for (before, after, left) in
-        [(Some(9_000), None, Ttl::Ms(8_000)), (None, Some(5_000), Ttl::Ms(4_000)), (None, None, Ttl::NoDeadline)]
+        [(Some(9_000), None, Ttl::Ms(8_000)), (None, Some(5_000), Ttl::Ms(4_000)), (None, None, Ttl::NoExpiry)]
     {
         let (a, b) = (Host::new(), Host::new());
         a.store.set(KEY, b"before", before, OWNER).unwrap();
