@@ -156,7 +156,9 @@ impl Homeward {
     fn own_share(&self, copy: &KeyState) -> Option<Share> {
         let origin = self.store.segment().origin();
         match &copy.state.body {
-            Body::Counter(shares) => shares.iter().find(|share| share.origin == origin && !share.is_fold()).copied(),
+            Body::Counter(shares) => {
+                shares.iter().find(|share| share.origin == origin && !share.is_compaction()).copied()
+            }
             Body::Bytes(_) | Body::Elsewhere { .. } | Body::Tombstone(_) => None,
         }
     }

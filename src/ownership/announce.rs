@@ -261,5 +261,5 @@ impl Ownership {
 }
 
 fn has_share_of(copy: &KeyState, origin: u64) -> bool {
-    matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|share| share.origin == origin && !share.is_fold()))
+    matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|share| share.origin == origin && !share.is_compaction()))
 }

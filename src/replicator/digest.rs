@@ -129,7 +129,7 @@ impl Replicator {
             for (owner, slots) in repairs {
                 self.repair(&owner, &slots).await;
             }
-            self.fold(&digests).await;
+            self.compact(&digests).await;
         }
     }
 
@@ -139,23 +139,23 @@ impl Replicator {
     }
 
     /// Makes what segments have counted that are gone for good part of this host's share of the keys that it owns.
-    async fn fold(&self, digests: &Digests) {
+    async fn compact(&self, digests: &Digests) {
         let table = self.peers.table();
         let gone = self.gone(digests);
         if !table.lease_holds(self.store.clock().now_ms()) || !table.is_heard() {
             return;
         }
-        let mut folded = 0;
+        let mut compacted = 0;
         for (key, origins) in digests.shared() {
             let (owner, term) = table.ownership(placement::slot(key.as_key().name));
             let mine = table.is_self(owner);
             if mine && (origins.is_empty() || origins.iter().any(|origin| gone.contains(origin))) {
-                folded += u32::from(self.store.fold(key.as_key(), term, &|origin| gone.contains(&origin)));
+                compacted += u32::from(self.store.compact(key.as_key(), term, &|origin| gone.contains(&origin)));
                 tokio::task::yield_now().await;
             }
         }
-        if folded > 0 {
-            tracing::debug!(keys = folded, "folded what segments have counted that are gone");
+        if compacted > 0 {
+            tracing::debug!(keys = compacted, "folded what segments have counted that are gone");
         }
     }
 

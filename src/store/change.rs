@@ -79,7 +79,7 @@ impl Locked<'_> {
             stamp: own_stamp,
             term,
             shares,
-            folds: Vec::new(),
+            compactions: Vec::new(),
         };
         (item, lost)
     }

@@ -75,7 +75,7 @@ impl Locked<'_> {
         let table = self.area.segment().table();
         let mine = || table.owns(slot);
         let now_s = self.inner.clock.wall_ms() / 1_000;
-        if (!origins.is_empty() || item.has_old_folds(now_s)) && pass.shared.len() < SHARED_MAX && mine() {
+        if (!origins.is_empty() || item.has_old_compactions(now_s)) && pass.shared.len() < SHARED_MAX && mine() {
             let (namespace, name) = key.split_at(namespace_len);
             pass.shared.push((KeyBuf::new(Key { namespace, name }), origins));
         }
@@ -149,7 +149,7 @@ impl Store {
             let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
             !told_by.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
         };
-        let counts = |share: &&Share| !is_mark(share) && !share.is_fold();
+        let counts = |share: &&Share| !is_mark(share) && !share.is_compaction();
         (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
     }
 
@@ -209,7 +209,7 @@ fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
                 let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
                 share.origin != me && !former && theirs.iter().find(same).is_none_or(older)
             };
-            if mine.iter().chain(theirs).any(Share::is_fold) || mine.iter().any(newer) {
+            if mine.iter().chain(theirs).any(Share::is_compaction) || mine.iter().any(newer) {
                 return false;
             }
             let sum = |shares: &[Share]| shares.iter().map(|share| i128::from(share.amount)).sum::<i128>();

@@ -54,8 +54,8 @@ pub(super) struct Item {
     pub term: u64,
     /// Other shares that count, ended marks included. Of a tombstone: that counted.
     pub shares: Vec<Share>,
-    /// Shares that are part of others by now, see `fold`.
-    pub folds: Vec<Share>,
+    /// Shares that are part of others by now, see `compaction`.
+    pub compactions: Vec<Share>,
 }
 
 /// Origin of the record that keeps what is known of a diverged change, in the chain behind the shares.
@@ -125,7 +125,7 @@ impl Item {
     /// The sum of all but the own share.
     pub fn foreign(&self, me: u64) -> i128 {
         let base = self.diverged.map_or(0, |diverged| i128::from(diverged.amount));
-        self.shares.iter().map(|share| i128::from(share.amount)).sum::<i128>() + base + self.fold_net(me)
+        self.shares.iter().map(|share| i128::from(share.amount)).sum::<i128>() + base + self.compaction_net(me)
     }
 
     /// The value of a counter in the segment `me`.
@@ -153,7 +153,7 @@ impl Item {
     pub fn records(&self) -> Vec<Share> {
         let mut records = self.shares.clone();
         if self.kind.len().is_none() {
-            records.extend_from_slice(&self.folds);
+            records.extend_from_slice(&self.compactions);
         }
         if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != 0) {
             let incarnation = Incarnation { stamp: sets.into(), origin: 0 };
@@ -296,7 +296,7 @@ impl Locked<'_> {
         let mut shares =
             if shape.chain == 0 || shares == 0 { Vec::new() } else { self.load_shares(shape.chain, shares) };
         let record = shares.iter().position(|share| share.origin == DIVERGED_ORIGIN).map(|at| shares.remove(at));
-        let folds = shares.extract_if(.., |share| share.is_fold()).collect();
+        let compactions = shares.extract_if(.., |share| share.is_compaction()).collect();
         let known = record.map_or(Diverged { at: 0, amount: 0, sets: false }, |record| Diverged {
             at: record.sequence,
             amount: record.amount,
@@ -312,7 +312,7 @@ impl Locked<'_> {
             stamp: self.area.word(reference, 5).load(Ordering::Relaxed),
             term: self.area.word(reference, 6).load(Ordering::Relaxed),
             shares,
-            folds,
+            compactions,
         }
     }
 
@@ -520,8 +520,9 @@ impl Locked<'_> {
             }
             Kind::Counter => {
                 let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
-                let others =
-                    base || item.fold_net(self.inner.origin()) != 0 || item.shares.iter().any(|share| !is_mark(share));
+                let others = base
+                    || item.compaction_net(self.inner.origin()) != 0
+                    || item.shares.iter().any(|share| !is_mark(share));
                 flags | Meta::LIVE | Meta::COUNTER | if others { Meta::SHARES } else { 0 }
             }
         }
@@ -587,7 +588,7 @@ impl Locked<'_> {
         let shares = || {
             let mut shares = item.shares.clone();
             if item.kind == Kind::Counter {
-                shares.extend_from_slice(&item.folds);
+                shares.extend_from_slice(&item.compactions);
             }
             if item.has(Meta::OWN) {
                 let (origin, sequence) = (self.inner.origin(), self.inner.hlc());

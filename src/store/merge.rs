@@ -80,7 +80,7 @@ fn adopt_own(item: &mut Item, origin: u64) {
         }
     }
     // An owner has folded it: this segment was taken for gone. What it counts goes on from there.
-    if let Some(amount) = item.folded_amount(origin).filter(|_| !item.has(Meta::OWN) && item.kind == Kind::Counter) {
+    if let Some(amount) = item.compacted_amount(origin).filter(|_| !item.has(Meta::OWN) && item.kind == Kind::Counter) {
         item.own = amount;
         item.flags |= Meta::OWN;
     }
@@ -129,13 +129,13 @@ fn read(state: &State) -> Item {
     // A diverged change is replayed by whoever holds it: the one who made it may be gone.
     let flags = if state.diverged.is_some() { Meta::PENDING | Meta::DIRTY } else { 0 };
     let (shares, _) = shares_and_content(state);
-    let (mut folds, shares): (Vec<Share>, Vec<Share>) =
-        shares.iter().copied().filter(|share| share.origin != 0).partition(Share::is_fold);
+    let (mut compactions, shares): (Vec<Share>, Vec<Share>) =
+        shares.iter().copied().filter(|share| share.origin != 0).partition(Share::is_compaction);
     if kind != Kind::Counter {
-        folds.clear();
+        compactions.clear();
     }
     let State { term, stamp, incarnation, diverged, .. } = *state;
-    Item { kind, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, folds }
+    Item { kind, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, compactions }
 }
 
 /// The value of a counter's state; `None`: it is no counter's.
@@ -233,8 +233,8 @@ impl Locked<'_> {
     }
 
     fn tidy(&self, item: &mut Item) {
-        if !item.folds.is_empty() {
-            item.tidy_folds(self.inner.origin(), (self.inner.hlc() >> 16) / 1_000);
+        if !item.compactions.is_empty() {
+            item.tidy_compactions(self.inner.origin(), (self.inner.hlc() >> 16) / 1_000);
         }
     }
 
@@ -242,11 +242,11 @@ impl Locked<'_> {
     pub fn join_into(&self, item: &mut Item, theirs: &[Share]) -> bool {
         let origin = self.inner.origin();
         let mut changed = false;
-        for fold in theirs.iter().filter(|share| share.is_fold()) {
-            changed |= item.join_fold(*fold);
+        for compaction in theirs.iter().filter(|share| share.is_compaction()) {
+            changed |= item.join_compaction(*compaction);
         }
-        for share in theirs.iter().filter(|share| share.origin != 0 && !is_mark(share) && !share.is_fold()) {
-            if item.is_folded(share) {
+        for share in theirs.iter().filter(|share| share.origin != 0 && !is_mark(share) && !share.is_compaction()) {
+            if item.is_compacted(share) {
                 continue;
             }
             let incarnation_is_live = share.incarnation == item.incarnation;
@@ -315,7 +315,7 @@ impl Locked<'_> {
             local.shares.iter().filter(|share| !is_mark(share)).for_each(|share| {
                 join(&mut item.shares, *share);
             });
-            local.folds.iter().for_each(|fold| _ = item.join_fold(*fold));
+            local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
             adopt_own(&mut item, origin);
             drop_ended(&mut item);
             self.tidy(&mut item);
@@ -342,7 +342,7 @@ impl Locked<'_> {
             join(&mut item.shares, share);
         }
         if counts {
-            local.folds.iter().for_each(|fold| _ = item.join_fold(*fold));
+            local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
         }
         adopt_own(&mut item, origin);
         drop_ended(&mut item);
@@ -419,7 +419,7 @@ impl Locked<'_> {
                 stamp,
                 term,
                 shares: Vec::new(),
-                folds: Vec::new(),
+                compactions: Vec::new(),
             };
             self.save(key, hash, None, &item, Content::Shares, None)?;
             return Ok(Joined::Ended(Some(told)));
@@ -448,8 +448,9 @@ impl Locked<'_> {
             Some(item) if item.kind == Kind::Counter && !expired => (Some(item), None),
             other => (None, other),
         };
-        let sent =
-            theirs.iter().filter(|share| share.incarnation == state.incarnation && !is_mark(share) && !share.is_fold());
+        let sent = theirs
+            .iter()
+            .filter(|share| share.incarnation == state.incarnation && !is_mark(share) && !share.is_compaction());
         let sent_at = sent.map(|share| share.sequence).max().unwrap_or(0);
         if before.as_ref().is_some_and(|item| item.kind == Kind::Tombstone && sent_at < item.stamp) {
             // On its way since before the delete: its host may have ended the incarnation meanwhile. If it has not, it sends it
@@ -480,7 +481,7 @@ impl Locked<'_> {
                     stamp,
                     term,
                     shares: before.map_or(Vec::new(), |item| item.marks_for(state.incarnation.origin, stamp)),
-                    folds: Vec::new(),
+                    compactions: Vec::new(),
                 };
                 self.join_into(&mut item, theirs);
                 item
@@ -515,7 +516,7 @@ impl Locked<'_> {
                 && share.incarnation == sent.incarnation
                 && share.incarnation != incarnation
                 && known(share.incarnation).is_none()
-                && !Item::has_folded(told, origin, share.incarnation, share.amount);
+                && !Item::has_compacted(told, origin, share.incarnation, share.amount);
             lost += if gone { share.amount.unsigned_abs() } else { 0 };
             !gone
         });
@@ -526,7 +527,7 @@ impl Locked<'_> {
                 let said = known(incarnation).is_some_and(|share| {
                     share.amount == amount && (incarnation != sent.incarnation || share.sequence >= sent.sequence)
                 });
-                said || Item::has_folded(told, origin, incarnation, amount)
+                said || Item::has_compacted(told, origin, incarnation, amount)
             });
         if home && item.diverged.is_none() {
             item.flags &= !Meta::PENDING;
@@ -547,7 +548,7 @@ impl Store {
         segment.hlc_observe(state.stamp, clock);
         segment.hlc_observe(state.incarnation.stamp, clock);
         if let Body::Counter(shares) | Body::Tombstone(shares) = &state.body {
-            for share in shares.iter().filter(|share| !is_mark(share) && !share.is_fold()) {
+            for share in shares.iter().filter(|share| !is_mark(share) && !share.is_compaction()) {
                 segment.hlc_observe(share.sequence, clock);
             }
         }

@@ -9,11 +9,11 @@
 
 mod applied;
 mod change;
+mod compaction;
 mod conditional;
 mod denied;
 mod digest;
 mod drain;
-mod fold;
 mod forget;
 mod hit;
 mod item;
@@ -44,9 +44,9 @@ use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
 pub use crate::record::RequestId;
+pub use compaction::COMPACTION_KEPT_S;
 pub use denied::Ask;
 pub use digest::Digests;
-pub use fold::FOLD_KEPT_S;
 pub use merge::counter_value;
 pub use op::{Op, Outcome};
 pub use stubs::Held;

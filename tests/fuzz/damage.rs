@@ -143,7 +143,7 @@ fn work(store: &Store, round: u64) -> Seen {
             store.rescan_dirty();
         },
         &|| {
-            store.fold(key(b"shared"), 7, &|origin| origin > 4);
+            store.compact(key(b"shared"), 7, &|origin| origin > 4);
         },
         &|| {
             if round == 2 {

@@ -1,8 +1,8 @@
 //! Tests of the store within one process. `store_processes` and `store_steps` fork, so they are separate binaries.
 
+mod compaction;
 mod expiry;
 mod figures;
-mod folds;
 mod forget;
 mod model;
 mod one_key;

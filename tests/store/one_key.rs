@@ -57,7 +57,7 @@ impl Host {
     /// The own share that a state has, the latest incarnation's.
     pub fn own_share(&self, state: &State) -> Option<Share> {
         let Body::Counter(shares) = &state.body else { return None };
-        shares.iter().rfind(|share| share.origin == self.origin() && !share.is_fold()).copied()
+        shares.iter().rfind(|share| share.origin == self.origin() && !share.is_compaction()).copied()
     }
 }
 

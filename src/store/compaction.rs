@@ -13,10 +13,10 @@ use super::item::{Content, Item, Kind, is_mark};
 use super::layout::Meta;
 use super::shard::Locked;
 use super::{Fail, Store};
-use crate::record::{FOLDED, Incarnation, Key, Share};
+use crate::record::{COMPACTED, Incarnation, Key, Share};
 
 /// How long a fold is kept, in seconds: copies of what it covers are on no host by then that has not started clean.
-pub const FOLD_KEPT_S: u64 = 3_600;
+pub const COMPACTION_KEPT_S: u64 = 3_600;
 
 /// Stands for an incarnation in its folds.
 fn life(incarnation: Incarnation) -> u64 {
@@ -26,96 +26,113 @@ fn life(incarnation: Incarnation) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&bytes) >> 32
 }
 
-fn life_of(fold: &Share) -> u64 {
-    fold.incarnation.stamp >> 32
+fn life_of(compaction: &Share) -> u64 {
+    compaction.incarnation.stamp >> 32
 }
 
-fn is_old(fold: &Share, now_s: u64) -> bool {
-    now_s.saturating_sub(fold.incarnation.stamp & 0xffff_ffff) >= FOLD_KEPT_S
+fn is_old(compaction: &Share, now_s: u64) -> bool {
+    now_s.saturating_sub(compaction.incarnation.stamp & 0xffff_ffff) >= COMPACTION_KEPT_S
 }
 
-fn covers(fold: &Share, share: &Share) -> bool {
-    fold.origin == share.origin && life_of(fold) == life(share.incarnation) && fold.sequence & !FOLDED >= share.sequence
+fn covers(compaction: &Share, share: &Share) -> bool {
+    compaction.origin == share.origin
+        && life_of(compaction) == life(share.incarnation)
+        && compaction.sequence & !COMPACTED >= share.sequence
 }
 
 impl Item {
     /// Joins a fold; whether it was new.
-    pub fn join_fold(&mut self, fold: Share) -> bool {
+    pub fn join_compaction(&mut self, compaction: Share) -> bool {
         let same = |have: &&mut Share| {
-            have.origin == fold.origin
-                && have.incarnation.origin == fold.incarnation.origin
-                && life_of(have) == life_of(&fold)
+            have.origin == compaction.origin
+                && have.incarnation.origin == compaction.incarnation.origin
+                && life_of(have) == life_of(&compaction)
         };
-        match self.folds.iter_mut().find(same) {
-            Some(have) if have.sequence < fold.sequence => *have = fold,
+        match self.compactions.iter_mut().find(same) {
+            Some(have) if have.sequence < compaction.sequence => *have = compaction,
             Some(_) => return false,
-            None => self.folds.push(fold),
+            None => self.compactions.push(compaction),
         }
         true
     }
 
     /// Whether a share is part of another by now.
-    pub fn is_folded(&self, share: &Share) -> bool {
-        !is_mark(share) && self.folds.iter().any(|fold| covers(fold, share))
+    pub fn is_compacted(&self, share: &Share) -> bool {
+        !is_mark(share) && self.compactions.iter().any(|compaction| covers(compaction, share))
     }
 
     /// Whether this much of `origin` in `incarnation` is part of another's share.
-    pub fn has_folded(folds: &[Share], origin: u64, incarnation: Incarnation, amount: i64) -> bool {
-        let it = |fold: &&Share| fold.is_fold() && fold.origin == origin && life_of(fold) == life(incarnation);
-        folds.iter().filter(it).max_by_key(|fold| fold.sequence).is_some_and(|fold| fold.amount == amount)
+    pub fn has_compacted(compactions: &[Share], origin: u64, incarnation: Incarnation, amount: i64) -> bool {
+        let it = |compaction: &&Share| {
+            compaction.is_compaction() && compaction.origin == origin && life_of(compaction) == life(incarnation)
+        };
+        compactions
+            .iter()
+            .filter(it)
+            .max_by_key(|compaction| compaction.sequence)
+            .is_some_and(|compaction| compaction.amount == amount)
     }
 
     /// What `origin` had counted in the live incarnation when it was folded.
-    pub fn folded_amount(&self, origin: u64) -> Option<i64> {
+    pub fn compacted_amount(&self, origin: u64) -> Option<i64> {
         let live = life(self.incarnation);
-        let mine = self.folds.iter().filter(|fold| fold.origin == origin && life_of(fold) == live);
-        mine.max_by_key(|fold| fold.sequence).map(|fold| fold.amount)
+        let mine =
+            self.compactions.iter().filter(|compaction| compaction.origin == origin && life_of(compaction) == live);
+        mine.max_by_key(|compaction| compaction.sequence).map(|compaction| compaction.amount)
     }
 
     /// Whether there are folds that may be dropped.
-    pub fn has_old_folds(&self, now_s: u64) -> bool {
-        self.folds.iter().any(|fold| is_old(fold, now_s))
+    pub fn has_old_compactions(&self, now_s: u64) -> bool {
+        self.compactions.iter().any(|compaction| is_old(compaction, now_s))
     }
 
     /// Drops what folds cover, folds of incarnations that are gone, and old ones.
-    pub fn tidy_folds(&mut self, me: u64, now_s: u64) {
-        if self.folds.is_empty() {
+    pub fn tidy_compactions(&mut self, me: u64, now_s: u64) {
+        if self.compactions.is_empty() {
             return;
         }
         let mut lives = vec![life(self.incarnation)];
         lives.extend(self.shares.iter().filter(|share| !is_mark(share)).map(|share| life(share.incarnation)));
-        self.folds.retain(|fold| lives.contains(&life_of(fold)));
-        let folds = std::mem::take(&mut self.folds);
-        self.shares.retain(|share| is_mark(share) || !folds.iter().any(|fold| covers(fold, share)));
-        let counts_on = |fold: &Share| {
-            let inline = fold.origin == me && self.has(Meta::OWN) && life_of(fold) == life(self.incarnation);
+        self.compactions.retain(|compaction| lives.contains(&life_of(compaction)));
+        let compactions = std::mem::take(&mut self.compactions);
+        self.shares.retain(|share| is_mark(share) || !compactions.iter().any(|compaction| covers(compaction, share)));
+        let counts_on = |compaction: &Share| {
+            let inline =
+                compaction.origin == me && self.has(Meta::OWN) && life_of(compaction) == life(self.incarnation);
             inline
                 || self
                     .shares
                     .iter()
-                    .any(|s| !is_mark(s) && s.origin == fold.origin && life(s.incarnation) == life_of(fold))
+                    .any(|s| !is_mark(s) && s.origin == compaction.origin && life(s.incarnation) == life_of(compaction))
         };
-        let alone =
-            |fold: &Share| folds.iter().filter(|f| f.origin == fold.origin && life_of(f) == life_of(fold)).count() == 1;
-        self.folds =
-            folds.iter().copied().filter(|fold| !is_old(fold, now_s) || counts_on(fold) || !alone(fold)).collect();
+        let alone = |compaction: &Share| {
+            compactions.iter().filter(|f| f.origin == compaction.origin && life_of(f) == life_of(compaction)).count()
+                == 1
+        };
+        self.compactions = compactions
+            .iter()
+            .copied()
+            .filter(|compaction| !is_old(compaction, now_s) || counts_on(compaction) || !alone(compaction))
+            .collect();
     }
 
     /// What folds add to the sum of the shares: the latest amount of each segment folded, unless a share has it, less
     /// what others' shares have taken over of it.
-    pub fn fold_net(&self, me: u64) -> i128 {
+    pub fn compaction_net(&self, me: u64) -> i128 {
         let mut net = 0;
-        for (index, first) in self.folds.iter().enumerate() {
-            let same = |fold: &&Share| fold.origin == first.origin && life_of(fold) == life_of(first);
-            if self.folds[..index].iter().any(|fold| same(&fold)) {
+        for (index, first) in self.compactions.iter().enumerate() {
+            let same = |compaction: &&Share| compaction.origin == first.origin && life_of(compaction) == life_of(first);
+            if self.compactions[..index].iter().any(|compaction| same(&compaction)) {
                 continue;
             }
-            let group = || self.folds.iter().filter(same);
-            net -= group().map(|fold| i128::from(fold.amount)).sum::<i128>();
+            let group = || self.compactions.iter().filter(same);
+            net -= group().map(|compaction| i128::from(compaction.amount)).sum::<i128>();
             let inline = first.origin == me && self.has(Meta::OWN) && life_of(first) == life(self.incarnation);
             let share = |s: &&Share| !is_mark(s) && s.origin == first.origin && life(s.incarnation) == life_of(first);
             if !inline && !self.shares.iter().any(|s| share(&s)) {
-                net += group().max_by_key(|fold| fold.sequence).map_or(0, |fold| i128::from(fold.amount));
+                net += group()
+                    .max_by_key(|compaction| compaction.sequence)
+                    .map_or(0, |compaction| i128::from(compaction.amount));
             }
         }
         net
@@ -124,7 +141,7 @@ impl Item {
 
 impl Locked<'_> {
     /// Folds the shares of the live incarnation that `gone` segments have counted; whether anything has changed.
-    fn fold(&mut self, key: Key<'_>, hash: u64, term: u64, gone: &dyn Fn(u64) -> bool) -> Result<bool, Fail> {
+    fn compact(&mut self, key: Key<'_>, hash: u64, term: u64, gone: &dyn Fn(u64) -> bool) -> Result<bool, Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(false) };
         self.claim(reference);
         let before = self.load(reference);
@@ -136,7 +153,7 @@ impl Locked<'_> {
             return Ok(false);
         }
         let now_s = (now >> 16) / 1_000;
-        item.tidy_folds(me, now_s);
+        item.tidy_compactions(me, now_s);
         let due = |share: &&Share| {
             !is_mark(share)
                 && share.incarnation == item.incarnation
@@ -151,7 +168,7 @@ impl Locked<'_> {
             self.unclaim();
             return Ok(false);
         }
-        item.tidy_folds(me, now_s);
+        item.tidy_compactions(me, now_s);
         item.flags |= Meta::DIRTY;
         self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
         Ok(true)
@@ -163,16 +180,16 @@ impl Item {
     fn take_over(&mut self, share: Share, me: u64, now_s: u64) {
         let stamp = life(self.incarnation) << 32 | now_s & 0xffff_ffff;
         let incarnation = Incarnation { stamp, origin: me };
-        let group = |fold: &&Share| fold.origin == share.origin && life_of(fold) == stamp >> 32;
-        if self.folds.iter().filter(group).any(|fold| fold.incarnation.origin != me) {
+        let group = |compaction: &&Share| compaction.origin == share.origin && life_of(compaction) == stamp >> 32;
+        if self.compactions.iter().filter(group).any(|compaction| compaction.incarnation.origin != me) {
             return;
         }
-        let taken = self.folds.iter().find(group).map_or(0, |fold| fold.amount);
+        let taken = self.compactions.iter().find(group).map_or(0, |compaction| compaction.amount);
         let own = share.amount.checked_sub(taken).and_then(|more| self.own.checked_add(more));
         if let Some(own) = own {
             (self.own, self.flags) = (own, self.flags | Meta::OWN);
-            let sequence = FOLDED | share.sequence;
-            self.join_fold(Share { origin: share.origin, incarnation, sequence, amount: share.amount });
+            let sequence = COMPACTED | share.sequence;
+            self.join_compaction(Share { origin: share.origin, incarnation, sequence, amount: share.amount });
         }
     }
 }
@@ -180,8 +197,8 @@ impl Item {
 impl Store {
     /// This segment owns the key's slot since `term`: makes the shares of segments that are `gone` part of its own.
     /// Whether any was.
-    pub fn fold(&self, key: Key<'_>, term: u64, gone: &dyn Fn(u64) -> bool) -> bool {
+    pub fn compact(&self, key: Key<'_>, term: u64, gone: &dyn Fn(u64) -> bool) -> bool {
         let hash = self.inner.area.hash(key);
-        self.attempt(hash, |locked| locked.fold(key, hash, term, gone)).unwrap_or(false)
+        self.attempt(hash, |locked| locked.compact(key, hash, term, gone)).unwrap_or(false)
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use ephpm_kv::record::KeyState;
-use ephpm_kv::store::{FOLD_KEPT_S, Joined, Standing};
+use ephpm_kv::store::{COMPACTION_KEPT_S, Joined, Standing};
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -27,8 +27,8 @@ impl Host {
         }
     }
 
-    fn fold(&self, term: u64, gone: &[u64]) -> bool {
-        self.store.fold(KEY, term << 32, &|origin| gone.contains(&origin))
+    fn compact(&self, term: u64, gone: &[u64]) -> bool {
+        self.store.compact(KEY, term << 32, &|origin| gone.contains(&origin))
     }
 }
 
@@ -53,9 +53,9 @@ fn heir() -> (Host, Host, Host) {
 fn shares_become_one_and_late_copies_of_them_count_nothing() {
     let (a, b, c) = heir();
     let late = [a.copy().unwrap(), b.copy().unwrap()];
-    assert!(c.fold(3, &[a.origin(), b.origin()]));
-    assert!(!c.fold(3, &[a.origin(), b.origin()]), "there is nothing left to fold");
-    assert_eq!((c.value(), c.shares().iter().filter(|share| !share.is_fold()).count()), (Some(16), 1));
+    assert!(c.compact(3, &[a.origin(), b.origin()]));
+    assert!(!c.compact(3, &[a.origin(), b.origin()]), "there is nothing left to fold");
+    assert_eq!((c.value(), c.shares().iter().filter(|share| !share.is_compaction()).count()), (Some(16), 1));
     for copy in &late {
         c.take(copy);
         c.store.join_home(copy, 3 << 32);
@@ -77,7 +77,7 @@ fn one_that_was_taken_for_gone_counts_on() {
     let (a, b, c) = heir();
     a.take(&c.copy().unwrap());
     a.store.incr(KEY, 4, None, Standing::Degraded).unwrap();
-    assert!(c.fold(3, &[a.origin(), b.origin()]));
+    assert!(c.compact(3, &[a.origin(), b.origin()]));
     for _ in 0..2 {
         a.go_home(&c, 3);
         assert_eq!((a.value(), c.value(), a.store.rescan_dirty()), (Some(20), Some(20), 0));
@@ -94,10 +94,10 @@ fn one_that_was_taken_for_gone_counts_on() {
 }
 
 #[test]
-fn what_two_sides_of_a_split_fold_counts_once() {
+fn what_two_sides_of_a_split_compaction_counts_once() {
     let (a, b, c) = heir();
     b.take(&c.copy().unwrap());
-    assert!(c.fold(3, &[a.origin()]) && b.fold(3, &[a.origin()]));
+    assert!(c.compact(3, &[a.origin()]) && b.compact(3, &[a.origin()]));
     b.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
     for _ in 0..2 {
         b.go_home(&c, 3);
@@ -107,12 +107,12 @@ fn what_two_sides_of_a_split_fold_counts_once() {
 }
 
 #[test]
-fn folds_go_when_nobody_can_have_copies_of_what_they_cover() {
+fn compactions_go_when_nobody_can_have_copies_of_what_they_cover() {
     let (a, b, c) = heir();
-    assert!(c.fold(3, &[a.origin(), b.origin()]));
+    assert!(c.compact(3, &[a.origin(), b.origin()]));
     assert_eq!(c.shares().len(), 3);
-    c.hand.fetch_add(FOLD_KEPT_S * 1_000, Ordering::Relaxed);
-    assert!(c.fold(3, &[]));
+    c.hand.fetch_add(COMPACTION_KEPT_S * 1_000, Ordering::Relaxed);
+    assert!(c.compact(3, &[]));
     assert_eq!((c.value(), c.shares().len()), (Some(16), 1));
     // A copy that still has them learns nothing wrong, and forgets them in time.
     let d = Host::new(1_000_000);
@@ -166,7 +166,7 @@ fn history(seed: u64) -> Result<(), String> {
         } else if chance < 0.40 {
             if view[i] == i {
                 let gone: Vec<u64> = origins.iter().copied().filter(|_| dice.chance() < 0.5).collect();
-                hosts[i].fold(terms[i], &gone);
+                hosts[i].compact(terms[i], &gone);
             }
         } else if chance < 0.48 {
             if let Some(copy) = hosts[i].copy() {
@@ -202,7 +202,7 @@ fn history(seed: u64) -> Result<(), String> {
     for round in 0..3 {
         hosts[1..].iter().for_each(|host| host.go_home(&hosts[0], term));
         if round == 0 {
-            hosts[0].fold(term, &origins);
+            hosts[0].compact(term, &origins);
         }
         late.iter().for_each(|copy| _ = hosts[0].store.join_home(copy, term << 32));
         if let Some(copy) = hosts[0].copy() {
@@ -226,7 +226,7 @@ fn history(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn random_histories_with_folds_end_exact() {
+fn random_histories_with_compactions_end_exact() {
     let wrong: Vec<(u64, String)> =
         (0..2_000).filter_map(|seed| history(seed).err().map(|error| (seed, error))).collect();
     assert!(wrong.is_empty(), "{} wrong, first {}: {}", wrong.len(), wrong[0].0, wrong[0].1);

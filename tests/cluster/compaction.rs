@@ -7,7 +7,7 @@ use crate::support::host::Host;
 use crate::support::poll;
 
 #[test]
-fn counters_that_many_hosts_have_owned_keep_their_count_when_shares_are_folded() {
+fn counters_that_many_hosts_have_owned_keep_their_count_when_shares_are_compacted() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.env.insert("EPHPM_KV_TEST_REMEMBER_MS".into(), "2000".into());
         spec.env.insert("EPHPM_KV_TEST_COMPARE_MS".into(), "300".into());
