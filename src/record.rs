@@ -14,7 +14,7 @@ pub const NAMESPACE_LEN_MAX: usize = 65;
 
 /// The first byte of the namespaces in which rate limits are remembered, apart from what scripts count. No setting names
 /// such a namespace.
-pub const LIMIT_MARK: u8 = 0;
+pub const LIMIT_PREFIX: u8 = 0;
 
 /// What the keys of a PHP session have before its id.
 pub const SESSION_PREFIX: &[u8] = b"session:{";
@@ -31,7 +31,7 @@ pub struct Key<'a> {
 impl Key<'_> {
     /// Whether this is a rate limit's.
     pub fn is_limit(&self) -> bool {
-        self.namespace.first() == Some(&LIMIT_MARK)
+        self.namespace.first() == Some(&LIMIT_PREFIX)
     }
 
     /// Whether this is the data of a PHP session.

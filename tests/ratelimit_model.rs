@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::ratelimit::{Decision, Hit, Policy, Rule};
-use ephpm_kv::record::{Key, LIMIT_MARK};
+use ephpm_kv::record::{Key, LIMIT_PREFIX};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{Standing, Store, StoreOptions};
 
@@ -131,7 +131,7 @@ fn play(store: &Store, hand: &std::sync::atomic::AtomicU64, policy: Policy, seed
     let rule = Rule { limit: 1 + random.below(12), window_ms: 1 + random.below(200), policy };
     let mut defined = definition(&rule);
     let name = seed.to_le_bytes();
-    let key = Key { namespace: &[LIMIT_MARK], name: &name };
+    let key = Key { namespace: &[LIMIT_PREFIX], name: &name };
     for step in 0..40 {
         let now = hand.fetch_add([0, 1, 7, 60, 500][random.below(5) as usize], Ordering::Relaxed);
         let now = i128::from(hand.load(Ordering::Relaxed).max(now));
@@ -197,7 +197,7 @@ fn a_changed_rule_is_kept_from_then_on() {
     let store = Store::open(segment, clock, StoreOptions { clustered: false, value_max: 1 << 20 });
     let rule = |limit, window_ms, policy| Rule { limit, window_ms, policy };
     let hit = |name: &[u8], rule: Rule, cost| {
-        let key = Key { namespace: &[LIMIT_MARK], name };
+        let key = Key { namespace: &[LIMIT_PREFIX], name };
         store.limit(key, &rule, Hit { cost, counts: true }, OWNER).expect("a decision")
     };
     // What the old rule has allowed drains by the new one, and in the time that is said.

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use super::{HostPort, LogTarget, Role, Runtime, SocketName};
-use crate::record::{LIMIT_MARK, NAMESPACE_LEN_MAX};
+use crate::record::{LIMIT_PREFIX, NAMESPACE_LEN_MAX};
 
 /// Longest node or cluster id in bytes.
 pub const ID_LEN_MAX: usize = 64;
@@ -53,7 +53,7 @@ pub fn id(value: &str) -> Option<String> {
 
 /// A namespace of scripts: up to 64 bytes.
 pub fn namespace(value: &str) -> Option<String> {
-    (value.len() < NAMESPACE_LEN_MAX && value.as_bytes().first() != Some(&LIMIT_MARK)).then(|| value.to_owned())
+    (value.len() < NAMESPACE_LEN_MAX && value.as_bytes().first() != Some(&LIMIT_PREFIX)).then(|| value.to_owned())
 }
 
 /// `host:port`: a name, an IPv4 address or an IPv6 address in brackets, and a port from 1 to 65535.

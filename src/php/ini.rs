@@ -18,7 +18,7 @@ use crate::config::secret::Keyring;
 use crate::config::settings::{self, Setting};
 use crate::config::{Config, address, parse};
 use crate::quiet::Quiet;
-use crate::record::LIMIT_MARK;
+use crate::record::LIMIT_PREFIX;
 use crate::requests::settings::{self as limits, Settings};
 
 /// The entry of `ephpm_kv.` that may be set per fpm pool; all of `ephpm_ratelimit.` may be.
@@ -245,7 +245,7 @@ pub fn namespace() -> &'static [u8] {
 pub fn limit_namespace() -> &'static [u8] {
     let current = CURRENT_NAMESPACE.load(Ordering::Acquire);
     if current.is_null() {
-        return &[LIMIT_MARK];
+        return &[LIMIT_PREFIX];
     }
     // SAFETY: what is stored there is never freed or changed.
     unsafe { &*current }
@@ -254,7 +254,7 @@ pub fn limit_namespace() -> &'static [u8] {
 /// Leaks the text: it changes at most once after the start, and readers hold no lock.
 fn set_namespace(value: &[u8]) {
     if namespace() != value {
-        let kept: &'static mut Box<[u8]> = Box::leak(Box::new([&[LIMIT_MARK], value].concat().into()));
+        let kept: &'static mut Box<[u8]> = Box::leak(Box::new([&[LIMIT_PREFIX], value].concat().into()));
         CURRENT_NAMESPACE.store(kept, Ordering::Release);
     }
 }

@@ -64,7 +64,7 @@ impl Locked<'_> {
             _ => 0,
         };
         let shares = match old {
-            Some(old) if self.inner.options.clustered => old.marks_for(origin, stamp),
+            Some(old) if self.inner.options.clustered => old.end_markers_for(origin, stamp),
             _ => Vec::new(),
         };
         let incarnation = Incarnation { stamp, origin };
@@ -208,7 +208,7 @@ impl Locked<'_> {
             if session::is_version(incarnation) {
                 item.shares.clear();
             } else if let Some((_, old)) = found.as_ref().filter(|_| incarnation.origin != item.incarnation.origin) {
-                item.shares = old.marks_for(incarnation.origin, item.incarnation.stamp);
+                item.shares = old.end_markers_for(incarnation.origin, item.incarnation.stamp);
             }
             item.incarnation = incarnation;
         }

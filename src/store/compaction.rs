@@ -9,7 +9,7 @@
 //! A fold is a share by form: origin is the segment folded; the incarnation's stamp holds a hash of the incarnation's (32 bits) and
 //! when it was folded (seconds since 1970), the incarnation's origin is the segment folded into; the sequence has bit 62 set.
 
-use super::item::{Content, Item, Kind, is_mark};
+use super::item::{Content, Item, Kind, is_end_marker};
 use super::layout::Meta;
 use super::shard::Locked;
 use super::{Fail, Store};
@@ -58,7 +58,7 @@ impl Item {
 
     /// Whether a share is part of another by now.
     pub fn is_compacted(&self, share: &Share) -> bool {
-        !is_mark(share) && self.compactions.iter().any(|compaction| covers(compaction, share))
+        !is_end_marker(share) && self.compactions.iter().any(|compaction| covers(compaction, share))
     }
 
     /// Whether this much of `origin` in `incarnation` is part of another's share.
@@ -92,18 +92,18 @@ impl Item {
             return;
         }
         let mut lives = vec![life(self.incarnation)];
-        lives.extend(self.shares.iter().filter(|share| !is_mark(share)).map(|share| life(share.incarnation)));
+        lives.extend(self.shares.iter().filter(|share| !is_end_marker(share)).map(|share| life(share.incarnation)));
         self.compactions.retain(|compaction| lives.contains(&life_of(compaction)));
         let compactions = std::mem::take(&mut self.compactions);
-        self.shares.retain(|share| is_mark(share) || !compactions.iter().any(|compaction| covers(compaction, share)));
+        self.shares
+            .retain(|share| is_end_marker(share) || !compactions.iter().any(|compaction| covers(compaction, share)));
         let counts_on = |compaction: &Share| {
             let inline =
                 compaction.origin == me && self.has(Meta::OWN) && life_of(compaction) == life(self.incarnation);
             inline
-                || self
-                    .shares
-                    .iter()
-                    .any(|s| !is_mark(s) && s.origin == compaction.origin && life(s.incarnation) == life_of(compaction))
+                || self.shares.iter().any(|s| {
+                    !is_end_marker(s) && s.origin == compaction.origin && life(s.incarnation) == life_of(compaction)
+                })
         };
         let alone = |compaction: &Share| {
             compactions.iter().filter(|f| f.origin == compaction.origin && life_of(f) == life_of(compaction)).count()
@@ -128,7 +128,8 @@ impl Item {
             let group = || self.compactions.iter().filter(same);
             net -= group().map(|compaction| i128::from(compaction.amount)).sum::<i128>();
             let inline = first.origin == me && self.has(Meta::OWN) && life_of(first) == life(self.incarnation);
-            let share = |s: &&Share| !is_mark(s) && s.origin == first.origin && life(s.incarnation) == life_of(first);
+            let share =
+                |s: &&Share| !is_end_marker(s) && s.origin == first.origin && life(s.incarnation) == life_of(first);
             if !inline && !self.shares.iter().any(|s| share(&s)) {
                 net += group()
                     .max_by_key(|compaction| compaction.sequence)
@@ -155,7 +156,7 @@ impl Locked<'_> {
         let now_s = (now >> 16) / 1_000;
         item.tidy_compactions(me, now_s);
         let due = |share: &&Share| {
-            !is_mark(share)
+            !is_end_marker(share)
                 && share.incarnation == item.incarnation
                 && share.origin != me
                 && share.origin != 0

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use super::Store;
 use super::drain::Stuck;
-use super::item::{Kind, is_mark};
+use super::item::{Kind, is_end_marker};
 use super::layout::{Meta, shard_of, unpair};
 use super::shard::Locked;
 use crate::placement;
@@ -69,7 +69,8 @@ impl Locked<'_> {
         }
         let small_max = pass.small_max;
         let namespace_len = self.area.read_key(reference, key);
-        let unknown = item.shares.iter().filter(|share| !is_mark(share) && !pass.remembered.contains(&share.origin));
+        let unknown =
+            item.shares.iter().filter(|share| !is_end_marker(share) && !pass.remembered.contains(&share.origin));
         let origins: Vec<u64> = unknown.map(|share| share.origin).collect();
         let slot = placement::slot(&key[namespace_len..]);
         let table = self.area.segment().table();
@@ -149,7 +150,7 @@ impl Store {
             let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
             !told_by.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
         };
-        let counts = |share: &&Share| !is_mark(share) && !share.is_compaction();
+        let counts = |share: &&Share| !is_end_marker(share) && !share.is_compaction();
         (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
     }
 

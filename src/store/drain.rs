@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::item::{Kind, is_mark};
+use super::item::{Kind, is_end_marker};
 use super::layout::{ENTRY_CLASSES, Meta, shard_of, unpair};
 use super::shard::Locked;
 use super::{Drain, Drained, Inner, Store};
@@ -216,7 +216,7 @@ impl Store {
             // Only a counter has shares; something else is pending only as a diverged change. Nobody would acknowledge a
             // counter in which this segment has nothing (any more).
             let (item, origin) = (locked.load(reference), self.inner.origin());
-            let explicit = item.shares.iter().any(|share| share.origin == origin && !is_mark(share));
+            let explicit = item.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
             let after = |meta: Meta| {
                 let own = meta.has(Meta::OWN) || explicit || item.diverged.is_some();
                 let pends = meta.has(Meta::LIVE | Meta::COUNTER) && own;

@@ -1,7 +1,7 @@
 //! A host that was away for too long starts clean: its copies may be of what was deleted since.
 
 use super::drain::Stuck;
-use super::item::{Content, Item, Kind, is_mark};
+use super::item::{Content, Item, Kind, is_end_marker};
 use super::layout::{Meta, shard_of};
 use super::shard::Locked;
 use super::{Fail, Store};
@@ -38,7 +38,7 @@ impl Locked<'_> {
         }
         let origin = self.inner.origin();
         // What others have counted is theirs to tell, and what it ended too.
-        item.shares.retain(|share| share.origin == origin && !is_mark(share));
+        item.shares.retain(|share| share.origin == origin && !is_end_marker(share));
         item.compactions.clear();
         let known = item.term != 0;
         (item.term, item.stamp) = (0, if known { UNCONFIRMED } else { 0 });

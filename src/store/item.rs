@@ -75,11 +75,11 @@ pub(super) enum Content<'a> {
 }
 
 /// A mark that the incarnations of `window.origin` up to this one have ended. It has no amount.
-pub(super) fn ended_mark(incarnation: Incarnation, at: u64) -> Share {
+pub(super) fn end_marker(incarnation: Incarnation, at: u64) -> Share {
     Share { origin: incarnation.origin, incarnation, sequence: ENDED | at, amount: 0 }
 }
 
-pub(super) fn is_mark(share: &Share) -> bool {
+pub(super) fn is_end_marker(share: &Share) -> bool {
     share.sequence & ENDED != 0
 }
 
@@ -164,32 +164,32 @@ impl Item {
 
     /// How much of its own nobody else knows: what is lost if the incarnation ends here and now.
     pub fn own_amount(&self, origin: u64) -> u64 {
-        let explicit = self.shares.iter().filter(|share| share.origin == origin && !is_mark(share));
+        let explicit = self.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
         explicit.map(|share| share.amount.unsigned_abs()).sum::<u64>() + self.own.unsigned_abs()
     }
 
     /// Marks for the incarnations that end when one of `origin` begins, and earlier marks that are still young.
-    pub fn marks_for(&self, origin: u64, now: u64) -> Vec<Share> {
-        let mut marks: Vec<Share> = Vec::new();
-        let mut add = |mark: Share| match marks.iter_mut().find(|have| have.origin == mark.origin) {
-            Some(have) if have.incarnation.stamp < mark.incarnation.stamp => *have = mark,
+    pub fn end_markers_for(&self, origin: u64, now: u64) -> Vec<Share> {
+        let mut end_markers: Vec<Share> = Vec::new();
+        let mut add = |marker: Share| match end_markers.iter_mut().find(|have| have.origin == marker.origin) {
+            Some(have) if have.incarnation.stamp < marker.incarnation.stamp => *have = marker,
             Some(_) => {}
-            None => marks.push(mark),
+            None => end_markers.push(marker),
         };
         for share in &self.shares {
-            if is_mark(share) {
+            if is_end_marker(share) {
                 let age_ms = (now >> 16).saturating_sub((share.sequence & !ENDED) >> 16);
                 if share.origin != origin && age_ms < TOMBSTONE_GRACE_MS {
                     add(*share);
                 }
             } else if share.incarnation.origin != origin {
-                add(ended_mark(share.incarnation, now));
+                add(end_marker(share.incarnation, now));
             }
         }
         if self.incarnation.origin != origin {
-            add(ended_mark(self.incarnation, now));
+            add(end_marker(self.incarnation, now));
         }
-        marks
+        end_markers
     }
 }
 
@@ -522,7 +522,7 @@ impl Locked<'_> {
                 let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
                 let others = base
                     || item.compaction_net(self.inner.origin()) != 0
-                    || item.shares.iter().any(|share| !is_mark(share));
+                    || item.shares.iter().any(|share| !is_end_marker(share));
                 flags | Meta::LIVE | Meta::COUNTER | if others { Meta::SHARES } else { 0 }
             }
         }

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::item::{Content, Item, Kind, is_mark};
+use super::item::{Content, Item, Kind, is_end_marker};
 use super::layout::{Meta, shard_of};
 use super::shard::Locked;
 use super::sweep::Room;
@@ -25,7 +25,7 @@ const HELD_UP_MS: u64 = 100;
 fn join(shares: &mut Vec<Share>, share: Share) -> bool {
     match shares.iter_mut().find(|have| have.origin == share.origin && have.incarnation == share.incarnation) {
         Some(have) if have.sequence < share.sequence => {
-            let changed = have.amount != share.amount || is_mark(&share) != is_mark(have);
+            let changed = have.amount != share.amount || is_end_marker(&share) != is_end_marker(have);
             *have = share;
             changed
         }
@@ -45,33 +45,33 @@ fn listed(list: &[Share], incarnation: Incarnation) -> bool {
     list.iter().any(|share| incarnation == share.incarnation || follows(share.incarnation, incarnation))
 }
 
-fn marked(list: &[Share], incarnation: Incarnation) -> bool {
+fn under_end_marker(list: &[Share], incarnation: Incarnation) -> bool {
     list.iter()
-        .filter(|share| is_mark(share))
-        .any(|mark| incarnation == mark.incarnation || follows(mark.incarnation, incarnation))
+        .filter(|share| is_end_marker(share))
+        .any(|marker| incarnation == marker.incarnation || follows(marker.incarnation, incarnation))
 }
 
 /// Whether `incarnation` has ended, as far as `item` knows.
 fn ended(item: &Item, incarnation: Incarnation) -> bool {
     follows(item.incarnation, incarnation)
-        || marked(&item.shares, incarnation)
+        || under_end_marker(&item.shares, incarnation)
         || item.kind == Kind::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
 }
 
 /// Takes out what has ended under the live incarnation.
 fn drop_ended(item: &mut Item) {
-    let marks: Vec<Share> = item.shares.iter().copied().filter(is_mark).collect();
+    let end_markers: Vec<Share> = item.shares.iter().copied().filter(is_end_marker).collect();
     let incarnation = item.incarnation;
     item.shares.retain(|share| {
-        is_mark(share)
+        is_end_marker(share)
             || share.incarnation == incarnation
-            || !(follows(incarnation, share.incarnation) || marked(&marks, share.incarnation))
+            || !(follows(incarnation, share.incarnation) || under_end_marker(&end_markers, share.incarnation))
     });
 }
 
 /// Brings this segment's share of the live incarnation into its place, unless it is there already (then that is newer).
 fn adopt_own(item: &mut Item, origin: u64) {
-    let mine = |share: &Share| share.origin == origin && share.incarnation == item.incarnation && !is_mark(share);
+    let mine = |share: &Share| share.origin == origin && share.incarnation == item.incarnation && !is_end_marker(share);
     if let Some(at) = item.shares.iter().position(mine) {
         let share = item.shares.remove(at);
         if !item.has(Meta::OWN) {
@@ -203,7 +203,7 @@ impl Locked<'_> {
         }
         if expired && !same {
             let mut item = fresh();
-            item.shares.retain(|share| !is_mark(share));
+            item.shares.retain(|share| !is_end_marker(share));
             adopt_own(&mut item, origin);
             let lost = if local.has(Meta::PENDING) { local.own_amount(origin) } else { 0 };
             return Verdict::Write(item, content, lost);
@@ -245,7 +245,8 @@ impl Locked<'_> {
         for compaction in theirs.iter().filter(|share| share.is_compaction()) {
             changed |= item.join_compaction(*compaction);
         }
-        for share in theirs.iter().filter(|share| share.origin != 0 && !is_mark(share) && !share.is_compaction()) {
+        for share in theirs.iter().filter(|share| share.origin != 0 && !is_end_marker(share) && !share.is_compaction())
+        {
             if item.is_compacted(share) {
                 continue;
             }
@@ -282,13 +283,13 @@ impl Locked<'_> {
             if local.has(Meta::OWN) && local.is_live(now_ms) && !ends(local.incarnation) {
                 // Counted apart, in an incarnation that the tombstone knows nothing of: it still has to go home.
                 let mut kept = local.clone();
-                kept.shares.retain(|share| share.origin == origin && !is_mark(share) && !ends(share.incarnation));
+                kept.shares.retain(|share| share.origin == origin && !is_end_marker(share) && !ends(share.incarnation));
                 (kept.term, kept.stamp, kept.diverged) = (item.term, item.stamp, item.diverged);
                 kept.flags |= Meta::PENDING | Meta::DIRTY;
                 return Verdict::Write(kept, Content::Shares, 0);
             }
             // What the owner knew of our share is in its list, and was ended by it rather than lost.
-            let known = item.shares.iter().filter(|share| share.origin == origin && !is_mark(share));
+            let known = item.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
             let known: u64 = known.map(|share| share.amount.unsigned_abs()).sum();
             if same {
                 (item.own, item.flags) = (local.own, item.flags | local.flags & Meta::OWN);
@@ -301,8 +302,8 @@ impl Locked<'_> {
         }
         if same {
             // A diverged change is pending, too; what is left of it is not.
-            let counted =
-                local.has(Meta::OWN) || local.shares.iter().any(|share| share.origin == origin && !is_mark(share));
+            let counted = local.has(Meta::OWN)
+                || local.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
             let kept = Meta::OWN | if counted { Meta::PENDING } else { 0 };
             (item.own, item.flags) = (local.own, item.flags | local.flags & kept | dirty);
             let known = |share: &Share| {
@@ -312,7 +313,7 @@ impl Locked<'_> {
                 item.flags |= Meta::PENDING | Meta::DIRTY;
             }
             // What has ended is for the owner to say: a mark that its state lacks is no longer one.
-            local.shares.iter().filter(|share| !is_mark(share)).for_each(|share| {
+            local.shares.iter().filter(|share| !is_end_marker(share)).for_each(|share| {
                 join(&mut item.shares, *share);
             });
             local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
@@ -325,10 +326,11 @@ impl Locked<'_> {
         let counts = local.is_live(now_ms) && local.kind == Kind::Counter;
         let counted = local.has(Meta::OWN).then_some(inline);
         for share in local.shares.iter().copied().chain(counted) {
-            let over = follows(item.incarnation, share.incarnation) || marked(&item.shares, share.incarnation);
+            let over =
+                follows(item.incarnation, share.incarnation) || under_end_marker(&item.shares, share.incarnation);
             // What was counted here in an incarnation that had ended here and lives on is not taken back.
             let revived = share.origin == origin && share.incarnation == item.incarnation;
-            if is_mark(&share) || over || !(counts || revived) {
+            if is_end_marker(&share) || over || !(counts || revived) {
                 continue;
             }
             if share.origin == origin {
@@ -450,7 +452,7 @@ impl Locked<'_> {
         };
         let sent = theirs
             .iter()
-            .filter(|share| share.incarnation == state.incarnation && !is_mark(share) && !share.is_compaction());
+            .filter(|share| share.incarnation == state.incarnation && !is_end_marker(share) && !share.is_compaction());
         let sent_at = sent.map(|share| share.sequence).max().unwrap_or(0);
         if before.as_ref().is_some_and(|item| item.kind == Kind::Tombstone && sent_at < item.stamp) {
             // On its way since before the delete: its host may have ended the incarnation meanwhile. If it has not, it sends it
@@ -480,7 +482,7 @@ impl Locked<'_> {
                     incarnation: state.incarnation,
                     stamp,
                     term,
-                    shares: before.map_or(Vec::new(), |item| item.marks_for(state.incarnation.origin, stamp)),
+                    shares: before.map_or(Vec::new(), |item| item.end_markers_for(state.incarnation.origin, stamp)),
                     compactions: Vec::new(),
                 };
                 self.join_into(&mut item, theirs);
@@ -512,7 +514,7 @@ impl Locked<'_> {
         let incarnation = item.incarnation;
         item.shares.retain(|share| {
             let gone = share.origin == origin
-                && !is_mark(share)
+                && !is_end_marker(share)
                 && share.incarnation == sent.incarnation
                 && share.incarnation != incarnation
                 && known(share.incarnation).is_none()
@@ -521,7 +523,7 @@ impl Locked<'_> {
             !gone
         });
         let inline = item.has(Meta::OWN).then_some((item.incarnation, item.own));
-        let explicit = item.shares.iter().filter(|share| share.origin == origin && !is_mark(share));
+        let explicit = item.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
         let home =
             explicit.map(|share| (share.incarnation, share.amount)).chain(inline).all(|(incarnation, amount)| {
                 let said = known(incarnation).is_some_and(|share| {
@@ -548,7 +550,7 @@ impl Store {
         segment.hlc_observe(state.stamp, clock);
         segment.hlc_observe(state.incarnation.stamp, clock);
         if let Body::Counter(shares) | Body::Tombstone(shares) = &state.body {
-            for share in shares.iter().filter(|share| !is_mark(share) && !share.is_compaction()) {
+            for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
                 segment.hlc_observe(share.sequence, clock);
             }
         }

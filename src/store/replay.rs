@@ -75,7 +75,8 @@ impl Locked<'_> {
     ) -> Result<u32, Fail> {
         let Standing::Owner { term } = change.standing else { return Err(Fail::Handled) };
         let stamp = self.inner.hlc();
-        let mut shares = found.as_ref().map_or(Vec::new(), |(_, old)| old.marks_for(state.incarnation.origin, stamp));
+        let mut shares =
+            found.as_ref().map_or(Vec::new(), |(_, old)| old.end_markers_for(state.incarnation.origin, stamp));
         // Shares of this incarnation that came home before the change did.
         let early =
             found.iter().flat_map(|(_, old)| &old.shares).filter(|share| share.incarnation == state.incarnation);

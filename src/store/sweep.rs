@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::drain::Stuck;
-use super::item::{Item, is_mark};
+use super::item::{Item, is_end_marker};
 use super::layout::{ENTRY_CLASSES, Meta, Shape, unpair};
 use super::shard::Locked;
 use super::{Fail, Inner, Standing, Stats, Store, Swept, TOMBSTONE_GRACE_MS};
@@ -19,7 +19,7 @@ const STEPS_MAX: usize = 1 << 16;
 
 /// A counter that has expired is kept for so long if incarnations had ended in it: a little longer than a share may be on its
 /// way home.
-const MARKS_OUTLIVE_MS: u64 = 1_500;
+const END_MARKERS_OUTLIVE_MS: u64 = 1_500;
 
 /// What room is made for, and so what may give way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,9 +192,9 @@ impl Locked<'_> {
     /// Whether this has expired so lately that what was counted in incarnations that had ended before may still come home. Its
     /// marks keep that from beginning anew.
     fn still_tells(&self, reference: u32, meta: Meta, now_ms: u64) -> bool {
-        let lately = !meta.expired(|| now_ms.saturating_sub(MARKS_OUTLIVE_MS));
+        let lately = !meta.expired(|| now_ms.saturating_sub(END_MARKERS_OUTLIVE_MS));
         let may = lately && meta.has(Meta::COUNTER) && !self.has_diverged(reference);
-        may && self.load(reference).shares.iter().any(is_mark)
+        may && self.load(reference).shares.iter().any(is_end_marker)
     }
 
     fn has_diverged(&self, reference: u32) -> bool {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use ephpm_kv::clock::Clock;
 use ephpm_kv::error::Refusal;
 use ephpm_kv::ratelimit::{Hit, Policy, Rule};
-use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_MARK, Share, State};
+use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
 use ephpm_kv::segment::damage::guard;
 use ephpm_kv::segment::{MEMORY_MIN, Segment};
 use ephpm_kv::store::{Drained, Op, RequestId, Standing, Store, StoreOptions, Value};
@@ -99,7 +99,7 @@ fn work(store: &Store, round: u64) -> Seen {
         }
     }
     for (policy, name) in Policy::ALL.into_iter().zip(&names) {
-        let key = Key { namespace: &[LIMIT_MARK], name };
+        let key = Key { namespace: &[LIMIT_PREFIX], name };
         let rule = Rule { limit: 3, window_ms: 60_000, policy };
         if store.limit(key, &rule, Hit { cost: 1, counts: true }, OWNER) == Err(Refusal::Damaged) {
             return Seen::Damage;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::ratelimit::{Decision, Hit, Policy, Rule};
-use ephpm_kv::record::{Key, LIMIT_MARK};
+use ephpm_kv::record::{Key, LIMIT_PREFIX};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{Drained, Standing, Store, StoreOptions, Value};
 
@@ -35,7 +35,7 @@ fn what_threads_count_adds_up_while_others_write_and_sweep() {
                     let name = format!("counter {}", turn % KEYS);
                     store.incr(Key { namespace: b"", name: name.as_bytes() }, 1, None, OWNER).expect("counted");
                     let hit = Hit { cost: 1, counts: true };
-                    let said = store.limit(Key { namespace: &[LIMIT_MARK], name: b"limit" }, &limit, hit, OWNER);
+                    let said = store.limit(Key { namespace: &[LIMIT_PREFIX], name: b"limit" }, &limit, hit, OWNER);
                     allowed.fetch_add(said.expect("a decision").allowed.into(), Ordering::Relaxed);
                     // A value is one byte over and over: a torn one would have two.
                     let key = Key { namespace: b"", name: if turn % 2 == 0 { b"one value" } else { b"another value" } };
@@ -70,7 +70,7 @@ fn what_threads_count_adds_up_while_others_write_and_sweep() {
 #[test]
 fn news_of_a_limit_wins_over_an_answer_on_its_way() {
     let store = store();
-    let key = Key { namespace: &[LIMIT_MARK], name: b"limit" };
+    let key = Key { namespace: &[LIMIT_PREFIX], name: b"limit" };
     let rule = Rule { limit: 1, window_ms: 3_600_000, policy: Policy::Fixed };
     let hit = Hit { cost: 1, counts: true };
     let (begun, heard) = (AtomicU64::new(0), AtomicU64::new(0));
