@@ -3,10 +3,10 @@
 //! A batch is a cut: it holds the states and the ids of the requests whose effect they show. A receiver that sees a
 //! gap in a sender's numbers pulls the sender's keys anew, so a lost batch costs time, never truth.
 
+mod applied_ids;
 mod catchup;
 mod commit;
 mod digest;
-mod marks;
 mod pages;
 mod receivers;
 pub mod scope;
@@ -247,7 +247,7 @@ impl Replicator {
     }
 
     fn step(self: &Arc<Self>) -> Step {
-        let marks = self.owed_marks();
+        let applied_ids = self.owed_applied_ids();
         let mut drained = Drained::default();
         self.store.drain(DRAIN_MAX, &mut drained);
         let Drained { copies, applied, ended, resumed, missed } = drained;
@@ -271,8 +271,8 @@ impl Replicator {
         }
         let all_drained = step.ended && !step.resumed && !step.missed;
         self.inner.lock().all_drained = all_drained;
-        if let Some(marks) = marks.filter(|_| all_drained) {
-            self.tell_marks(marks);
+        if let Some(applied_ids) = applied_ids.filter(|_| all_drained) {
+            self.send_applied_ids(applied_ids);
         }
         self.take_turns();
         self.nudge();

@@ -88,7 +88,7 @@ impl Replicator {
             asked.then(|| whole_max(key, slot))
         });
         if next.is_none() {
-            self.owe_marks(node_id);
+            self.owe_applied_ids(node_id);
         }
         Response::Page { copies, next }
     }

@@ -49,7 +49,7 @@ pub(super) struct Receiver {
     /// Request ids are its business for so many more passes.
     ids_for: u8,
     /// It has pulled, and is to be told of the requests whose effect that shows.
-    pub owed_marks: bool,
+    pub owed_applied_ids: bool,
     /// Until then it is no replica for large values.
     no_room_until: Option<Instant>,
 }
@@ -270,7 +270,7 @@ impl Replicator {
         let inner = self.inner.lock();
         let all = |receiver: &Receiver| {
             let sent = receiver.unacked.is_empty() && receiver.waiting.since().is_none();
-            sent && !receiver.behind && !receiver.owed_marks
+            sent && !receiver.behind && !receiver.owed_applied_ids
         };
         // Requests in a shard that a stopped process holds are kept back.
         inner.all_drained && inner.receivers.get(node_id).is_some_and(all)

@@ -18,29 +18,29 @@ const IDS_PER_BATCH: usize = 8_192;
 
 impl Replicator {
     /// `node_id` has pulled what this host has.
-    pub(super) fn owe_marks(&self, node_id: &str) {
+    pub(super) fn owe_applied_ids(&self, node_id: &str) {
         if let Some(receiver) = self.inner.lock().receivers.get_mut(node_id) {
-            receiver.owed_marks = true;
+            receiver.owed_applied_ids = true;
         }
     }
 
     /// What is to be told once all that has changed up to now is sent; `None`: nothing is owed, or a pass that began
     /// before is still under way.
-    pub(super) fn owed_marks(&self) -> Option<Vec<AppliedIds>> {
+    pub(super) fn owed_applied_ids(&self) -> Option<Vec<AppliedIds>> {
         let inner = self.inner.lock();
-        let due = inner.all_drained && inner.receivers.values().any(|receiver| receiver.owed_marks);
+        let due = inner.all_drained && inner.receivers.values().any(|receiver| receiver.owed_applied_ids);
         drop(inner);
-        let marks = due.then(|| self.store.applied_lately(IDS_TOLD)).flatten()?;
-        Some(marks.into_iter().map(|(stream, ids)| AppliedIds { stream, ids }).collect())
+        let applied_ids = due.then(|| self.store.applied_lately(IDS_TOLD)).flatten()?;
+        Some(applied_ids.into_iter().map(|(stream, ids)| AppliedIds { stream, ids }).collect())
     }
 
-    /// Tells those who have pulled. `marks`: what was owed before a pass began that handed out everything.
-    pub(super) fn tell_marks(self: &Arc<Self>, marks: Vec<AppliedIds>) {
+    /// Tells those who have pulled. `applied_ids`: what was owed before a pass began that handed out everything.
+    pub(super) fn send_applied_ids(self: &Arc<Self>, applied_ids: Vec<AppliedIds>) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(_, receiver)| receiver.owed_marks) {
-            receiver.owed_marks = false;
-            for applied in in_batches(&marks) {
+        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(_, receiver)| receiver.owed_applied_ids) {
+            receiver.owed_applied_ids = false;
+            for applied in in_batches(&applied_ids) {
                 // Whoever has missed something pulls again.
                 if receiver.behind {
                     break;
@@ -55,10 +55,10 @@ impl Replicator {
     }
 }
 
-fn in_batches(marks: &[AppliedIds]) -> Vec<Vec<AppliedIds>> {
+fn in_batches(applied_ids: &[AppliedIds]) -> Vec<Vec<AppliedIds>> {
     let mut batches: Vec<Vec<AppliedIds>> = Vec::new();
     let mut ids = 0;
-    for of_stream in marks {
+    for of_stream in applied_ids {
         ids += of_stream.ids.len();
         match batches.last_mut().filter(|_| ids <= IDS_PER_BATCH) {
             Some(batch) => batch.push(of_stream.clone()),
@@ -77,10 +77,10 @@ mod tests {
 
     #[test]
     fn every_id_is_in_one_batch_and_no_batch_is_too_long() {
-        let marks: Vec<AppliedIds> =
+        let applied_ids: Vec<AppliedIds> =
             (0..1_000).map(|stream| AppliedIds { stream, ids: (0..stream % 257).collect() }).collect();
-        let batches = in_batches(&marks);
-        assert!(batches.concat() == marks);
+        let batches = in_batches(&applied_ids);
+        assert!(batches.concat() == applied_ids);
         let ids = |batch: &Vec<AppliedIds>| batch.iter().map(|of_stream| of_stream.ids.len()).sum::<usize>();
         assert!(batches.iter().all(|batch| !batch.is_empty() && ids(batch) <= IDS_PER_BATCH));
         assert!(batches.len() <= 2 * 1_000 * 128 / IDS_PER_BATCH, "{}", batches.len());
