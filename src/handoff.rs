@@ -159,7 +159,7 @@ impl Homeward {
             Body::Counter(shares) => {
                 shares.iter().find(|share| share.origin == origin && !share.is_compaction()).copied()
             }
-            Body::Bytes(_) | Body::Elsewhere { .. } | Body::Tombstone(_) => None,
+            Body::Bytes(_) | Body::Placeholder { .. } | Body::Tombstone(_) => None,
         }
     }
 

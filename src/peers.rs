@@ -238,7 +238,7 @@ impl Peers {
         Ok(response)
     }
 
-    /// What a member has of the first of `keys`, whole (with `older`, of a stub what that has replaced there); those that it has
+    /// What a member has of the first of `keys`, whole (with `older`, of a placeholder what that has replaced there); those that it has
     /// looked for are taken out. `None`: it has not answered.
     pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<KeyState>> {
         let asked = keys[..keys.len().min(FETCH_KEYS_MAX)].to_vec();

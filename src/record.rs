@@ -128,8 +128,8 @@ pub enum Body {
     Counter(Vec<Share>),
     /// Bytes.
     Bytes(Bytes),
-    /// Bytes that are kept elsewhere: a *stub*, which knows all about the key but these.
-    Elsewhere {
+    /// Bytes that are kept elsewhere: a *placeholder*, which knows all about the key but these.
+    Placeholder {
         /// How many.
         len: u32,
     },
@@ -187,7 +187,7 @@ impl State {
     pub fn byte_len(&self) -> Option<u32> {
         match &self.body {
             Body::Bytes(bytes) => Some(bytes.len() as u32),
-            Body::Elsewhere { len } => Some(*len),
+            Body::Placeholder { len } => Some(*len),
             Body::Counter(_) | Body::Tombstone(_) => None,
         }
     }

@@ -162,8 +162,8 @@ struct Step {
 enum Taken {
     /// It is here, or was not news.
     Whole,
-    /// There was room for a stub only.
-    AsStub,
+    /// There was room for a placeholder only.
+    AsPlaceholder,
     /// There was no room.
     NoRoom,
 }
@@ -361,7 +361,7 @@ impl Replicator {
         sender.is_some_and(|sender| batch.position + u64::from(repeats) < sender.next)
     }
 
-    /// Applies one copy; bytes that find no room leave a stub.
+    /// Applies one copy; bytes that find no room leave a placeholder.
     fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Taken {
         let slot = placement::slot(copy.key.as_key().name);
         self.peers.note_copy_term(slot, copy.state.term);
@@ -380,8 +380,8 @@ impl Replicator {
         }
         self.store.segment().metrics().memory_full.fetch_add(1, Ordering::Relaxed);
         let is_value = matches!(copy.state.body, Body::Bytes(_));
-        if is_value && self.store.apply_copy(&receivers::as_stub(copy), sender_owns) != Applied::Full {
-            return Taken::AsStub;
+        if is_value && self.store.apply_copy(&receivers::as_placeholder(copy), sender_owns) != Applied::Full {
+            return Taken::AsPlaceholder;
         }
         Taken::NoRoom
     }
@@ -436,7 +436,7 @@ impl Replicator {
         let lacking = match (&sender.have, &wanted) {
             (_, Wanted::All) => return Some((wanted, 0, Vec::new())),
             (Some(Wanted::Slots(have)), Wanted::Slots(set)) => set.minus(have),
-            // Of all, large values are stubs.
+            // Of all, large values are placeholders.
             (Some(Wanted::All) | None, Wanted::Slots(set)) => set.clone(),
         };
         let cursor = if lacking.is_empty() { BEYOND_ALL } else { 0 };
@@ -457,7 +457,7 @@ impl Replicator {
         Some(synced)
     }
 
-    /// Pulls all pages of what `node_id` has in `slots`, whoever owns them; large values come as stubs.
+    /// Pulls all pages of what `node_id` has in `slots`, whoever owns them; large values come as placeholders.
     pub async fn pull(&self, node_id: &str, slots: Vec<SlotRange>) -> Pulled {
         self.pull_from(node_id, 0, slots, false, None).await
     }
@@ -531,7 +531,7 @@ pub fn ranges_of(slots: &[u16]) -> Vec<SlotRange> {
 pub fn weight(copy: &KeyState) -> usize {
     let body = match &copy.state.body {
         Body::Bytes(bytes) => bytes.len(),
-        Body::Elsewhere { .. } => 0,
+        Body::Placeholder { .. } => 0,
         Body::Counter(shares) | Body::Tombstone(shares) => shares.len() * 40,
     };
     copy.key.as_bytes().len() + body + 64

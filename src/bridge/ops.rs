@@ -136,7 +136,7 @@ impl Host {
         let open = self.open_host()?;
         let mut f = Some(f);
         let mut whole = |value: Value<'_>| match value {
-            Value::Elsewhere(_) => None,
+            Value::Placeholder(_) => None,
             value => f.take().map(|f| f(value)),
         };
         if let Look::Here { speaks } = open.look(key) {

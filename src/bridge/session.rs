@@ -71,7 +71,7 @@ fn bytes_of(value: Value<'_>) -> Bytes {
     match value {
         Value::Bytes(bytes) => Bytes::copy_from_slice(bytes),
         Value::Int(number) => number.to_string().into(),
-        Value::Elsewhere(_) => Bytes::new(),
+        Value::Placeholder(_) => Bytes::new(),
     }
 }
 

@@ -42,7 +42,7 @@ pub fn direct_owner(table: &Table, slot: u16) -> Option<u16> {
 /// Where a read runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look {
-    /// In this thread: what is not here is not there. A stub's bytes are the node's to find.
+    /// In this thread: what is not here is not there. A placeholder's bytes are the node's to find.
     Here {
         /// Whether the answer is the cluster's.
         speaks: bool,

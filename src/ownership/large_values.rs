@@ -1,4 +1,4 @@
-//! The bytes of large values that come with slots: a new owner that has only stubs gets them from whoever has them.
+//! The bytes of large values that come with slots: a new owner that has only placeholders gets them from whoever has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,17 +44,17 @@ impl Lacking {
 type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
-    /// The stubs in slots that `wanted` picks.
-    fn stubs(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> BTreeMap<KeyBuf, Held> {
-        let (mut stubs, mut cursor) = (BTreeMap::new(), Some(0));
+    /// The placeholders in slots that `wanted` picks.
+    fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> BTreeMap<KeyBuf, Held> {
+        let (mut placeholders, mut cursor) = (BTreeMap::new(), Some(0));
         while let Some(from) = cursor {
             let (values, next) = self.store.values(from, 0);
             let lacking = values.into_iter().filter(|held| !held.whole);
             let lacking = lacking.filter(|held| wanted(placement::slot(held.key.as_key().name)));
-            stubs.extend(lacking.map(|held| (held.key.clone(), held)));
+            placeholders.extend(lacking.map(|held| (held.key.clone(), held)));
             cursor = next;
         }
-        stubs
+        placeholders
     }
 
     /// Fetches the large values of slots that this node is about to claim.
@@ -62,7 +62,7 @@ impl Ownership {
         self.fetch_bytes(&|slot| slots.contains(&slot), Missing::new()).await;
     }
 
-    /// Gets the bytes of stubs in these slots from whichever member has them. Those that none had, with the older copies
+    /// Gets the bytes of placeholders in these slots from whichever member has them. Those that none had, with the older copies
     /// that were `known` of them, and whether every member answered, and none that may come back is away.
     async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
         let mut lacking = |held: Held| {
@@ -71,8 +71,8 @@ impl Ownership {
             self.store.replaced(lacking.held.key.as_key()).into_iter().for_each(|copy| lacking.offer(copy));
             lacking
         };
-        let stubs = self.stubs(wanted).into_iter();
-        let mut missing: Missing = stubs.map(|(key, held)| (key, lacking(held))).collect();
+        let placeholders = self.placeholders(wanted).into_iter();
+        let mut missing: Missing = placeholders.map(|(key, held)| (key, lacking(held))).collect();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();
         for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {

@@ -126,7 +126,7 @@ functions! {
         let got = host().get(in_namespace(key), |value| match value {
             Value::Int(number) => Some(Got::Int(number)),
             Value::Bytes(bytes) => Some(Got::Bytes(keep(bytes))),
-            Value::Elsewhere(_) => None,
+            Value::Placeholder(_) => None,
         });
         match got.map(Option::flatten) {
             Ok(None) => {}

@@ -321,9 +321,9 @@ impl Replicator {
                 if matches!(copy.state.body, Body::Tombstone(_)) || self.store.has_own_business(key) {
                     continue;
                 }
-                // Whoever has the bytes of a stub offers them.
-                let is_stub = matches!(copy.state.body, Body::Elsewhere { .. });
-                if is_stub || copy.state.term == table.term(placement::slot(key.name)) {
+                // Whoever has the bytes of a placeholder offers them.
+                let is_placeholder = matches!(copy.state.body, Body::Placeholder { .. });
+                if is_placeholder || copy.state.term == table.term(placement::slot(key.name)) {
                     dropped += u64::from(self.store.drop_copy(key));
                 } else {
                     offers.push(copy);
@@ -354,7 +354,7 @@ impl Replicator {
         let speaks = table.lease_holds(self.store.clock().now_ms());
         for copy in copies {
             let key = copy.key.as_key();
-            let whole = !matches!(copy.state.body, Body::Elsewhere { .. });
+            let whole = !matches!(copy.state.body, Body::Placeholder { .. });
             let slot = placement::slot(key.name);
             if whole && self.take_session(&copy) {
                 continue;

@@ -35,7 +35,7 @@ pub enum Keeps {
     /// All of them.
     Whole,
     /// That they exist.
-    Stub,
+    Placeholder,
     /// Nothing.
     Nothing,
 }
@@ -93,7 +93,7 @@ impl Replicator {
         Response::Page { copies, next }
     }
 
-    /// The bytes of `keys` that this host has, as many as fit; with `older`, of a stub those that it has replaced here.
+    /// The bytes of `keys` that this host has, as many as fit; with `older`, of a placeholder those that it has replaced here.
     pub fn fetch(&self, keys: &[KeyBuf], older: bool) -> Response {
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for (looked_at, key) in keys.iter().enumerate() {
@@ -101,8 +101,8 @@ impl Replicator {
                 return Response::Page { copies, next: Some(looked_at as u64) };
             }
             let copy = self.store.state(key.as_key()).and_then(|state| match state.body {
-                Body::Elsewhere { .. } if older => self.store.replaced(key.as_key()),
-                Body::Elsewhere { .. } => None,
+                Body::Placeholder { .. } if older => self.store.replaced(key.as_key()),
+                Body::Placeholder { .. } => None,
                 _ => Some(KeyState { key: key.clone(), state }),
             });
             if let Some(copy) = copy {
@@ -131,7 +131,7 @@ impl Replicator {
             Wanted::All if len.is_some_and(|len| len <= self.spare_copy_max(key) as usize) => Keeps::Whole,
             Wanted::All => {
                 let owner = self.peers.owner_of(slot).unwrap_or_default();
-                if inner.scope.keeps(slot, &owner) { Keeps::Whole } else { Keeps::Stub }
+                if inner.scope.keeps(slot, &owner) { Keeps::Whole } else { Keeps::Placeholder }
             }
         }
     }
@@ -153,10 +153,10 @@ impl Replicator {
         all
     }
 
-    /// A stub from an owner that has the bytes: those that are here will not be needed.
+    /// A placeholder from an owner that has the bytes: those that are here will not be needed.
     pub(super) fn note_unneeded(&self, copy: &KeyState) {
         let mut inner = self.inner.lock();
-        if !matches!(copy.state.body, Body::Elsewhere { .. }) {
+        if !matches!(copy.state.body, Body::Placeholder { .. }) {
             inner.unneeded.0.remove(&copy.key);
         } else if inner.unneeded.0.len() < UNNEEDED_MAX
             && let Some(held) = self.store.held(copy.key.as_key()).filter(|held| held.whole)

@@ -70,7 +70,7 @@ impl Receiver {
                 .iter()
                 .zip(keepers)
                 .map(|(copy, keepers)| match keepers {
-                    Some(keepers) if !keepers.contains(&node_id) => as_stub(copy),
+                    Some(keepers) if !keepers.contains(&node_id) => as_placeholder(copy),
                     _ => copy.clone(),
                 })
                 .collect(),
@@ -79,10 +79,10 @@ impl Receiver {
 }
 
 /// A copy without the bytes.
-pub(super) fn as_stub(copy: &KeyState) -> KeyState {
+pub(super) fn as_placeholder(copy: &KeyState) -> KeyState {
     let mut state = copy.state.clone();
     if let Body::Bytes(bytes) = &state.body {
-        state.body = Body::Elsewhere { len: bytes.len() as u32 };
+        state.body = Body::Placeholder { len: bytes.len() as u32 };
     }
     KeyState { key: copy.key.clone(), state }
 }
@@ -109,7 +109,7 @@ impl Inner {
 impl Replicator {
     pub(super) fn send(self: &Arc<Self>, mut copies: Vec<KeyState>, applied: Vec<(u64, u64)>) {
         // Without its bytes an owner has nothing to send yet; whoever has them keeps them.
-        copies.retain(|copy| !matches!(copy.state.body, Body::Elsewhere { .. }));
+        copies.retain(|copy| !matches!(copy.state.body, Body::Placeholder { .. }));
         if copies.is_empty() && !applied.is_empty() {
             self.send_batch(Vec::new(), by_stream(&applied));
         }
@@ -219,7 +219,7 @@ impl Replicator {
                     replicator.peers.note_answer(&node_id, sent);
                 }
                 replicator.refused(&node_id, &full, &large);
-                // Of a large value whose bytes found no room it has the stub.
+                // Of a large value whose bytes found no room it has the placeholder.
                 (acked, vouched) = (true, vouches && full.iter().all(|place| large.contains_key(place)));
             }
             let mut inner = replicator.inner.lock();
@@ -235,7 +235,7 @@ impl Replicator {
         });
     }
 
-    /// `node_id` had no room for some copies. Of `large` ones it has a stub: the next member keeps their bytes.
+    /// `node_id` had no room for some copies. Of `large` ones it has a placeholder: the next member keeps their bytes.
     fn refused(&self, node_id: &str, full: &[u32], large: &BTreeMap<u32, KeyBuf>) {
         if full.is_empty() {
             return;
@@ -310,7 +310,7 @@ impl Replicator {
     }
 
     /// Who keeps the bytes of large values has changed: those of this host's keys that gain or lose a keeper travel
-    /// once more, whole to the one and as a stub to the other.
+    /// once more, whole to the one and as a placeholder to the other.
     pub(super) async fn keepers_changed(self: Arc<Self>, before: Arc<Scope>, after: Arc<Scope>) {
         let me = self.peers.view().me().info.node_id.clone();
         let nobody = BTreeSet::new();

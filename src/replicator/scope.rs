@@ -82,7 +82,7 @@ impl Default for SlotSet {
 /// What a host wants of the owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// Every key; large values that it does not back up as stubs.
+    /// Every key; large values that it does not back up as placeholders.
     All,
     /// What is in these slots, whole.
     Slots(SlotSet),

@@ -291,9 +291,9 @@ impl Router {
         match (self.replicator.keeps(call.key.as_key(), len), len) {
             // A read changes nothing, and what is not replicated to this host would grow stale here.
             (Keeps::Nothing, _) => return,
-            (Keeps::Stub, Some(len)) => state.body = Body::Elsewhere { len: len as u32 },
+            (Keeps::Placeholder, Some(len)) => state.body = Body::Placeholder { len: len as u32 },
             (Keeps::Whole, Some(len)) => {
-                if let (Op::Set { value, .. }, Body::Elsewhere { .. }) = (&call.op, &state.body)
+                if let (Op::Set { value, .. }, Body::Placeholder { .. }) = (&call.op, &state.body)
                     && len == value.len()
                 {
                     // The owner does not send back what it was sent.

@@ -26,8 +26,8 @@ pub(super) fn read_reply(state: Option<State>, degraded: bool) -> Reply {
     Reply { outcome: Outcome::Done(there), state, degraded }
 }
 
-fn is_stub(state: &Option<State>) -> bool {
-    matches!(state, Some(State { body: Body::Elsewhere { .. }, .. }))
+fn is_placeholder(state: &Option<State>) -> bool {
+    matches!(state, Some(State { body: Body::Placeholder { .. }, .. }))
 }
 
 impl Router {
@@ -44,7 +44,7 @@ impl Router {
                         self.complete(&call.key, slot, deadline).await;
                     }
                     let state = self.look_here(&call);
-                    if is_stub(&state) && call.op.needs_bytes() {
+                    if is_placeholder(&state) && call.op.needs_bytes() {
                         return read_reply(None, true);
                     }
                     let speaks = self.peers.table().lease_holds(self.store.clock().now_ms());
@@ -70,7 +70,7 @@ impl Router {
         self.store.state_up_to(call.key.as_key(), whole_max)
     }
 
-    /// Whether this host has a stub of a value whose bytes the operation needs.
+    /// Whether this host has a placeholder of a value whose bytes the operation needs.
     pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
         call.op.needs_bytes() && self.store.held(call.key.as_key()).is_some_and(|held| !held.whole)
     }
@@ -79,16 +79,17 @@ impl Router {
     async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
         let here = self.look_here(call);
         let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
-        let enough = here.is_some() && (!is_stub(&here) || !call.op.needs_bytes());
+        let enough = here.is_some() && (!is_placeholder(&here) || !call.op.needs_bytes());
         if kept && (enough || self.peers.table().is_complete() && here.is_none()) {
             return read_reply(here, true);
         }
-        let (mut best, stub) = if enough { (here, None) } else { (None, here) };
+        let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
         for node_id in self.replicator.may_have(slot).into_iter().take(ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, &call.key, deadline).await else { continue };
             // A value before the one whose bytes are wanted.
-            let wanted = |stub: &State| stub.has_same_bytes(&copy.state) || copy.state.comes_after(stub);
-            if !stub.as_ref().is_none_or(wanted) {
+            let wanted =
+                |placeholder: &State| placeholder.has_same_bytes(&copy.state) || copy.state.comes_after(placeholder);
+            if !placeholder.as_ref().is_none_or(wanted) {
                 continue;
             }
             if best.as_ref().is_none_or(|best| copy.state.comes_after(best)) {
@@ -101,7 +102,7 @@ impl Router {
         read_reply(best, true)
     }
 
-    /// This host owns the key: it gets the bytes of a stub from whoever has them.
+    /// This host owns the key: it gets the bytes of a placeholder from whoever has them.
     pub(super) async fn complete(&self, key: &KeyBuf, slot: u16, deadline: Instant) {
         if self.store.held(key.as_key()).is_none_or(|held| held.whole) {
             return;

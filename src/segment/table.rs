@@ -144,7 +144,7 @@ pub struct Table {
     pub unresolved: AtomicU64,
     /// Age in milliseconds of the oldest change that not every peer has acknowledged.
     pub replication_lag_ms: AtomicU64,
-    /// 1 while this host has every key of the cluster, large values at least as stubs: what it does not find is not
+    /// 1 while this host has every key of the cluster, large values at least as placeholders: what it does not find is not
     /// there.
     complete: AtomicU32,
     /// 1 while every host has every key, or is about to.
@@ -189,7 +189,7 @@ impl Table {
         self.state.store(state as u32, Ordering::Release);
     }
 
-    /// Whether this host has every key of the cluster, large values at least as stubs.
+    /// Whether this host has every key of the cluster, large values at least as placeholders.
     #[inline]
     pub fn is_complete(&self) -> bool {
         self.complete.load(Ordering::Acquire) != 0

@@ -298,8 +298,8 @@ impl Locked<'_> {
         if item.kind == Kind::Counter {
             return Some(Read::Int(item.total(self.inner.origin())));
         }
-        if let Kind::Elsewhere(len) = item.kind {
-            return Some(Read::Elsewhere(len));
+        if let Kind::Placeholder(len) = item.kind {
+            return Some(Read::Placeholder(len));
         }
         let cell = self.area.word(reference, 7);
         let mut shape = Shape::decode(cell.load(Ordering::Relaxed));
@@ -314,7 +314,7 @@ impl Locked<'_> {
 enum Read {
     Int(i64),
     Bytes(Vec<u8>),
-    Elsewhere(u32),
+    Placeholder(u32),
 }
 
 impl Store {
@@ -441,7 +441,7 @@ impl Store {
         Ok(self.read_locked(key, hash)?.map(|read| match read {
             Read::Int(value) => f(Value::Int(value)),
             Read::Bytes(bytes) => f(Value::Bytes(&bytes)),
-            Read::Elsewhere(len) => f(Value::Elsewhere(len)),
+            Read::Placeholder(len) => f(Value::Placeholder(len)),
         }))
     }
 
@@ -475,7 +475,7 @@ impl Store {
         self.state_up_to(key, u32::MAX)
     }
 
-    /// The same, but a value of more than `whole_max` bytes as a stub.
+    /// The same, but a value of more than `whole_max` bytes as a placeholder.
     pub fn state_up_to(&self, key: Key<'_>, whole_max: u32) -> Option<State> {
         let hash = self.inner.area.hash(key);
         let locked = self.inner.lock(shard_of(hash)).ok()?;

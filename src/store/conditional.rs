@@ -13,7 +13,7 @@ impl Locked<'_> {
         match item.kind {
             Kind::Counter => Ok(item.total(self.inner.origin()).to_string().into_bytes()),
             Kind::Bytes(_) => Ok(self.load_bytes(reference, item)),
-            Kind::Elsewhere(_) => Err(Fail::Refused(Refusal::Busy)),
+            Kind::Placeholder(_) => Err(Fail::Refused(Refusal::Busy)),
             Kind::Tombstone => Ok(Vec::new()),
         }
     }

@@ -1,7 +1,7 @@
 //! What the entries of each slot come to, in one number: two hosts whose numbers differ hold different things.
 //!
 //! A digest is the sum of a hash per live entry, so it does not depend on their order. In the hash is what all copies
-//! have in common: key, value (a counter's sum; bytes only if short, since of long ones some hosts have stubs), whether
+//! have in common: key, value (a counter's sum; bytes only if short, since of long ones some hosts have placeholders), whether
 //! there is an expiry, term, stamp and incarnation. Tombstones are left out: each host keeps them as long as it must, and
 //! one that is missing shows where it matters, by the copy it should have ended.
 
@@ -83,7 +83,7 @@ impl Locked<'_> {
         let value = match item.kind {
             Kind::Counter => item.total(self.inner.origin()) as u64,
             Kind::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
-            Kind::Bytes(len) | Kind::Elsewhere(len) => u64::from(len),
+            Kind::Bytes(len) | Kind::Placeholder(len) => u64::from(len),
             Kind::Tombstone => return None,
         };
         let words = [
@@ -217,7 +217,7 @@ fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
             sum(mine) != sum(theirs)
         }
         (Body::Tombstone(_), Body::Tombstone(_)) => false,
-        (Body::Elsewhere { .. }, Body::Bytes(_)) | (Body::Bytes(_), Body::Elsewhere { .. }) => false,
+        (Body::Placeholder { .. }, Body::Bytes(_)) | (Body::Bytes(_), Body::Placeholder { .. }) => false,
         (mine, theirs) => mine != theirs,
     }
 }

@@ -280,7 +280,7 @@ impl Store {
         self.scan_up_to(cursor, max_bytes, &|key| filter(key).then_some(u32::MAX))
     }
 
-    /// The same, with values of more bytes than `whole_max` says for the key (`None`: left out) as stubs.
+    /// The same, with values of more bytes than `whole_max` says for the key (`None`: left out) as placeholders.
     pub fn scan_up_to(
         &self,
         cursor: u64,
@@ -338,6 +338,6 @@ fn size_of_body(body: &crate::record::Body) -> usize {
     match body {
         Body::Counter(shares) | Body::Tombstone(shares) => shares.len() * 40,
         Body::Bytes(bytes) => bytes.len(),
-        Body::Elsewhere { .. } => 0,
+        Body::Placeholder { .. } => 0,
     }
 }

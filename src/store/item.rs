@@ -22,8 +22,8 @@ pub(super) enum Kind {
     Counter,
     /// This many bytes.
     Bytes(u32),
-    /// A stub: this many bytes, which other hosts keep.
-    Elsewhere(u32),
+    /// A placeholder: this many bytes, which other hosts keep.
+    Placeholder(u32),
     Tombstone,
 }
 
@@ -31,7 +31,7 @@ impl Kind {
     /// How many bytes the value has, here or elsewhere.
     pub fn len(self) -> Option<u32> {
         match self {
-            Self::Bytes(len) | Self::Elsewhere(len) => Some(len),
+            Self::Bytes(len) | Self::Placeholder(len) => Some(len),
             Self::Counter | Self::Tombstone => None,
         }
     }
@@ -289,7 +289,7 @@ impl Locked<'_> {
         } else if meta.has(Meta::COUNTER) {
             (Kind::Counter, SHARES_MAX)
         } else {
-            let kind = if meta.has(Meta::ELSEWHERE) { Kind::Elsewhere } else { Kind::Bytes };
+            let kind = if meta.has(Meta::PLACEHOLDER) { Kind::Placeholder } else { Kind::Bytes };
             (kind(value as u32), shares_before(value))
         };
         self.area.expect(shares <= SHARES_MAX, "an entry with too many shares");
@@ -441,7 +441,7 @@ impl Locked<'_> {
             _ => records.len(),
         };
         let value = match item.kind {
-            Kind::Bytes(len) | Kind::Elsewhere(len) => (u64::from(len) | (records as u64) << 32) as i64,
+            Kind::Bytes(len) | Kind::Placeholder(len) => (u64::from(len) | (records as u64) << 32) as i64,
             Kind::Counter | Kind::Tombstone => item.own,
         };
         if at.is_none() {
@@ -513,9 +513,9 @@ impl Locked<'_> {
         let flags = self.inner.flags(item.flags);
         match item.kind {
             Kind::Tombstone => flags,
-            Kind::Bytes(_) | Kind::Elsewhere(_) => {
+            Kind::Bytes(_) | Kind::Placeholder(_) => {
                 let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
-                let elsewhere = if matches!(item.kind, Kind::Elsewhere(_)) { Meta::ELSEWHERE } else { 0 };
+                let elsewhere = if matches!(item.kind, Kind::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
                 flags & !(Meta::OWN | pending) | Meta::LIVE | elsewhere
             }
             Kind::Counter => {
@@ -599,8 +599,8 @@ impl Locked<'_> {
         let body = match item.kind {
             Kind::Counter => Body::Counter(shares()),
             Kind::Tombstone => Body::Tombstone(shares()),
-            Kind::Elsewhere(len) => Body::Elsewhere { len },
-            Kind::Bytes(len) if !whole => Body::Elsewhere { len },
+            Kind::Placeholder(len) => Body::Placeholder { len },
+            Kind::Bytes(len) if !whole => Body::Placeholder { len },
             Kind::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
         };
         let (term, stamp, incarnation, diverged) = (item.term, item.stamp, item.incarnation, item.diverged);

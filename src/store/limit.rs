@@ -33,7 +33,7 @@ impl Locked<'_> {
             let expires_at = self.inner.expiry_after(now_ms, Some(rule.window_ms));
             return Ok((decision, Some(self.replace_at(change, found, value.as_bytes(), expires_at)?)));
         }
-        if held.is_some_and(|(_, item)| matches!(item.kind, Kind::Elsewhere(_))) {
+        if held.is_some_and(|(_, item)| matches!(item.kind, Kind::Placeholder(_))) {
             // What there was no room for here. It must not look like nothing.
             return Err(Fail::Refused(Refusal::Busy));
         }

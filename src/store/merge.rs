@@ -6,8 +6,8 @@
 //! are older, incarnations listed in a tombstone, and incarnations under a mark (a share whose sequence has the top bit set),
 //! which an owner leaves when a new incarnation follows one of another origin. Marks travel in the owner's states only.
 //!
-//! Bytes of one incarnation and one length are the same bytes. So a stub never takes away bytes that are still the key's,
-//! and whole bytes complete a stub of theirs, whichever of the two states is newer.
+//! Bytes of one incarnation and one length are the same bytes. So a placeholder never takes away bytes that are still the key's,
+//! and whole bytes complete a placeholder of theirs, whichever of the two states is newer.
 
 use std::sync::atomic::Ordering;
 
@@ -99,7 +99,7 @@ enum Verdict<'a> {
 
 /// Two states of the same bytes: the newer one's expiry and stamp, and the bytes of whichever has them.
 fn completed<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
-    let brings = matches!(local.kind, Kind::Elsewhere(_)) && matches!(content, Content::Bytes(_));
+    let brings = matches!(local.kind, Kind::Placeholder(_)) && matches!(content, Content::Bytes(_));
     if !(newer || brings && local.is_live(now_ms)) {
         return Verdict::Stale;
     }
@@ -114,7 +114,7 @@ fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
     match &state.body {
         Body::Counter(shares) | Body::Tombstone(shares) => (shares, Content::Shares),
         Body::Bytes(bytes) => (&[], Content::Bytes(bytes)),
-        Body::Elsewhere { .. } => (&[], Content::Shares),
+        Body::Placeholder { .. } => (&[], Content::Shares),
     }
 }
 
@@ -124,7 +124,7 @@ fn read(state: &State) -> Item {
         Body::Counter(_) => Kind::Counter,
         Body::Bytes(bytes) => Kind::Bytes(bytes.len() as u32),
         Body::Tombstone(_) => Kind::Tombstone,
-        Body::Elsewhere { len } => Kind::Elsewhere(*len),
+        Body::Placeholder { len } => Kind::Placeholder(*len),
     };
     // A diverged change is replayed by whoever holds it: the one who made it may be gone.
     let flags = if state.diverged.is_some() { Meta::PENDING | Meta::DIRTY } else { 0 };
@@ -150,7 +150,7 @@ impl Locked<'_> {
         let mut item = read(state);
         item.expires_at = match item.kind {
             Kind::Tombstone => self.inner.tombstone_expiry(now_ms),
-            Kind::Counter | Kind::Bytes(_) | Kind::Elsewhere(_) => self.inner.expiry_after(now_ms, state.ttl_ms),
+            Kind::Counter | Kind::Bytes(_) | Kind::Placeholder(_) => self.inner.expiry_after(now_ms, state.ttl_ms),
         };
         item.flags |= if sender_owns { 0 } else { Meta::DIRTY };
         item
@@ -379,7 +379,7 @@ impl Locked<'_> {
                 Ok(Applied::Stale)
             }
             Verdict::Write(item, content, lost) => {
-                let local = found.zip(local.as_ref()).filter(|_| matches!(item.kind, Kind::Elsewhere(_)));
+                let local = found.zip(local.as_ref()).filter(|_| matches!(item.kind, Kind::Placeholder(_)));
                 let replaced = local.and_then(|(at, local)| self.replaced_by(at, local, &item, now_ms));
                 self.save(key, hash, found, &item, content, None)?;
                 if let Some((_, local)) = local {

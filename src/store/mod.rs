@@ -21,13 +21,13 @@ mod layout;
 mod limit;
 mod merge;
 mod op;
+mod placeholders;
 mod replaced;
 mod replay;
 mod rescue;
 mod session;
 mod shard;
 mod slab;
-mod stubs;
 mod sweep;
 mod verify;
 mod words;
@@ -49,7 +49,7 @@ pub use denied::Ask;
 pub use digest::Digests;
 pub use merge::counter_value;
 pub use op::{Op, Outcome};
-pub use stubs::Held;
+pub use placeholders::Held;
 
 /// How long a tombstone is kept at the longest, in milliseconds: late copies of what it ended must not bring the key
 /// back. The node publishes in the segment how long it has to be ([`TOMBSTONE_GRACE_SHORT_MS`] when nobody is away).
@@ -101,7 +101,7 @@ pub enum Value<'a> {
     /// Bytes.
     Bytes(&'a [u8]),
     /// This many bytes, of which this host has none.
-    Elsewhere(u32),
+    Placeholder(u32),
 }
 
 /// A key's time to live.

@@ -68,7 +68,7 @@ pub enum Op {
     },
     /// Reads the key's state.
     Get {
-        /// With the bytes of a value. Without them the state may be a stub, which knows whether the key is there and
+        /// With the bytes of a value. Without them the state may be a placeholder, which knows whether the key is there and
         /// until when.
         bytes: bool,
     },
@@ -100,7 +100,7 @@ impl Op {
         }
     }
 
-    /// Whether the operation reads the bytes of the stored value, so that a stub is not enough.
+    /// Whether the operation reads the bytes of the stored value, so that a placeholder is not enough.
     pub fn needs_bytes(&self) -> bool {
         match self {
             Self::Get { bytes } => *bytes,

@@ -1,6 +1,6 @@
-//! What a stub has replaced. Of a write that no quorum has confirmed a stub may be all that is left: whoever had the bytes
+//! What a placeholder has replaced. Of a write that no quorum has confirmed a placeholder may be all that is left: whoever had the bytes
 //! is gone, or has taken them back. Then the value before it is the newest that anybody can read, and the host where the
-//! stub came over it may be the only one that had it. So it is kept for a while, in this process's memory.
+//! placeholder came over it may be the only one that had it. So it is kept for a while, in this process's memory.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::shard::Locked;
 use super::{Inner, Store};
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
 
-/// How long after it was replaced, or asked for: an owner looks for the bytes of a stub for half a minute before it goes
+/// How long after it was replaced, or asked for: an owner looks for the bytes of a placeholder for half a minute before it goes
 /// back to an older value.
 const KEPT_MS: u64 = 60_000;
 
@@ -71,22 +71,22 @@ impl Inner {
 }
 
 impl Locked<'_> {
-    /// What `stub` replaces, if that is readable and the owner's.
-    pub fn replaced_by(&self, reference: u32, local: &Item, stub: &Item, now_ms: u64) -> Option<State> {
-        let replaces = matches!((local.kind, stub.kind), (Kind::Bytes(_), Kind::Elsewhere(_)));
+    /// What `placeholder` replaces, if that is readable and the owner's.
+    pub fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item, now_ms: u64) -> Option<State> {
+        let replaces = matches!((local.kind, placeholder.kind), (Kind::Bytes(_), Kind::Placeholder(_)));
         let state = replaces.then(|| self.state_of(reference, local, now_ms))??;
         state.has_owners_bytes().then_some(State { diverged: None, ..state })
     }
 
-    /// `stub` has been written over `local`: `replaced` was there. Or nothing readable: where one stub follows another, what
+    /// `placeholder` has been written over `local`: `replaced` was there. Or nothing readable: where one placeholder follows another, what
     /// came before the first is still the newest.
-    pub fn keep_replaced(&self, key: Key<'_>, local: &Item, stub: &Item, replaced: Option<State>) {
-        let Kind::Elsewhere(len) = stub.kind else { return };
-        let (by, at_ms) = ((stub.incarnation, len), self.inner.clock.now_ms());
+    pub fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
+        let Kind::Placeholder(len) = placeholder.kind else { return };
+        let (by, at_ms) = ((placeholder.incarnation, len), self.inner.clock.now_ms());
         let mut kept = self.inner.replaced.lock();
         if let Some(state) = replaced {
             kept.put(KeyBuf::new(key), Older { by, at_ms, wanted_ms: at_ms, state });
-        } else if let Kind::Elsewhere(len) = local.kind
+        } else if let Kind::Placeholder(len) = local.kind
             && !kept.values.is_empty()
             && let Some(older) =
                 kept.values.get_mut(&KeyBuf::new(key)).filter(|older| older.by == (local.incarnation, len))
@@ -97,7 +97,7 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// What the key had here before the stub that it has now, while that is kept. No more than the newest value that this
+    /// What the key had here before the placeholder that it has now, while that is kept. No more than the newest value that this
     /// host knows the bytes of.
     pub fn replaced(&self, key: Key<'_>) -> Option<KeyState> {
         let held = self.held(key).filter(|held| !held.whole)?;

@@ -31,7 +31,7 @@ impl Locked<'_> {
                 self.unclaim();
                 self.remove(change)?.1
             }
-            Body::Elsewhere { .. } | Body::Bytes(_) | Body::Counter(_) if !made.sets => {
+            Body::Placeholder { .. } | Body::Bytes(_) | Body::Counter(_) if !made.sets => {
                 if let (Body::Counter(theirs), Some((reference, item))) = (&state.body, &found) {
                     self.join_before(change, *reference, item, theirs)?;
                 }
@@ -44,7 +44,7 @@ impl Locked<'_> {
                 Some(self.replace_in(change, found, bytes, expires_at, Some(state.incarnation))?)
             }
             // Another host has the bytes that were set, or nobody has.
-            Body::Elsewhere { .. } => {
+            Body::Placeholder { .. } => {
                 self.unclaim();
                 return Ok(Replayed::Yielded(self.told(found, live, state, now_ms)));
             }

@@ -1,5 +1,5 @@
 //! What a merge by terms and stamps would lose: the newer version of a session, or the bytes of a diverged value that meet
-//! their own stub.
+//! their own placeholder.
 
 use super::item::{Item, Kind};
 use super::session;
@@ -23,13 +23,13 @@ impl Locked<'_> {
         // Two hosts can give their changes the same time. Then an owner's state replaces the entry.
         let ties = order(theirs) == order(&ours) && key.is_session() && session::is_newer(&ours, theirs);
         let replaces = overrules || ties || !is_base && order(theirs) > order(&ours);
-        let local = (&ours, matches!(item.kind, Kind::Elsewhere(_)));
-        let remote = (theirs, matches!(theirs.body, Body::Elsewhere { .. }));
-        let ((winner, winner_is_stub), (loser, loser_is_stub)) =
+        let local = (&ours, matches!(item.kind, Kind::Placeholder(_)));
+        let remote = (theirs, matches!(theirs.body, Body::Placeholder { .. }));
+        let ((winner, winner_is_placeholder), (loser, loser_is_placeholder)) =
             if replaces { (remote, local) } else { (local, remote) };
         let is_newer = key.is_session() && session::is_newer(loser, winner);
-        let completes = is_diverged && winner_is_stub && winner.has_same_bytes(loser);
-        if loser_is_stub || !(is_newer || completes) {
+        let completes = is_diverged && winner_is_placeholder && winner.has_same_bytes(loser);
+        if loser_is_placeholder || !(is_newer || completes) {
             return None;
         }
         let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };

@@ -67,7 +67,7 @@ fn is_same_life(a: Incarnation, b: Incarnation) -> bool {
 /// Whether a request has made this state: it has not expired, was not evicted, and is no counter.
 fn is_written(state: &State) -> bool {
     match state.body {
-        Body::Bytes(_) | Body::Elsewhere { .. } => state.ttl_ms != Some(0),
+        Body::Bytes(_) | Body::Placeholder { .. } => state.ttl_ms != Some(0),
         Body::Tombstone(_) => state.incarnation == deleted(state.incarnation),
         Body::Counter(_) => false,
     }

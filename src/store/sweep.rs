@@ -135,7 +135,7 @@ impl Locked<'_> {
         }
         let evicted = match whose {
             Whose::Own(term) => self.delete_evicted(reference, key, hash, term).is_ok(),
-            Whose::Others if meta.has_bytes() => self.stub(reference, key, hash).is_ok(),
+            Whose::Others if meta.has_bytes() => self.make_placeholder(reference, key, hash).is_ok(),
             _ => {
                 self.free_entry(reference);
                 if matches!(whose, Whose::Others) {

@@ -50,8 +50,8 @@ impl Meta {
     pub const CLAIMED: u64 = 1 << 42;
     /// Shares of others count too: the value alone is not the answer.
     pub const SHARES: u64 = 1 << 43;
-    /// With LIVE, without COUNTER: a stub, whose bytes are kept by other hosts.
-    pub const ELSEWHERE: u64 = Self::SHARES;
+    /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts.
+    pub const PLACEHOLDER: u64 = Self::SHARES;
     /// Changed since it was last drained.
     pub const DIRTY: u64 = 1 << 44;
     /// An own share that no owner has acknowledged.
@@ -71,7 +71,7 @@ impl Meta {
 
     /// Whether these are bytes that this host has.
     pub fn has_bytes(self) -> bool {
-        self.0 & (Self::LIVE | Self::COUNTER | Self::ELSEWHERE) == Self::LIVE
+        self.0 & (Self::LIVE | Self::COUNTER | Self::PLACEHOLDER) == Self::LIVE
     }
 
     pub fn expired(self, now_ms: impl FnOnce() -> u64) -> bool {

@@ -13,7 +13,7 @@ const CAPACITY_FIRST: usize = 1_024;
 const COUNTER: u8 = 0;
 const BYTES: u8 = 1;
 const TOMBSTONE: u8 = 2;
-const ELSEWHERE: u8 = 3;
+const PLACEHOLDER: u8 = 3;
 
 /// Least bytes of a share, a state and a copy: what a list's count is checked against.
 pub(super) const SHARE_LEN: usize = 8 + INCARNATION_LEN + 8 + 8;
@@ -144,7 +144,7 @@ impl Reader {
                 COUNTER => Body::Counter(self.list(SHARE_LEN, Self::share)?),
                 BYTES => Body::Bytes(self.blob()?),
                 TOMBSTONE => Body::Tombstone(self.list(SHARE_LEN, Self::share)?),
-                ELSEWHERE => Body::Elsewhere { len: self.u32()? },
+                PLACEHOLDER => Body::Placeholder { len: self.u32()? },
                 _ => return Err(self.invalid("body")),
             },
         })
@@ -242,8 +242,8 @@ pub(super) fn put_state(out: &mut BytesMut, state: &State) {
             out.put_u8(TOMBSTONE);
             put_list(out, shares, put_share);
         }
-        Body::Elsewhere { len } => {
-            out.put_u8(ELSEWHERE);
+        Body::Placeholder { len } => {
+            out.put_u8(PLACEHOLDER);
             out.put_u32_le(*len);
         }
     }

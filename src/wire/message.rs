@@ -28,7 +28,7 @@ pub struct Reply {
     /// The result for the caller.
     pub outcome: Outcome,
     /// The key's state afterwards, so that the caller's host reads its own write; `None`: no such key. Long bytes come
-    /// as a stub: the caller has them, or reads them when it needs them.
+    /// as a placeholder: the caller has them, or reads them when it needs them.
     pub state: Option<State>,
     /// Answered without the owner.
     pub degraded: bool,
@@ -91,7 +91,7 @@ pub struct AppliedIds {
 /// What a receiver wants to be sent from now on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// Every key; large values it does not back up as stubs.
+    /// Every key; large values it does not back up as placeholders.
     All,
     /// What is in these slots, whole, and nothing else.
     Slots(Vec<SlotRange>),
@@ -128,7 +128,7 @@ pub enum Request {
     Call(Call),
     /// Copies from an owner.
     Replicate(Batch),
-    /// A page of copies. Large values come as stubs, unless the sender backs them up by the receiver's view or has
+    /// A page of copies. Large values come as placeholders, unless the sender backs them up by the receiver's view or has
     /// asked for slots.
     Sync {
         /// 0 first, then what the last page said.
@@ -144,7 +144,7 @@ pub enum Request {
     Fetch {
         /// The keys.
         keys: Vec<KeyBuf>,
-        /// Where the receiver has a stub, too: what that has replaced there.
+        /// Where the receiver has a placeholder, too: what that has replaced there.
         older: bool,
     },
     /// The sender should own these slots now: hand them over.

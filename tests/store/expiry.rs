@@ -206,14 +206,14 @@ fn a_copy_that_was_held_up_takes_the_expiry_of_one_that_was_not() {
 }
 
 #[test]
-fn a_whole_copy_over_a_stub_that_was_held_up_brings_its_bytes_and_its_expiry() {
+fn a_whole_copy_over_a_placeholder_that_was_held_up_brings_its_bytes_and_its_expiry() {
     let (from, _) = owner();
     from.set(KEY, b"text", Some(60_000), OWNER).unwrap();
     let (to, _) = host();
     let mut whole = copy(&from);
-    let mut stub = whole.clone();
-    stub.state.body = Body::Elsewhere { len: 4 };
-    assert_eq!(to.apply_copy(&stub, true), Applied::Stored);
+    let mut placeholder = whole.clone();
+    placeholder.state.body = Body::Placeholder { len: 4 };
+    assert_eq!(to.apply_copy(&placeholder, true), Applied::Stored);
     whole.state.ttl_ms = Some(58_500);
     assert_eq!(to.apply_copy(&whole, true), Applied::Stored);
     assert_eq!((to.ttl(KEY), to.held(KEY).map(|held| held.whole)), (Ok(Ttl::Ms(58_500)), Some(true)));

@@ -7,6 +7,6 @@ mod forget;
 mod model;
 mod one_key;
 mod ops;
+mod placeholders;
 mod shares;
-mod stubs;
 mod threads;

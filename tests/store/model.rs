@@ -153,7 +153,7 @@ fn same(store: &Store, model: &Model, now: u64) -> Result<(), TestCaseError> {
         let copy = |value: Value<'_>| match value {
             Value::Int(value) => value.to_string().into_bytes(),
             Value::Bytes(bytes) => bytes.to_vec(),
-            Value::Elsewhere(len) => panic!("{len} bytes elsewhere"),
+            Value::Placeholder(len) => panic!("{len} bytes elsewhere"),
         };
         let live = model.get(&index).filter(|(_, expires_at)| expires_at.is_none_or(|expires_at| now < expires_at));
         prop_assert_eq!(store.read(key, copy).unwrap(), live.map(|(value, _)| value.clone()));

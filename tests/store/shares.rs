@@ -663,7 +663,7 @@ impl Host {
         let text = |value: Value<'_>| match value {
             Value::Int(value) => value.to_string(),
             Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            Value::Elsewhere(len) => format!("{len} elsewhere"),
+            Value::Placeholder(len) => format!("{len} elsewhere"),
         };
         self.store.read(KEY, text).unwrap()
     }

@@ -33,7 +33,7 @@ impl World {
         let copy = |value: Value<'_>| match value {
             Value::Int(value) => value.to_string().into_bytes(),
             Value::Bytes(bytes) => bytes.to_vec(),
-            Value::Elsewhere(len) => format!("{len} elsewhere").into_bytes(),
+            Value::Placeholder(len) => format!("{len} elsewhere").into_bytes(),
         };
         self.store.read(KEY, copy).unwrap()
     }

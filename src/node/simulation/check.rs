@@ -60,7 +60,7 @@ enum Seen {
     Int(i128),
     Bytes(bytes::Bytes),
     /// Bytes of this length that other hosts have.
-    Stub(u32),
+    Placeholder(u32),
 }
 
 fn seen(state: Option<&State>) -> (Seen, Option<u64>) {
@@ -69,7 +69,7 @@ fn seen(state: Option<&State>) -> (Seen, Option<u64>) {
         Body::Tombstone(_) => (Seen::Absent, None),
         Body::Counter(shares) => (Seen::Int(shares.iter().map(|share| i128::from(share.amount)).sum()), state.ttl_ms),
         Body::Bytes(bytes) => (Seen::Bytes(bytes.clone()), state.ttl_ms),
-        Body::Elsewhere { len } => (Seen::Stub(*len), state.ttl_ms),
+        Body::Placeholder { len } => (Seen::Placeholder(*len), state.ttl_ms),
     }
 }
 
@@ -81,7 +81,7 @@ fn read(machine: &Machine, run: &Run, key: usize) -> (Seen, Option<u64>) {
 fn whole(run: &Run, key: usize) -> Option<(Place, (Seen, Option<u64>))> {
     let mut copies = run.running().map(|(host, machine, _)| (host.place, read(machine, run, key)));
     let first = copies.next()?;
-    let is_whole = |(_, (seen, _)): &(Place, (Seen, _))| !matches!(seen, Seen::Stub(_));
+    let is_whole = |(_, (seen, _)): &(Place, (Seen, _))| !matches!(seen, Seen::Placeholder(_));
     Some(if is_whole(&first) { first } else { copies.find(is_whole).unwrap_or(first) })
 }
 
@@ -138,9 +138,10 @@ pub fn agreement(run: &Run) -> Result<(), String> {
         let Some((first_place, (first, first_ttl))) = whole(run, key) else { return Ok(()) };
         for (place, (other, ttl)) in run.running().map(|(host, machine, _)| (host.place, read(machine, run, key))) {
             let apart = first_ttl.unwrap_or(0).abs_diff(ttl.unwrap_or(0));
-            let is_stub = matches!((&first, &other), (Seen::Bytes(all), Seen::Stub(len)) if all.len() == *len as usize);
-            if other != first && !is_stub
-                || matches!(first, Seen::Stub(_)) && !awaited
+            let is_placeholder =
+                matches!((&first, &other), (Seen::Bytes(all), Seen::Placeholder(len)) if all.len() == *len as usize);
+            if other != first && !is_placeholder
+                || matches!(first, Seen::Placeholder(_)) && !awaited
                 || ttl.is_some() != first_ttl.is_some()
                 || apart > ttl_apart
             {
@@ -192,7 +193,7 @@ pub fn sums(run: &Run) -> Verdict {
                 let value = match value {
                     Seen::Absent => 0,
                     Seen::Int(value) => value,
-                    Seen::Bytes(_) | Seen::Stub(_) => {
+                    Seen::Bytes(_) | Seen::Placeholder(_) => {
                         verdict.violations.push(format!("{name} holds bytes that nobody set"));
                         continue;
                     }
@@ -391,7 +392,7 @@ fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, v
 /// Bytes are what somebody set, and not older than a change that an owner with a lease made.
 fn last_write(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
     let text = match value {
-        Seen::Absent | Seen::Stub(_) => return,
+        Seen::Absent | Seen::Placeholder(_) => return,
         Seen::Bytes(bytes) => bytes.clone(),
         Seen::Int(value) => value.to_string().into(),
     };
@@ -445,7 +446,7 @@ fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdi
         Seen::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Seen::Absent => String::new(),
         Seen::Int(value) => value.to_string(),
-        Seen::Stub(_) => return,
+        Seen::Placeholder(_) => return,
     };
     let mut words: BTreeMap<&str, u32> = BTreeMap::new();
     text.split_terminator(',').for_each(|word| *words.entry(word).or_default() += 1);

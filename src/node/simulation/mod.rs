@@ -161,7 +161,7 @@ fn a_lock_has_one_winner_while_splits_change_the_voters() {
     all_hold(Plan::of_changing_voters);
 }
 
-/// A diverged stub over its own bytes; two changes of one time; a chain of refused appends; a stub over
+/// A diverged placeholder over its own bytes; two changes of one time; a chain of refused appends; a placeholder over
 /// an undone value; copies of a term that was never announced; a lock without its bytes.
 #[test]
 fn seeds_that_have_found_faults_hold() {

@@ -608,7 +608,7 @@ fn brief(state: Option<State>, now: u64) -> String {
             shares.iter().map(of).collect::<Vec<_>>().join(" ")
         }
         Body::Bytes(bytes) => String::from_utf8_lossy(&bytes[..bytes.len().min(12)]).into_owned(),
-        Body::Elsewhere { len } => format!("{len} bytes elsewhere"),
+        Body::Placeholder { len } => format!("{len} bytes elsewhere"),
         Body::Tombstone(shares) => format!("deleted, {} shares", shares.len()),
     };
     let until = state.ttl_ms.map_or(String::new(), |ttl_ms| format!(", until {}", (now + ttl_ms) / 5 * 5));

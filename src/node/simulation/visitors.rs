@@ -240,10 +240,10 @@ impl Calls for Thread {
     }
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
-        let is_stub = self.store.held(key).is_some_and(|held| !held.whole);
+        let is_placeholder = self.store.held(key).is_some_and(|held| !held.whole);
         let state = match caller::place_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            Look::Here { speaks } if !(is_stub && self.can_ask()) => {
-                self.degraded.set(!speaks || is_stub);
+            Look::Here { speaks } if !(is_placeholder && self.can_ask()) => {
+                self.degraded.set(!speaks || is_placeholder);
                 self.store.state(key)
             }
             _ => {

@@ -40,7 +40,7 @@ fn arb_state() -> impl Strategy<Value = State> {
         arb_shares().prop_map(Body::Counter),
         arb_bytes(40).prop_map(Body::Bytes),
         arb_shares().prop_map(Body::Tombstone),
-        any::<u32>().prop_map(|len| Body::Elsewhere { len }),
+        any::<u32>().prop_map(|len| Body::Placeholder { len }),
     ];
     let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged { at, amount, sets }));
     (any::<u64>(), any::<u64>(), arb_incarnation(), any::<Option<u64>>(), diverged, body).prop_map(
@@ -374,8 +374,8 @@ fn byte_counts_are_pinned() {
         |body| State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged: None, body };
     let copy = KeyState { key: key(b"k"), state: state(Body::Bytes(Bytes::new())) };
     assert_eq!(request_len(Request::Share(vec![copy.clone()])), 4 + COPY_LEN_MIN);
-    let stub = KeyState { key: key(b"k"), state: state(Body::Elsewhere { len: 1 << 20 }) };
-    assert_eq!(request_len(Request::Share(vec![stub])), 4 + COPY_LEN_MIN);
+    let placeholder = KeyState { key: key(b"k"), state: state(Body::Placeholder { len: 1 << 20 }) };
+    assert_eq!(request_len(Request::Share(vec![placeholder])), 4 + COPY_LEN_MIN);
     let sync = Request::Sync { cursor: 0, slots: Vec::new(), owned: true, wants: Some(Wants::All) };
     assert_eq!(request_len(sync), 8 + 4 + 1 + 1);
     let batch =

@@ -26,11 +26,11 @@ pub struct Held {
 }
 
 impl Locked<'_> {
-    /// Turns an entry with bytes into a stub. Needs no memory: a late share can do bytes no harm, so marks may go.
-    pub fn stub(&mut self, reference: u32, key: Key<'_>, hash: u64) -> Result<(), Fail> {
+    /// Turns an entry with bytes into a placeholder. Needs no memory: a late share can do bytes no harm, so marks may go.
+    pub fn make_placeholder(&mut self, reference: u32, key: Key<'_>, hash: u64) -> Result<(), Fail> {
         let mut item = self.load(reference);
         if let Kind::Bytes(len) = item.kind {
-            item.kind = Kind::Elsewhere(len);
+            item.kind = Kind::Placeholder(len);
             item.shares.clear();
             self.save(key, hash, Some(reference), &item, Content::Drop, None)?;
         }
@@ -39,7 +39,7 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Lets go of the bytes of a value that has not changed: it becomes a stub. Whether it is one now.
+    /// Lets go of the bytes of a value that has not changed: it becomes a placeholder. Whether it is one now.
     pub fn let_go(&self, held: &Held) -> bool {
         let key = held.key.as_key();
         let hash = self.inner.area.hash(key);
@@ -49,7 +49,7 @@ impl Store {
             if item.incarnation != held.incarnation || item.kind.len() != Some(held.len) || item.diverged.is_some() {
                 return Ok(false);
             }
-            locked.stub(reference, key, hash)?;
+            locked.make_placeholder(reference, key, hash)?;
             Ok(true)
         });
         done.unwrap_or(false)
@@ -78,7 +78,7 @@ impl Store {
         let done = self.attempt(change.hash, |locked| {
             let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
             let item = locked.load(reference);
-            if item.incarnation != held.incarnation || item.kind != Kind::Elsewhere(held.len) {
+            if item.incarnation != held.incarnation || item.kind != Kind::Placeholder(held.len) {
                 return Ok(false);
             }
             match older.map(|older| &older.state.body) {

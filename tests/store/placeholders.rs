@@ -1,4 +1,4 @@
-//! Values whose bytes other hosts keep: a stub never hides a newer value, and no stale bytes outlive one.
+//! Values whose bytes other hosts keep: a placeholder never hides a newer value, and no stale bytes outlive one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ struct Host {
 enum Read {
     Absent,
     Bytes(Vec<u8>),
-    Elsewhere(u32),
+    Placeholder(u32),
 }
 
 impl Host {
@@ -39,7 +39,7 @@ impl Host {
         let read = |value: Value<'_>| match value {
             Value::Int(value) => Read::Bytes(value.to_string().into_bytes()),
             Value::Bytes(bytes) => Read::Bytes(bytes.to_vec()),
-            Value::Elsewhere(len) => Read::Elsewhere(len),
+            Value::Placeholder(len) => Read::Placeholder(len),
         };
         self.store.read(key, read).unwrap().unwrap_or(Read::Absent)
     }
@@ -53,7 +53,7 @@ impl Host {
         self.copy(u32::MAX)
     }
 
-    fn stub(&self) -> KeyState {
+    fn placeholder(&self) -> KeyState {
         self.copy(0)
     }
 
@@ -77,14 +77,14 @@ fn long(byte: u8) -> Vec<u8> {
 }
 
 #[test]
-fn a_stub_knows_all_but_the_bytes() {
+fn a_placeholder_knows_all_but_the_bytes() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(5_000), OWNER).unwrap();
-    assert_eq!(a.stub().state.body, Body::Elsewhere { len: 5_000 });
-    assert_eq!(b.take(&a.stub()), Applied::Stored);
-    assert_eq!(b.read(KEY), Read::Elsewhere(5_000));
+    assert_eq!(a.placeholder().state.body, Body::Placeholder { len: 5_000 });
+    assert_eq!(b.take(&a.placeholder()), Applied::Stored);
+    assert_eq!(b.read(KEY), Read::Placeholder(5_000));
     assert_eq!(b.store.ttl(KEY).unwrap(), Ttl::Ms(5_000));
-    assert_eq!(b.whole().state, a.stub().state);
+    assert_eq!(b.whole().state, a.placeholder().state);
     b.store.verify().unwrap();
     assert_eq!(b.held().iter().map(|held| (held.len, held.whole)).collect::<Vec<_>>(), [(5_000, false)]);
     b.hand.fetch_add(5_000, Ordering::Relaxed);
@@ -92,12 +92,12 @@ fn a_stub_knows_all_but_the_bytes() {
 }
 
 #[test]
-fn a_stub_can_be_replaced_deleted_and_dated() {
+fn a_placeholder_can_be_replaced_deleted_and_dated() {
     let a = Host::new();
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
     for change in 0..4 {
         let b = Host::new();
-        b.take(&a.stub());
+        b.take(&a.placeholder());
         match change {
             0 => b.store.set(KEY, b"short", None, OWNER).unwrap(),
             1 => assert!(b.store.expire(KEY, Some(100), OWNER).unwrap()),
@@ -105,7 +105,8 @@ fn a_stub_can_be_replaced_deleted_and_dated() {
             _ => assert!(b.store.del(KEY, OWNER).unwrap()),
         }
         b.store.verify().unwrap();
-        let expected = [Read::Bytes(b"short".to_vec()), Read::Elsewhere(5_000), Read::Elsewhere(5_000), Read::Absent];
+        let expected =
+            [Read::Bytes(b"short".to_vec()), Read::Placeholder(5_000), Read::Placeholder(5_000), Read::Absent];
         assert_eq!(b.read(KEY), expected[change]);
         let fresh = Host::new();
         assert_eq!(fresh.take(&b.whole()), Applied::Stored);
@@ -114,30 +115,30 @@ fn a_stub_can_be_replaced_deleted_and_dated() {
 }
 
 #[test]
-fn whole_bytes_replace_a_stub_of_the_same_write_and_not_the_other_way_round() {
+fn whole_bytes_replace_a_placeholder_of_the_same_write_and_not_the_other_way_round() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(9_000), OWNER).unwrap();
-    b.take(&a.stub());
+    b.take(&a.placeholder());
     assert_eq!(b.take(&a.whole()), Applied::Stored);
     assert_eq!(b.read(KEY), Read::Bytes(long(b'a')));
-    assert_eq!(b.take(&a.stub()), Applied::Stale);
+    assert_eq!(b.take(&a.placeholder()), Applied::Stale);
     assert_eq!(b.read(KEY), Read::Bytes(long(b'a')));
     b.store.verify().unwrap();
 }
 
 #[test]
-fn a_newer_stub_of_the_same_bytes_keeps_them_and_takes_its_expiry() {
+fn a_newer_placeholder_of_the_same_bytes_keeps_them_and_takes_its_expiry() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(1_000), OWNER).unwrap();
     b.take(&a.whole());
     a.store.expire(KEY, Some(60_000), OWNER).unwrap();
-    assert_eq!(b.take(&a.stub()), Applied::Stored);
+    assert_eq!(b.take(&a.placeholder()), Applied::Stored);
     assert_eq!((b.read(KEY), b.store.ttl(KEY).unwrap()), (Read::Bytes(long(b'a')), Ttl::Ms(60_000)));
     // A former expiry's bytes complete it as well, and do not bring that expiry back.
     let old = a.whole();
     a.store.expire(KEY, Some(90_000), OWNER).unwrap();
     let c = Host::new();
-    c.take(&a.stub());
+    c.take(&a.placeholder());
     assert_eq!(c.take(&old), Applied::Stored);
     assert_eq!((c.read(KEY), c.store.ttl(KEY).unwrap()), (Read::Bytes(long(b'a')), Ttl::Ms(90_000)));
     b.store.verify().unwrap();
@@ -145,31 +146,31 @@ fn a_newer_stub_of_the_same_bytes_keeps_them_and_takes_its_expiry() {
 }
 
 #[test]
-fn a_stub_of_other_bytes_takes_the_old_ones_away() {
+fn a_placeholder_of_other_bytes_takes_the_old_ones_away() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
     let old = a.whole();
     b.take(&old);
     a.store.set(KEY, &long(b'b'), None, OWNER).unwrap();
-    assert_eq!(b.take(&a.stub()), Applied::Stored);
-    assert_eq!(b.read(KEY), Read::Elsewhere(5_000));
-    assert_eq!((b.take(&old), b.read(KEY)), (Applied::Stale, Read::Elsewhere(5_000)));
+    assert_eq!(b.take(&a.placeholder()), Applied::Stored);
+    assert_eq!(b.read(KEY), Read::Placeholder(5_000));
+    assert_eq!((b.take(&old), b.read(KEY)), (Applied::Stale, Read::Placeholder(5_000)));
     b.take(&a.whole());
     assert_eq!(b.read(KEY), Read::Bytes(long(b'b')));
     b.store.verify().unwrap();
 }
 
 #[test]
-fn what_a_stub_has_replaced_is_kept_until_its_bytes_are_there() {
+fn what_a_placeholder_has_replaced_is_kept_until_its_bytes_are_there() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(50_000), OWNER).unwrap();
     b.take(&a.whole());
     assert_eq!(b.store.replaced(KEY), None);
-    // A stub after the other.
+    // A placeholder after the other.
     for number in 1..=2 {
         a.store.append(KEY, b"b", OWNER).unwrap();
-        b.take(&a.stub());
-        assert_eq!(b.read(KEY), Read::Elsewhere(5_000 + number));
+        b.take(&a.placeholder());
+        assert_eq!(b.read(KEY), Read::Placeholder(5_000 + number));
         let older = b.store.replaced(KEY).expect("kept");
         assert_eq!(older.state.body, Body::Bytes(long(b'a').into()));
         assert!(a.whole().state.comes_after(&older.state));
@@ -187,26 +188,26 @@ fn what_a_stub_has_replaced_is_kept_until_its_bytes_are_there() {
     let before = c.whole();
     a.take(&before);
     c.store.set(KEY, &long(b'd'), None, OWNER).unwrap();
-    a.take(&c.stub());
+    a.take(&c.placeholder());
     assert_eq!(a.store.replaced(KEY).map(|copy| copy.state.body), Some(before.state.body));
     c.store.del(KEY, OWNER).unwrap();
     a.take(&c.whole());
     assert_eq!(a.store.replaced(KEY), None);
     c.store.set(KEY, &long(b'e'), None, OWNER).unwrap();
-    a.take(&c.stub());
-    assert_eq!((a.read(KEY), a.store.replaced(KEY)), (Read::Elsewhere(5_000), None));
+    a.take(&c.placeholder());
+    assert_eq!((a.read(KEY), a.store.replaced(KEY)), (Read::Placeholder(5_000), None));
 }
 
 #[test]
-fn an_owner_goes_back_to_what_a_stub_has_replaced_and_only_for_that_stub() {
+fn an_owner_goes_back_to_what_a_placeholder_has_replaced_and_only_for_that_placeholder() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
     b.take(&a.whole());
     a.store.append(KEY, b"b", OWNER).unwrap();
-    b.take(&a.stub());
+    b.take(&a.placeholder());
     let (held, older) = (b.held().remove(0), b.store.replaced(KEY));
     a.store.append(KEY, b"b", OWNER).unwrap();
-    b.take(&a.stub());
+    b.take(&a.placeholder());
     assert!(!b.store.give_up(&held, older.as_ref(), 2 << 32));
     assert!(b.store.give_up(&b.held()[0], older.as_ref(), 2 << 32));
     assert_eq!(b.read(KEY), Read::Bytes(long(b'a')));
@@ -224,7 +225,7 @@ fn what_an_owner_goes_back_to_lives_no_longer_than_either() {
         a.store.set(KEY, b"before", before, OWNER).unwrap();
         b.take(&a.whole());
         a.store.set(KEY, &long(b'a'), after, OWNER).unwrap();
-        b.take(&a.stub());
+        b.take(&a.placeholder());
         b.hand.fetch_add(1_000, Ordering::Relaxed);
         let older = b.store.replaced(KEY);
         assert!(b.store.give_up(&b.held()[0], older.as_ref(), 2 << 32));
@@ -233,7 +234,7 @@ fn what_an_owner_goes_back_to_lives_no_longer_than_either() {
 }
 
 #[test]
-fn what_stubs_have_replaced_is_kept_for_a_while_and_within_bounds() {
+fn what_placeholders_have_replaced_is_kept_for_a_while_and_within_bounds() {
     let (a, b) = (Host::new(), Host::new());
     let number = |number: usize| format!("{number}");
     for name in (0..1_100).map(number) {
@@ -253,11 +254,11 @@ fn what_stubs_have_replaced_is_kept_for_a_while_and_within_bounds() {
 }
 
 #[test]
-fn an_expired_stub_is_not_completed() {
+fn an_expired_placeholder_is_not_completed() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(1_000), OWNER).unwrap();
     let whole = a.whole();
-    b.take(&a.stub());
+    b.take(&a.placeholder());
     b.hand.fetch_add(1_000, Ordering::Relaxed);
     assert_eq!((b.take(&whole), b.read(KEY)), (Applied::Stale, Read::Absent));
 }
@@ -274,7 +275,7 @@ fn bytes_are_let_go_only_while_they_are_the_same() {
     assert_eq!(b.read(KEY), Read::Bytes(long(b'b')));
     let used = b.store.stats().bytes_used;
     assert!(b.store.let_go(&b.held()[0]));
-    assert_eq!(b.read(KEY), Read::Elsewhere(5_000));
+    assert_eq!(b.read(KEY), Read::Placeholder(5_000));
     assert!(b.store.stats().bytes_used + 5_000 <= used);
     assert_eq!(b.take(&a.whole()), Applied::Stored);
     b.store.verify().unwrap();
@@ -284,7 +285,7 @@ fn bytes_are_let_go_only_while_they_are_the_same() {
 fn bytes_that_were_fetched_are_marked_as_changed_for_their_owner() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
-    b.take(&a.stub());
+    b.take(&a.placeholder());
     b.store.drain(10, &mut Drained::default());
     b.store.apply_copy(&a.whole(), false);
     let mut out = Drained::default();
@@ -311,7 +312,7 @@ fn key(name: &str) -> Key<'_> {
 }
 
 #[test]
-fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_stubs() {
+fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_placeholders() {
     let host = Host::new();
     let is_own = |slot: u16| slot.is_multiple_of(2);
     own(&host, is_own);
@@ -329,7 +330,7 @@ fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_stubs() 
         }
     }
     host.store.verify().unwrap();
-    let (mut gone, mut stubs, mut kept) = (0, 0, 0);
+    let (mut gone, mut placeholders, mut kept) = (0, 0, 0);
     for name in &names {
         match (mine(name), host.read(key(name))) {
             (true, Read::Bytes(bytes)) => kept += usize::from(bytes == [b'm'; 2_000]),
@@ -339,13 +340,13 @@ fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_stubs() 
                 gone += 1;
             }
             (false, Read::Bytes(bytes)) => kept += usize::from(bytes == [b'o'; 2_000]),
-            (false, Read::Elsewhere(2_000)) => stubs += 1,
+            (false, Read::Placeholder(2_000)) => placeholders += 1,
             (false, Read::Absent) => {}
             other => panic!("{name}: {other:?}"),
         }
     }
-    println!("{kept} kept, {gone} deleted, {stubs} stubs");
-    assert!(kept > 300 && gone > 50 && stubs > 50);
+    println!("{kept} kept, {gone} deleted, {placeholders} stubs");
+    assert!(kept > 300 && gone > 50 && placeholders > 50);
     // The deletes travel.
     let mut out = Drained::default();
     while host.store.drain(1_000, &mut out) > 0 {}
@@ -389,7 +390,7 @@ fn a_copy_dropped_for_room_says_so() {
         incarnation: Incarnation { stamp: number + 1, origin: 9 },
         diverged: None,
         ttl_ms: None,
-        body: Body::Elsewhere { len: 1 << 20 },
+        body: Body::Placeholder { len: 1 << 20 },
     };
     let mut stored = 0_u64;
     while table.copies_dropped() == 0 {
@@ -432,7 +433,7 @@ enum Step {
     Count,
     Expire(Option<u64>),
     Del,
-    /// Delivers the state after this step to the receiver, whole or as a stub.
+    /// Delivers the state after this step to the receiver, whole or as a placeholder.
     Deliver {
         back: usize,
         whole: bool,
@@ -456,7 +457,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: 200, ..ProptestConfig::default() })]
 
-    /// Whatever arrives in whatever order, whole or as stubs: no host ever reads bytes that are not those of the state
+    /// Whatever arrives in whatever order, whole or as placeholders: no host ever reads bytes that are not those of the state
     /// it has, and the last state brings it to where the owner is.
     #[test]
     fn no_order_of_deliveries_leaves_stale_bytes(steps in steps()) {
@@ -491,7 +492,7 @@ proptest! {
                     let Some(at) = history.len().checked_sub(back + 1) else { continue };
                     let mut copy = history[at].clone();
                     if let (false, Body::Bytes(bytes)) = (whole, &copy.state.body) {
-                        copy.state.body = Body::Elsewhere { len: bytes.len() as u32 };
+                        copy.state.body = Body::Placeholder { len: bytes.len() as u32 };
                     }
                     receiver.take(&copy);
                 }
@@ -507,7 +508,7 @@ proptest! {
         let Some(state) = owner.store.state(KEY) else { return Ok(()) };
         receiver.take(&KeyState { key: KeyBuf::new(KEY), state: owner.store.state_up_to(KEY, 512).unwrap() });
         let expected = match owner.read(KEY) {
-            Read::Bytes(bytes) if bytes.len() > 512 => vec![Read::Elsewhere(bytes.len() as u32), Read::Bytes(bytes)],
+            Read::Bytes(bytes) if bytes.len() > 512 => vec![Read::Placeholder(bytes.len() as u32), Read::Bytes(bytes)],
             other => vec![other],
         };
         prop_assert!(expected.contains(&receiver.read(KEY)), "{:?} against {:?}", receiver.read(KEY), state);
@@ -518,15 +519,15 @@ proptest! {
 }
 
 #[test]
-fn a_late_share_does_a_stub_no_harm() {
+fn a_late_share_does_a_placeholder_no_harm() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
-    b.take(&a.stub());
+    b.take(&a.placeholder());
     let incarnation = Incarnation { stamp: 5, origin: 77 };
     let share = Share { origin: 77, incarnation, sequence: 9, amount: 3 };
     let late = State { term: 0, stamp: 0, incarnation, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
     assert_eq!(b.take(&KeyState { key: KeyBuf::new(KEY), state: late }), Applied::Stale);
-    assert_eq!(b.read(KEY), Read::Elsewhere(5_000));
+    assert_eq!(b.read(KEY), Read::Placeholder(5_000));
 }
 
 #[test]
@@ -536,7 +537,7 @@ fn an_owner_goes_back_to_an_older_copy_of_what_nobody_has_the_bytes_of() {
     keeper.take(&gone.whole());
     gone.hand.fetch_add(1, Ordering::Relaxed);
     gone.store.set(KEY, &[b'n'; 950], Some(60_000), OWNER).unwrap();
-    owner.take(&gone.stub());
+    owner.take(&gone.placeholder());
     let held = owner.store.held(KEY).unwrap();
     let term = 2 << 32;
     owner.hand.fetch_add(10_000, Ordering::Relaxed);
