@@ -15,7 +15,7 @@ use crate::placement;
 use crate::record::{Body, KeyBuf, KeyState, Share, State};
 use crate::replicator::{BATCH_BYTES_MAX, weight};
 use crate::store::{Joined, Replayed, Store};
-use crate::wire::message::{Homecoming, Request, Response};
+use crate::wire::message::{HandoffResult, Request, Response};
 
 /// Most shares in one request.
 const SHARES_MAX: usize = 512;
@@ -42,7 +42,7 @@ enum Way {
 }
 
 /// Sends shares home and replays changes.
-pub struct Homeward {
+pub struct HintedHandoff {
     store: Store,
     peers: Arc<Peers>,
     inner: Mutex<Inner>,
@@ -57,7 +57,7 @@ struct Inner {
     sent: u64,
 }
 
-impl Homeward {
+impl HintedHandoff {
     /// Over this host's store and its peers.
     pub fn new(store: Store, peers: Arc<Peers>) -> Self {
         Self { store, peers, inner: Mutex::default() }
@@ -81,8 +81,8 @@ impl Homeward {
         for ((owner, way), copies) in by_owner {
             for chunk in chunks(copies) {
                 self.inner.lock().sent += chunk.len() as u64;
-                let (homeward, owner) = (self.clone(), owner.clone());
-                tokio::spawn(async move { homeward.send(&owner, way, chunk).await });
+                let (handoff, owner) = (self.clone(), owner.clone());
+                tokio::spawn(async move { handoff.send(&owner, way, chunk).await });
             }
         }
         self.publish();
@@ -110,8 +110,8 @@ impl Homeward {
             }
         }
         for (owner, keys) in gone {
-            let homeward = self.clone();
-            tokio::spawn(async move { homeward.look(&owner, keys).await });
+            let handoff = self.clone();
+            tokio::spawn(async move { handoff.look(&owner, keys).await });
         }
         self.publish();
     }
@@ -127,7 +127,7 @@ impl Homeward {
     }
 
     /// Whether every share of this host is with an owner.
-    pub fn all_home(&self) -> bool {
+    pub fn all_delivered(&self) -> bool {
         let inner = self.inner.lock();
         inner.parked.is_empty() && inner.sent == 0
     }
@@ -191,13 +191,15 @@ impl Homeward {
         self.publish();
     }
 
-    fn settle(&self, sent: KeyState, result: Homecoming) {
-        let applied = matches!(result, Homecoming::Merged(_));
+    fn settle(&self, sent: KeyState, result: HandoffResult) {
+        let applied = matches!(result, HandoffResult::Merged(_));
         match result {
-            Homecoming::Merged(state) | Homecoming::Ended(Some(state)) => self.settle_with(sent, state, applied),
+            HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => self.settle_with(sent, state, applied),
             // Where this side does not speak for the cluster either, nobody will for a while.
-            Homecoming::NotOwner if self.speaks() => self.park(sent.key, PAUSE),
-            Homecoming::NotOwner | Homecoming::Ended(None) | Homecoming::Full => self.park(sent.key, LONG_PAUSE),
+            HandoffResult::NotOwner if self.speaks() => self.park(sent.key, PAUSE),
+            HandoffResult::NotOwner | HandoffResult::Ended(None) | HandoffResult::Full => {
+                self.park(sent.key, LONG_PAUSE)
+            }
         }
     }
 
@@ -225,12 +227,12 @@ impl Homeward {
     /// This host as the owner: shares of another host.
     pub fn receive(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
-            match self.store.join_home(copy, term) {
-                Joined::Merged(state) => Homecoming::Merged(state),
-                Joined::Ended(state) => Homecoming::Ended(state),
+            match self.store.merge_handoff(copy, term) {
+                Joined::Merged(state) => HandoffResult::Merged(state),
+                Joined::Ended(state) => HandoffResult::Ended(state),
                 // It stays with its host, and comes again.
-                Joined::Early => Homecoming::NotOwner,
-                Joined::Full => Homecoming::Full,
+                Joined::Early => HandoffResult::NotOwner,
+                Joined::Full => HandoffResult::Full,
             }
         })
     }
@@ -239,21 +241,21 @@ impl Homeward {
     pub fn replay(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
             if !self.speaks() {
-                return Homecoming::NotOwner;
+                return HandoffResult::NotOwner;
             }
             match self.store.replay(copy, term) {
-                Replayed::Applied(state) => Homecoming::Merged(state),
-                Replayed::Yielded(state) => Homecoming::Ended(state),
-                Replayed::Full => Homecoming::Full,
+                Replayed::Applied(state) => HandoffResult::Merged(state),
+                Replayed::Yielded(state) => HandoffResult::Ended(state),
+                Replayed::Full => HandoffResult::Full,
             }
         })
     }
 
-    fn answer_each(&self, copies: Vec<KeyState>, answer: impl Fn(&KeyState, u64) -> Homecoming) -> Response {
+    fn answer_each(&self, copies: Vec<KeyState>, answer: impl Fn(&KeyState, u64) -> HandoffResult) -> Response {
         let table = self.peers.table();
         let answer = |copy: &KeyState| match table.ownership(placement::slot(copy.key.as_key().name)) {
             (owner, term) if table.is_self(owner) => answer(copy, term),
-            _ => Homecoming::NotOwner,
+            _ => HandoffResult::NotOwner,
         };
         Response::Shares(copies.iter().map(answer).collect())
     }

@@ -370,7 +370,7 @@ impl Replicator {
             if copy.state.term <= term {
                 // From one who does not know yet that we own it: its shares come home, the rest is ours.
                 let full = matches!(copy.state.body, Body::Counter(_))
-                    && matches!(self.store.join_home(copy, term), Joined::Full);
+                    && matches!(self.store.merge_handoff(copy, term), Joined::Full);
                 return if full { Taken::NoRoom } else { Taken::Whole };
             }
         }

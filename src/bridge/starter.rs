@@ -16,7 +16,7 @@ use super::process;
 use super::sapi::Sapi;
 use crate::config::{Config, Role, Runtime};
 use crate::dataplane::is_served;
-use crate::node::{self, Home, Job, LogSink, Place, Start, host_address};
+use crate::node::{self, Job, LogSink, Place, RunsAs, Start, host_address};
 use crate::segment::Segment;
 
 /// Time between two looks at whether the segment's node is gone.
@@ -144,7 +144,7 @@ impl Starter {
         self.renew();
         let descriptors = self.segment.descriptors();
         let keep = [descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd(), self.log.descriptor()];
-        let start = self.plan(Home::Process);
+        let start = self.plan(RunsAs::Process);
         let title = format!("ephpm_kv: node {}", start.node_id);
         if let Err(error) = process::detach(&title, &keep, || node::run(start)) {
             let reason = format!("the node process cannot be started, counting alone (degraded): {error}");
@@ -167,7 +167,7 @@ impl Starter {
         }
         let Ok((channel, jobs)) = Channel::new() else { return };
         let channel = Arc::new(channel);
-        let start = self.plan(Home::Thread { jobs, bell: channel.bell() });
+        let start = self.plan(RunsAs::Thread { jobs, bell: channel.bell() });
         let builder = std::thread::Builder::new().name("ephpm_kv".to_string());
         // A thread inherits the mask: PHP's signals must be PHP's.
         let spawned = with_signals_blocked(|| builder.spawn(move || node::run(start)));
@@ -176,7 +176,7 @@ impl Starter {
         }
     }
 
-    fn plan(&self, home: Home) -> Start {
+    fn plan(&self, runs_as: RunsAs) -> Start {
         let script = self.is_script();
         let guest = script || self.guest.load(Ordering::Relaxed);
         Start {
@@ -190,7 +190,7 @@ impl Starter {
             },
             config: self.config.clone(),
             segment: self.segment.clone(),
-            home,
+            runs_as,
             stamp: self.stamp,
             log: if script { self.log.clone().errors_only() } else { self.log.clone() },
         }

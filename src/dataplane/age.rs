@@ -144,12 +144,11 @@ mod tests {
     fn what_nobody_waits_for_any_more_is_refused_unless_it_may_come_at_any_time() {
         let call_max = Duration::from_millis(200);
         let batch = || Request::Replicate(Batch { position: 1, after: 0, applied: Vec::new(), copies: Vec::new() });
-        let homecomings =
-            || [batch(), Request::Share(Vec::new()), Request::Replay(Vec::new()), Request::Offer(Vec::new())];
-        for request in homecomings() {
+        let results = || [batch(), Request::Share(Vec::new()), Request::Replay(Vec::new()), Request::Offer(Vec::new())];
+        for request in results() {
             assert!(aged(request, 1_000, call_max).is_some());
         }
-        for request in homecomings() {
+        for request in results() {
             assert!(aged(request, 1_001, call_max).is_none());
         }
         assert!(aged(Request::Ping, 60_000, call_max).is_some());

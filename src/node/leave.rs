@@ -18,9 +18,9 @@ const TELL_PATIENCE: Duration = Duration::from_millis(200);
 pub(super) async fn find_owners(node: &Arc<Node>, until: Instant) {
     while Instant::now() < until {
         let (foreign, _) = node.replicator.tick();
-        node.homeward.take(foreign);
+        node.handoff.take(foreign);
         let view = node.peers.view();
-        if node.homeward.all_home() || view.joined && nobody_will_come(node, !view.quorum) {
+        if node.handoff.all_delivered() || view.joined && nobody_will_come(node, !view.quorum) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -70,10 +70,10 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
         node.read_mail();
         let resolved = table.unresolved.load(Ordering::Relaxed) == 0;
         let (foreign, _) = node.replicator.tick();
-        node.homeward.take(foreign);
+        node.handoff.take(foreign);
         // Also when it finds that out only now.
         apart |= !node.peers.view().quorum;
-        let nothing_held = !node.ownership.holds_any() && node.homeward.all_home() && resolved;
+        let nothing_held = !node.ownership.holds_any() && node.handoff.all_delivered() && resolved;
         if nothing_held || nobody_will_come(node, apart) || Instant::now() >= deadline {
             break;
         }
@@ -92,21 +92,21 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
     for node_id in node.peers.up() {
         let left = deadline.saturating_duration_since(Instant::now());
         let (_, foreign) = node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
-        node.homeward.take(foreign);
+        node.handoff.take(foreign);
     }
     // What was sent last is still being answered, and a thread that was stopped in the middle may count only now.
     let told_by = Instant::now() + TELL_PATIENCE;
     loop {
         apart |= !node.peers.view().quorum;
-        let at_home = node.homeward.all_home() || nobody_will_come(node, apart);
-        if at_home && all_is_told(node) {
+        let delivered = node.handoff.all_delivered() || nobody_will_come(node, apart);
+        if delivered && all_is_told(node) {
             break;
         }
-        if Instant::now() >= if at_home { told_by } else { told_by.max(deadline) } {
+        if Instant::now() >= if delivered { told_by } else { told_by.max(deadline) } {
             return;
         }
         let (foreign, _) = node.replicator.tick();
-        node.homeward.take(foreign);
+        node.handoff.take(foreign);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     gossip.set_phase(Phase::Gone).await;

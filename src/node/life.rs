@@ -14,7 +14,7 @@ use super::meet::{Meeting, calls_address, host_address};
 use super::orders::Orders;
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
-use super::{Home, Job, Place, Start, timers};
+use super::{Job, Place, RunsAs, Start, timers};
 use crate::cluster::{self, Gossip, GossipConfig, NodeInfo, names_others};
 use crate::config::secret::SecretKey;
 use crate::config::{Config, HostPort};
@@ -52,10 +52,10 @@ struct Ports {
 
 /// Lives until its orders are to stop.
 pub(super) async fn live(start: Start) {
-    let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, home, stamp, .. } = start;
-    let own_process = matches!(home, Home::Process);
+    let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, runs_as, stamp, .. } = start;
+    let own_process = matches!(runs_as, RunsAs::Process);
     let begun = Instant::now();
-    let mut orders = match Orders::new(home, &segment, &config, stamp) {
+    let mut orders = match Orders::new(runs_as, &segment, &config, stamp) {
         Ok(orders) => orders,
         Err(error) => return tracing::error!(%error, "no way to be told to stop"),
     };

@@ -74,7 +74,7 @@ pub enum Job {
 }
 
 /// Where the node runs, and how its own process's PHP threads (if it has any) reach it.
-pub enum Home {
+pub enum RunsAs {
     /// A thread of a PHP process.
     Thread {
         /// Jobs of this process.
@@ -113,7 +113,7 @@ pub struct Start {
     /// The host segment; its claim is taken by the node's thread.
     pub segment: Arc<Segment>,
     /// Where it runs.
-    pub home: Home,
+    pub runs_as: RunsAs,
     /// Hash of what it is started with.
     pub stamp: u64,
     /// Where to log.
@@ -129,7 +129,7 @@ pub fn run(start: Start) {
     let segment = start.segment.clone();
     // Others hold it for a moment only, to look.
     let Ok((claim, _recovered)) = segment.claim().lock_timeout(CLAIM_PATIENCE_MS) else { return };
-    if let Home::Thread { bell, .. } = &start.home {
+    if let RunsAs::Thread { bell, .. } = &start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
         isolate_descriptors(&[&[*bell, start.log.descriptor()], &of_segment[..]].concat());

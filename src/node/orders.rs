@@ -10,7 +10,7 @@ use crossbeam_channel::Receiver;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-use super::{Home, Job, Place};
+use super::{Job, Place, RunsAs};
 use crate::config::Config;
 use crate::dataplane::{UnixAddr, is_served};
 use crate::segment::Segment;
@@ -60,11 +60,11 @@ fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 impl Orders {
-    /// Of a node that runs at `home`. Must run on the node's runtime.
-    pub(super) fn new(home: Home, segment: &Arc<Segment>, config: &Config, stamp: u64) -> io::Result<Self> {
-        let of = match home {
-            Home::Thread { jobs, bell } => Source::Thread { jobs, bell: watch(bell)? },
-            Home::Process => Source::Process(Box::new(Process {
+    /// Of a node that runs at `runs_as`. Must run on the node's runtime.
+    pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, stamp: u64) -> io::Result<Self> {
+        let of = match runs_as {
+            RunsAs::Thread { jobs, bell } => Source::Thread { jobs, bell: watch(bell)? },
+            RunsAs::Process => Source::Process(Box::new(Process {
                 segment: segment.clone(),
                 stamp,
                 hangup: watch(segment.descriptors().hangup.as_raw_fd())?,

@@ -13,7 +13,7 @@ use crate::caller::can_be_abandoned;
 use crate::cluster::{Membership, NodeInfo, View};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
-use crate::handoff::Homeward;
+use crate::handoff::HintedHandoff;
 use crate::ownership::Ownership;
 use crate::peers::{PeerEvent, Peers};
 use crate::record::RequestId;
@@ -35,7 +35,7 @@ pub(super) struct Node {
     pub(super) peers: Arc<Peers>,
     pub(super) router: Arc<Router>,
     pub(super) replicator: Arc<Replicator>,
-    pub(super) homeward: Arc<Homeward>,
+    pub(super) handoff: Arc<HintedHandoff>,
     pub(super) ownership: Arc<Ownership>,
     pub(super) membership: Mutex<Membership>,
     /// Owners, with their generation, that have answered a call under their lease while this node joined.
@@ -64,8 +64,8 @@ impl Node {
         let peers = Arc::new(Peers::new(segment.clone(), dialer, view.clone(), events));
         peers.set_view(view);
         let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
-        let homeward = Arc::new(Homeward::new(store.clone(), peers.clone()));
-        let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), homeward.clone()));
+        let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
+        let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
         let node = Self {
             router: Arc::new(Router::new(
                 store.clone(),
@@ -77,7 +77,7 @@ impl Node {
             store,
             peers,
             replicator,
-            homeward,
+            handoff,
             ownership,
             membership: Mutex::new(membership),
             answering: Mutex::default(),

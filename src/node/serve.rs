@@ -59,8 +59,8 @@ impl PeerHandler {
                 to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
             }
             Request::Announce { slots, term } => Answer::Now(node.ownership.take_announcement(peer, &slots, term)),
-            Request::Share(copies) => Answer::Now(node.homeward.receive(copies)),
-            Request::Replay(copies) => Answer::Now(node.homeward.replay(copies)),
+            Request::Share(copies) => Answer::Now(node.handoff.receive(copies)),
+            Request::Replay(copies) => Answer::Now(node.handoff.replay(copies)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 let fates = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
                 Answer::Now(Response::Fates { fates, left: node.peers.has_left(&node_id, origin) })
@@ -91,7 +91,7 @@ impl PeerHandler {
                     if node.router.flush_owned(&namespace).await {
                         // The caller's copies are gone before its call returns.
                         let (_, foreign) = node.replicator.flush_to(&caller, u64::MAX, node.patience()).await;
-                        node.homeward.take(foreign);
+                        node.handoff.take(foreign);
                         Response::Done
                     } else {
                         Response::Error("slots are changing hands".to_string())

@@ -118,10 +118,10 @@ async fn replicate(node: Arc<Node>) {
         if node.segment.table().state() == NodeState::Joining && node.peers.view().me().phase == Phase::Joining {
             continue;
         }
-        node.homeward.take(node.replicator.hurry_along().await);
+        node.handoff.take(node.replicator.hurry_along().await);
         loop {
             let (foreign, more) = node.replicator.tick();
-            node.homeward.take(foreign);
+            node.handoff.take(foreign);
             if !more {
                 break;
             }
@@ -142,7 +142,7 @@ async fn keep_slots(node: Arc<Node>) {
         if !*node.leaving.borrow() && node.peers.view().me().phase == Phase::Ready {
             node.ownership.tick().await;
         }
-        node.homeward.retry();
+        node.handoff.retry();
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::cluster::membership::View;
 use crate::dataplane::Peer;
-use crate::handoff::Homeward;
+use crate::handoff::HintedHandoff;
 use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{KeyState, term_after};
@@ -55,7 +55,7 @@ pub struct Ownership {
     store: Store,
     peers: Arc<Peers>,
     replicator: Arc<Replicator>,
-    homeward: Arc<Homeward>,
+    handoff: Arc<HintedHandoff>,
     claiming: AtomicBool,
     /// The node goes: what it could not hand over is nobody's to change any more.
     closed: AtomicBool,
@@ -133,7 +133,7 @@ struct Claims {
 
 impl Ownership {
     /// Over this host's store, its peers and the ways its state travels.
-    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, homeward: Arc<Homeward>) -> Self {
+    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, handoff: Arc<HintedHandoff>) -> Self {
         let inner = Inner {
             placement: None,
             eligible: Vec::new(),
@@ -155,7 +155,7 @@ impl Ownership {
             store,
             peers,
             replicator,
-            homeward,
+            handoff,
             claiming: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             bringing: AtomicBool::new(false),
@@ -541,7 +541,7 @@ impl Ownership {
             table.set_owner(*slot, Owner::Frozen, table.term(*slot));
         }
         let (flushed, foreign) = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
-        self.homeward.take(foreign);
+        self.handoff.take(foreign);
         let heir = if flushed { self.peers.index_of(&peer.node_id) } else { None };
         let next = match heir.or_else(|| table.self_index()) {
             None => Owner::Nobody,

@@ -368,7 +368,7 @@ impl Replicator {
                 None => _ = self.store.apply_copy(&copy, false),
                 Some(state) if copy.state.comes_after(&state) => _ = self.store.apply_copy(&copy, false),
                 Some(state) if state.incarnation == copy.state.incarnation => {
-                    _ = self.store.join_home(&copy, table.term(slot))
+                    _ = self.store.merge_handoff(&copy, table.term(slot))
                 }
                 Some(_) => {}
             }

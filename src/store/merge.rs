@@ -391,7 +391,7 @@ impl Locked<'_> {
         }
     }
 
-    fn home(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
+    fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         let local = found.map(|reference| {
@@ -524,14 +524,14 @@ impl Locked<'_> {
         });
         let inline = item.has(Meta::OWN).then_some((item.incarnation, item.own));
         let explicit = item.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
-        let home =
+        let acknowledged =
             explicit.map(|share| (share.incarnation, share.amount)).chain(inline).all(|(incarnation, amount)| {
                 let said = known(incarnation).is_some_and(|share| {
                     share.amount == amount && (incarnation != sent.incarnation || share.sequence >= sent.sequence)
                 });
                 said || Item::has_compacted(told, origin, incarnation, amount)
             });
-        if home && item.diverged.is_none() {
+        if acknowledged && item.diverged.is_none() {
             item.flags &= !Meta::PENDING;
         } else if lost == 0 {
             self.unclaim();
@@ -573,10 +573,10 @@ impl Store {
     }
 
     /// The owner, in `term`, takes in the shares that another host's state has.
-    pub fn join_home(&self, copy: &KeyState, term: u64) -> Joined {
+    pub fn merge_handoff(&self, copy: &KeyState, term: u64) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
-        self.attempt(hash, |locked| locked.home(copy, hash, term)).unwrap_or(Joined::Full)
+        self.attempt(hash, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
     }
 
     /// The owner has merged `sent` (the latest own share sent for this key) and answered with its state: takes that in

@@ -208,14 +208,14 @@ impl Locked<'_> {
         }
         // Claimed first: a degraded increment may have come in since `meta` was read.
         let (_, claimed) = self.claim(reference);
-        let lost = self.not_home(reference, meta.has(Meta::PENDING) || claimed.has(Meta::PENDING));
+        let lost = self.undelivered(reference, meta.has(Meta::PENDING) || claimed.has(Meta::PENDING));
         self.free_entry(reference);
         self.inner.lose(lost);
     }
 
     /// What is lost with an entry that is `pending`. On a host that does not speak for its cluster nothing: nobody else would
     /// have counted on what that counts as an owner.
-    fn not_home(&self, reference: u32, pending: bool) -> u64 {
+    fn undelivered(&self, reference: u32, pending: bool) -> u64 {
         if pending && !self.inner.is_unheard() { self.load(reference).own_amount(self.inner.origin()) } else { 0 }
     }
 
@@ -247,7 +247,7 @@ impl Locked<'_> {
         pending: bool,
         dirty: u64,
     ) -> Result<u32, Fail> {
-        let lost = self.not_home(reference, pending);
+        let lost = self.undelivered(reference, pending);
         let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
         item.flags = item.flags & Meta::OWN | dirty;
         let reference = self.save(key, hash, Some(reference), &item, content, None)?;

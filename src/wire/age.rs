@@ -1,6 +1,6 @@
 //! What was on its way for long has less time to live.
 
-use super::message::{Homecoming, Request, Response};
+use super::message::{HandoffResult, Request, Response};
 use crate::record::{KeyState, State};
 
 fn shorten(state: &mut State, ms: u64) {
@@ -30,7 +30,7 @@ impl Response {
             Self::Reply(reply) => reply.state.iter_mut().for_each(|state| shorten(state, ms)),
             Self::Shares(results) => {
                 for result in results {
-                    if let Homecoming::Merged(state) | Homecoming::Ended(Some(state)) = result {
+                    if let HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) = result {
                         shorten(state, ms);
                     }
                 }

@@ -12,7 +12,7 @@ use super::body::{
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
-    AppliedIds, Batch, Call, Homecoming, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
+    AppliedIds, Batch, Call, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
 use crate::error::Cause;
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -340,7 +340,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         }
         Response::Done => encode_frame(kind::DONE, id, out, |_| ()),
         Response::Shares(shares) => {
-            encode_frame(kind::SHARES, id, out, |out| put_list(out, shares, put_homecoming));
+            encode_frame(kind::SHARES, id, out, |out| put_list(out, shares, put_handoff_result));
         }
         Response::Fates { fates, left } => encode_frame(kind::FATES, id, out, |out| {
             out.put_u8((*left).into());
@@ -382,7 +382,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
             let mut count = 0;
             Response::Shares(r.list(1, |r| {
                 count += 1;
-                if count > SHARES_MAX { Err(r.invalid("number of shares")) } else { homecoming(r) }
+                if count > SHARES_MAX { Err(r.invalid("number of shares")) } else { handoff_result(r) }
             })?)
         }
         kind::FATES => {
@@ -570,27 +570,27 @@ fn decision(r: &mut Reader) -> Result<Decision, WireError> {
     Ok(Decision { allowed: r.flag()?, remaining: r.u64()?, reset_ms: r.u64()?, retry_ms: r.u64()? })
 }
 
-fn put_homecoming(out: &mut BytesMut, homecoming: &Homecoming) {
-    match homecoming {
-        Homecoming::Merged(state) => {
+fn put_handoff_result(out: &mut BytesMut, handoff_result: &HandoffResult) {
+    match handoff_result {
+        HandoffResult::Merged(state) => {
             out.put_u8(0);
             put_state(out, state);
         }
-        Homecoming::Ended(state) => {
+        HandoffResult::Ended(state) => {
             out.put_u8(1);
             put_option(out, state.as_ref(), put_state);
         }
-        Homecoming::NotOwner => out.put_u8(2),
-        Homecoming::Full => out.put_u8(3),
+        HandoffResult::NotOwner => out.put_u8(2),
+        HandoffResult::Full => out.put_u8(3),
     }
 }
 
-fn homecoming(r: &mut Reader) -> Result<Homecoming, WireError> {
+fn handoff_result(r: &mut Reader) -> Result<HandoffResult, WireError> {
     match r.u8()? {
-        0 => Ok(Homecoming::Merged(r.state()?)),
-        1 => Ok(Homecoming::Ended(r.option(Reader::state)?)),
-        2 => Ok(Homecoming::NotOwner),
-        3 => Ok(Homecoming::Full),
+        0 => Ok(HandoffResult::Merged(r.state()?)),
+        1 => Ok(HandoffResult::Ended(r.option(Reader::state)?)),
+        2 => Ok(HandoffResult::NotOwner),
+        3 => Ok(HandoffResult::Full),
         _ => Err(r.invalid("homecoming")),
     }
 }

@@ -108,7 +108,7 @@ pub struct SlotRange {
 
 /// What became of a share sent home, or of a change to be replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Homecoming {
+pub enum HandoffResult {
     /// In the owner's count (or applied), whose state this is.
     Merged(State),
     /// Its incarnation has ended at the owner (or the key was written meanwhile): dropped. The owner's state, if it has one.
@@ -259,7 +259,7 @@ pub enum Response {
     /// To every request that has no other answer.
     Done,
     /// To Share and Replay, in order.
-    Shares(Vec<Homecoming>),
+    Shares(Vec<HandoffResult>),
     /// To Resolve.
     Fates {
         /// In order.

@@ -14,10 +14,10 @@ impl Host {
     }
 
     /// What the replicator does with a share that goes home.
-    fn go_home(&self, to: &Host, term: u64) {
+    fn hand_off(&self, to: &Host, term: u64) {
         let Some(copy) = self.copy() else { return };
         let sent = self.own_share(&copy.state);
-        match to.store.join_home(&copy, term << 32) {
+        match to.store.merge_handoff(&copy, term << 32) {
             Joined::Merged(state) => match sent {
                 Some(sent) => self.store.acknowledge_share(KEY, &sent, &state),
                 None => self.take(&KeyState { key: copy.key, state }),
@@ -58,7 +58,7 @@ fn shares_become_one_and_late_copies_of_them_count_nothing() {
     assert_eq!((c.value(), c.shares().iter().filter(|share| !share.is_compaction()).count()), (Some(16), 1));
     for copy in &late {
         c.take(copy);
-        c.store.join_home(copy, 3 << 32);
+        c.store.merge_handoff(copy, 3 << 32);
         assert_eq!(c.value(), Some(16));
     }
     let d = Host::new(1_000_000);
@@ -79,7 +79,7 @@ fn one_that_was_taken_for_gone_counts_on() {
     a.store.incr(KEY, 4, None, Standing::Degraded).unwrap();
     assert!(c.compact(3, &[a.origin(), b.origin()]));
     for _ in 0..2 {
-        a.go_home(&c, 3);
+        a.hand_off(&c, 3);
         assert_eq!((a.value(), c.value(), a.store.rescan_dirty()), (Some(20), Some(20), 0));
     }
     // A host that forgot its copies goes on from what was folded.
@@ -89,7 +89,7 @@ fn one_that_was_taken_for_gone_counts_on() {
     }
     b.take(&c.copy().unwrap());
     b.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
-    b.go_home(&c, 3);
+    b.hand_off(&c, 3);
     assert_eq!((b.value(), c.value(), b.store.rescan_dirty()), (Some(22), Some(22), 0));
 }
 
@@ -100,7 +100,7 @@ fn what_two_sides_of_a_split_compaction_counts_once() {
     assert!(c.compact(3, &[a.origin()]) && b.compact(3, &[a.origin()]));
     b.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
     for _ in 0..2 {
-        b.go_home(&c, 3);
+        b.hand_off(&c, 3);
         b.take(&c.copy().unwrap());
         assert_eq!((b.value(), c.value()), (Some(19), Some(19)));
     }
@@ -176,7 +176,7 @@ fn history(seed: u64) -> Result<(), String> {
             if !late.is_empty() {
                 let copy: &KeyState = &late[dice.below(late.len())];
                 match view[i] == i {
-                    true => _ = hosts[i].store.join_home(copy, terms[i] << 32),
+                    true => _ = hosts[i].store.merge_handoff(copy, terms[i] << 32),
                     false => _ = hosts[i].store.apply_copy(copy, dice.chance() < 0.5),
                 }
             }
@@ -192,7 +192,7 @@ fn history(seed: u64) -> Result<(), String> {
             if i != j && side[i] == side[j] {
                 match (view[i] == i, hosts[i].copy()) {
                     (true, Some(copy)) => hosts[j].take(&copy),
-                    _ => hosts[i].go_home(&hosts[j], terms[j].max(terms[i])),
+                    _ => hosts[i].hand_off(&hosts[j], terms[j].max(terms[i])),
                 }
             }
         }
@@ -200,11 +200,11 @@ fn history(seed: u64) -> Result<(), String> {
     term += 1;
     hosts[0].store.settle_own(KEY, term << 32, true);
     for round in 0..3 {
-        hosts[1..].iter().for_each(|host| host.go_home(&hosts[0], term));
+        hosts[1..].iter().for_each(|host| host.hand_off(&hosts[0], term));
         if round == 0 {
             hosts[0].compact(term, &origins);
         }
-        late.iter().for_each(|copy| _ = hosts[0].store.join_home(copy, term << 32));
+        late.iter().for_each(|copy| _ = hosts[0].store.merge_handoff(copy, term << 32));
         if let Some(copy) = hosts[0].copy() {
             hosts[1..].iter().for_each(|host| host.take(&copy));
         }

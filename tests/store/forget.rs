@@ -31,9 +31,9 @@ fn send(from: &Store, to: &Store, name: &[u8]) {
     to.apply_copy(&KeyState { key: KeyBuf::new(key(name)), state }, true);
 }
 
-fn go_home(from: &Store, to: &Store, name: &[u8]) -> Joined {
+fn hand_off(from: &Store, to: &Store, name: &[u8]) -> Joined {
     let state = from.state(key(name)).unwrap();
-    to.join_home(&KeyState { key: KeyBuf::new(key(name)), state }, 2 << 32)
+    to.merge_handoff(&KeyState { key: KeyBuf::new(key(name)), state }, 2 << 32)
 }
 
 fn forget(store: &Store) {
@@ -84,7 +84,7 @@ fn copies_and_tombstones_go_and_unacknowledged_shares_stay() {
     end_unconfirmed(&away);
     assert_eq!((value(&away, b"copy"), value(&away, b"both"), value(&away, b"only")), (Some(10), Some(13), Some(4)));
     for name in [b"both", b"only"] {
-        assert!(matches!(go_home(&away, &owner, name), Joined::Merged(_)));
+        assert!(matches!(hand_off(&away, &owner, name), Joined::Merged(_)));
     }
     assert_eq!((value(&owner, b"both"), value(&owner, b"only")), (Some(13), Some(4)));
     assert_eq!(away.segment().metrics().lost(Lost::WindowEnded), 0);
@@ -161,7 +161,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     hand.fetch_add(500, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     other.incr(key(b"k"), 1, None, Standing::Degraded).unwrap();
-    assert!(matches!(go_home(&other, &owner, b"k"), Joined::Merged(_)));
+    assert!(matches!(hand_off(&other, &owner, b"k"), Joined::Merged(_)));
     send(&owner, &copy, b"k");
     let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     assert!(!copy.contradicts(&now, owner.segment().origin()));
@@ -173,7 +173,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     if let Body::Counter(shares) = &mut older.state.body {
         (shares[0].sequence, shares[0].amount) = (shares[0].sequence - 1, 7);
     }
-    assert!(matches!(owner.join_home(&older, 1 << 32), Joined::Merged(_)));
+    assert!(matches!(owner.merge_handoff(&older, 1 << 32), Joined::Merged(_)));
     let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(8), Some(11)));
     assert!(copy.contradicts(&now, owner.segment().origin()));
@@ -193,7 +193,7 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     let shown = |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
     let more = copy.beyond(&shown(&owner), &origins).expect("one that the owner lacks");
     assert_eq!(copy.beyond(&shown(&owner), &[gone.segment().origin()]), None, "that one tells itself");
-    owner.join_home(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
+    owner.merge_handoff(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
     owner.incr(key(b"k"), 1, None, OWNER).unwrap();
     assert_eq!(value(&owner, b"k"), Some(12));
     assert_eq!(copy.beyond(&shown(&owner), &origins), None);
@@ -227,12 +227,12 @@ fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_an
     let ((owner, hand), (apart, _)) = (host(), host());
     apart.incr(key(b"k"), 5, Some(60_000), Standing::Degraded).unwrap();
     let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };
-    assert!(matches!(go_home(&apart, &owner, b"k"), Joined::Merged(_)));
+    assert!(matches!(hand_off(&apart, &owner, b"k"), Joined::Merged(_)));
     owner.set(key(b"k"), b"1", Some(300), Standing::Owner { term: 2 << 32 }).unwrap();
     hand.fetch_add(300, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     assert_eq!(value(&owner, b"k"), None);
-    assert!(matches!(owner.join_home(&late, 2 << 32), Joined::Ended(_)));
+    assert!(matches!(owner.merge_handoff(&late, 2 << 32), Joined::Ended(_)));
     assert_eq!(value(&owner, b"k"), None);
     // It does not stay for long.
     hand.fetch_add(1_500, Ordering::Relaxed);

@@ -22,9 +22,9 @@ const fn owner(term: u64) -> Standing {
 }
 
 /// Sends the host's share home and hands back the answer, as the replicator does.
-fn go_home(from: &Host, to: &Host, term: u64) -> Joined {
+fn hand_off(from: &Host, to: &Host, term: u64) -> Joined {
     let copy = from.copy().unwrap();
-    let joined = to.store.join_home(&copy, term << 32);
+    let joined = to.store.merge_handoff(&copy, term << 32);
     match &joined {
         Joined::Merged(state) => from.store.acknowledge_share(KEY, &from.own(&copy.state), state),
         Joined::Ended(Some(state)) => {
@@ -49,15 +49,15 @@ fn degraded_increments_start_from_the_copy_and_come_home_once() {
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     assert_eq!(b.store.rescan_dirty(), 1);
     for _ in 0..3 {
-        assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
+        assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     }
     assert_eq!((a.value(), b.value()), (Some(16), Some(16)));
     assert_eq!(b.store.rescan_dirty(), 0);
     assert_eq!(b.store.incr(KEY, 1, None, Standing::Degraded).unwrap().value, 17);
     let late = b.copy().unwrap();
     b.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
-    go_home(&b, &a, 1);
-    a.store.join_home(&late, 1 << 32);
+    hand_off(&b, &a, 1);
+    a.store.merge_handoff(&late, 1 << 32);
     assert_eq!((a.value(), b.value()), (Some(18), Some(18)));
     a.store.verify().unwrap();
     b.store.verify().unwrap();
@@ -68,11 +68,11 @@ fn counting_on_keeps_the_share_pending() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
     let copy = b.copy().unwrap();
-    let Joined::Merged(state) = a.store.join_home(&copy, 1 << 32) else { panic!() };
+    let Joined::Merged(state) = a.store.merge_handoff(&copy, 1 << 32) else { panic!() };
     b.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
     b.store.acknowledge_share(KEY, &b.own(&copy.state), &state);
     assert_eq!(b.store.rescan_dirty(), 1);
-    go_home(&b, &a, 1);
+    hand_off(&b, &a, 1);
     assert_eq!((b.store.rescan_dirty(), a.value(), b.value()), (0, Some(6), Some(6)));
 }
 
@@ -84,7 +84,7 @@ fn incarnations_created_apart_are_summed_under_the_owners() {
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), Some(15), "counted apart, and not yet home");
     assert_eq!(b.store.rescan_dirty(), 1);
-    assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
+    assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     replicate(&a, &c);
     for host in [&a, &b, &c] {
         assert_eq!(host.value(), Some(15));
@@ -105,14 +105,14 @@ fn a_share_of_an_incarnation_that_ended_is_dropped_and_counted() {
     replicate(&a, &b);
     b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
     a.store.del(KEY, owner(1)).unwrap();
-    assert!(matches!(go_home(&b, &a, 1), Joined::Ended(Some(_))));
+    assert!(matches!(hand_off(&b, &a, 1), Joined::Ended(Some(_))));
     assert_eq!((a.value(), b.value(), b.lost()), (None, None, 5));
     // The same, but the owner has begun anew.
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     replicate(&a, &b);
     b.store.incr(KEY, 7, None, Standing::Degraded).unwrap();
     a.store.set(KEY, b"100", None, owner(1)).unwrap();
-    assert!(matches!(go_home(&b, &a, 1), Joined::Ended(Some(_))));
+    assert!(matches!(hand_off(&b, &a, 1), Joined::Ended(Some(_))));
     assert_eq!((a.value(), b.value(), b.lost()), (Some(100), Some(100), 12));
     // Late copies change nothing.
     assert_eq!(b.store.rescan_dirty(), 0);
@@ -133,9 +133,9 @@ fn what_a_new_owner_ended_stays_ended_although_it_began_elsewhere() {
     replicate(&c, &b);
     assert_eq!((b.value(), c.value()), (Some(1), Some(1)));
     assert_eq!(b.lost(), 5);
-    assert!(matches!(c.store.join_home(&old, 2 << 32), Joined::Ended(Some(_))));
+    assert!(matches!(c.store.merge_handoff(&old, 2 << 32), Joined::Ended(Some(_))));
     // A, the former owner, comes back with its old copy.
-    assert!(matches!(c.store.join_home(&a.copy().unwrap(), 2 << 32), Joined::Ended(Some(_))));
+    assert!(matches!(c.store.merge_handoff(&a.copy().unwrap(), 2 << 32), Joined::Ended(Some(_))));
     assert_eq!(c.store.apply_copy(&a.copy().unwrap(), false), Applied::Stale);
     replicate(&c, &a);
     for host in [&a, &b, &c] {
@@ -154,7 +154,7 @@ fn what_was_counted_apart_does_not_bring_back_an_incarnation_that_its_own_beginn
     owns.hand.fetch_add(100, Ordering::Relaxed);
     while !owns.store.sweep(1_000).round_ended {}
     apart.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
-    assert!(matches!(go_home(&apart, &owns, 1), Joined::Ended(Some(_))));
+    assert!(matches!(hand_off(&apart, &owns, 1), Joined::Ended(Some(_))));
     assert_eq!((owns.value(), apart.value()), (None, None));
 }
 
@@ -178,7 +178,7 @@ fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
             owns.store.expire(KEY, Some(100), Standing::Degraded).unwrap();
             owns.hand.fetch_add(100, Ordering::Relaxed);
         }
-        assert!(matches!(go_home(&apart, &owns, 2), Joined::Ended(Some(_))));
+        assert!(matches!(hand_off(&apart, &owns, 2), Joined::Ended(Some(_))));
         assert_eq!(apart.value(), None);
         owns.hand.fetch_add(1, Ordering::Relaxed);
         while !owns.store.sweep(1_000).round_ended {}
@@ -201,12 +201,12 @@ fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ende
     // The owner has never heard of the share when it ends its own incarnation.
     owns.store.del(KEY, owner(1)).unwrap();
     replicate(&owns, &apart);
-    assert!(matches!(owns.store.join_home(&early, 1 << 32), Joined::Merged(_)));
+    assert!(matches!(owns.store.merge_handoff(&early, 1 << 32), Joined::Merged(_)));
     replicate(&owns, &apart);
     assert_eq!((owns.value(), apart.value()), (Some(2), Some(3)));
-    owns.store.join_home(&late, 1 << 32);
+    owns.store.merge_handoff(&late, 1 << 32);
     apart.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
-    go_home(&apart, &owns, 1);
+    hand_off(&apart, &owns, 1);
     assert_eq!((owns.value(), apart.value()), (Some(4), Some(4)));
 }
 
@@ -235,14 +235,14 @@ fn a_tombstone_travels_and_an_older_copy_does_not_bring_the_key_back() {
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), None);
     assert_eq!(b.store.apply_copy(&old, true), Applied::Stale);
-    assert!(matches!(b.store.join_home(&old, 1 << 32), Joined::Ended(_)));
+    assert!(matches!(b.store.merge_handoff(&old, 1 << 32), Joined::Ended(_)));
     assert_eq!(b.value(), None);
     // A share counted apart survives the tombstone of an incarnation it had nothing to do with.
     let c = Host::new(5_000);
     c.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
     replicate(&a, &c);
     assert_eq!(c.value(), Some(3));
-    assert!(matches!(go_home(&c, &a, 1), Joined::Merged(_)));
+    assert!(matches!(hand_off(&c, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), c.value(), c.lost()), (Some(3), Some(3), 0));
 }
 
@@ -259,7 +259,7 @@ fn remaining_time_travels_and_clocks_may_differ() {
     // Degraded after the expiry: a new incarnation, whose share the owner takes in when its own has expired, too.
     b.store.incr(KEY, 2, Some(1_000), Standing::Degraded).unwrap();
     a.hand.fetch_add(300, Ordering::Relaxed);
-    assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
+    assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), b.value()), (Some(2), Some(2)));
     // Expired here but not at the owner, whose clock rules: counted under the owner's incarnation.
     b.hand.fetch_add(1_000, Ordering::Relaxed);
@@ -267,7 +267,7 @@ fn remaining_time_travels_and_clocks_may_differ() {
     assert_eq!(b.value(), Some(4));
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), Some(6));
-    assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
+    assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), b.value(), b.lost()), (Some(6), Some(6), 0));
 }
 
@@ -286,7 +286,7 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     a.store.expire(KEY, Some(60_000), owner(1)).unwrap();
     replicate(&a, &b);
     assert_eq!(b.value(), Some(12));
-    go_home(&b, &a, 1);
+    hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.value()), (Some(12), Some(12)));
     b.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
     b.store.del(KEY, Standing::Degraded).unwrap();
@@ -294,7 +294,7 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     a.store.expire(KEY, None, owner(1)).unwrap();
     assert!(matches!(replay(&b, &a, 1), Replayed::Yielded(Some(_))));
     assert_eq!(b.value(), Some(14));
-    go_home(&b, &a, 1);
+    hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.value(), b.lost()), (Some(14), Some(14), 0));
     // A set that yields to a delete takes what it set with it, and not what was counted on it.
     b.store.set(KEY, b"100", None, Standing::Degraded).unwrap();
@@ -302,7 +302,7 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     a.store.del(KEY, owner(1)).unwrap();
     replicate(&a, &b);
     assert_eq!(b.value(), Some(3));
-    go_home(&b, &a, 1);
+    hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.value(), b.lost()), (Some(3), Some(3), 0));
     // Bytes: the same rules.
     a.store.set(KEY, b"text", None, owner(1)).unwrap();
@@ -356,7 +356,7 @@ fn degraded_changes_are_replayed_where_nothing_was_written() {
     agree(&all, Some("105"));
     // Once more changes nothing: its base is no longer there.
     b.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
-    go_home(&b, &a, 2);
+    hand_off(&b, &a, 2);
     share();
     agree(&all, Some("106"));
     // A new expiry, with increments.
@@ -454,7 +454,7 @@ fn what_was_counted_on_a_change_does_not_begin_its_incarnation_before_the_change
     minority.store.incr(KEY, 7, None, Standing::Degraded).unwrap();
     for expired in [false, true] {
         // It still believes to be the owner, and replicates.
-        majority.store.join_home(&minority.copy().unwrap(), 2 << 32);
+        majority.store.merge_handoff(&minority.copy().unwrap(), 2 << 32);
         if !expired {
             majority.hand.fetch_add(100, Ordering::Relaxed);
         }
@@ -528,7 +528,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
         Some(copy) if copy.state.diverged.is_some() => drop(replay(from, to, term)),
         Some(copy) => {
             let sent = from.own_share(&copy.state);
-            match to.store.join_home(&copy, term << 32) {
+            match to.store.merge_handoff(&copy, term << 32) {
                 Joined::Merged(state) => {
                     if let Some(sent) = sent {
                         from.store.acknowledge_share(KEY, &sent, &state);
@@ -694,7 +694,7 @@ fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
     let before = now(&b);
     b.store.incr_late(KEY, 1, None, before).unwrap();
     assert_eq!(b.value(), Some(11));
-    go_home(&b, &a, 1);
+    hand_off(&b, &a, 1);
     a.store.del(KEY, owner(1)).unwrap();
     replicate(&a, &b);
     b.store.incr_late(KEY, 3, None, before).unwrap();
@@ -716,11 +716,11 @@ fn a_share_that_was_on_its_way_when_the_key_was_deleted_begins_nothing_anew() {
     a.hand.fetch_add(500, Ordering::Relaxed);
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     assert!(a.store.del(KEY, owner(1)).unwrap());
-    assert_eq!(a.store.join_home(&early, 1 << 32), Joined::Early);
+    assert_eq!(a.store.merge_handoff(&early, 1 << 32), Joined::Early);
     assert_eq!(a.value(), None);
     // Its host has it still, and says so once it has heard of the delete.
     replicate(&a, &b);
     assert_eq!(b.value(), Some(7));
-    assert!(matches!(go_home(&b, &a, 1), Joined::Merged(_)));
+    assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), b.value()), (Some(7), Some(7)));
 }

@@ -321,7 +321,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
             act: |world| {
-                let _ = world.store.join_home(&foreign(world, 4), 1 << 32);
+                let _ = world.store.merge_handoff(&foreign(world, 4), 1 << 32);
             },
             happened: |world| either(world, Some(b"5"), Some(b"9")),
         },

@@ -110,8 +110,8 @@ pub fn agreement(run: &Run) -> Result<(), String> {
         if let Some(cell) = others.into_iter().find(|cell| !cell.takes_calls()) {
             return Err(format!("n{} does not call {} (yet)", host.place, cell.node_id.get()));
         }
-        if !process.node.homeward.all_home() {
-            let parked = process.node.homeward.any_parked();
+        if !process.node.handoff.all_delivered() {
+            let parked = process.node.handoff.any_parked();
             let text = parked.map(|key| String::from_utf8_lossy(key.as_key().name).into_owned());
             return Err(format!("n{} has shares that are not home, such as of {text:?}", host.place));
         }

@@ -255,7 +255,7 @@ impl Host {
         let leaving = process.leaving.take()?;
         let kept_nothing = process.runtime.block_on(leaving).unwrap_or(false);
         // A thread that was stopped in the middle may have counted while the node said goodbye.
-        Some(kept_nothing && process.node.homeward.all_home())
+        Some(kept_nothing && process.node.handoff.all_delivered())
     }
 }
 
@@ -294,7 +294,7 @@ impl Process {
             let begun = Instant::now();
             find_owners(&node, begun + timeout).await;
             leave(&node, voice.as_ref(), begun + timeout).await;
-            !node.ownership.holds_any() && node.homeward.all_home()
+            !node.ownership.holds_any() && node.handoff.all_delivered()
         }));
     }
 

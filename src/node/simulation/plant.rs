@@ -13,7 +13,7 @@ use crate::node::serve::PeerHandler;
 use crate::placement;
 use crate::record::{Body, KeyBuf, KeyState};
 use crate::store::{Op, Outcome, Standing};
-use crate::wire::message::{Batch, Homecoming, Reply, Request, Response};
+use crate::wire::message::{Batch, HandoffResult, Reply, Request, Response};
 
 /// A fault planted on purpose, for the checker to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Planted {
         match (self.plant, request) {
             (Plant::DropShare, Request::Share(copies)) => {
                 self.played();
-                let merged = copies.into_iter().map(|copy| Homecoming::Merged(copy.state)).collect();
+                let merged = copies.into_iter().map(|copy| HandoffResult::Merged(copy.state)).collect();
                 Err(Box::new(Response::Shares(merged)))
             }
             (Plant::RepeatShare, Request::Share(copies)) => {

@@ -140,11 +140,11 @@ fn arb_response() -> impl Strategy<Value = Response> {
         vec(arb_decision(), 0..4).prop_map(Outcome::DecidedAll),
         arb_refusal().prop_map(Outcome::Refused),
     ];
-    let homecoming = prop_oneof![
-        arb_state().prop_map(Homecoming::Merged),
-        option::of(arb_state()).prop_map(Homecoming::Ended),
-        Just(Homecoming::NotOwner),
-        Just(Homecoming::Full),
+    let handoff_result = prop_oneof![
+        arb_state().prop_map(HandoffResult::Merged),
+        option::of(arb_state()).prop_map(HandoffResult::Ended),
+        Just(HandoffResult::NotOwner),
+        Just(HandoffResult::Full),
     ];
     let fate = prop_oneof![Just(Ok(())), Just(Err(NotApplied(Cause::Rejected))), Just(Err(Unknown(Cause::Forgotten)))];
     prop_oneof![
@@ -166,7 +166,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         }),
         Just(Response::Done),
         arb_slots().prop_map(|contested| Response::Announced { contested }),
-        vec(homecoming, 0..4).prop_map(Response::Shares),
+        vec(handoff_result, 0..4).prop_map(Response::Shares),
         (vec(fate, 0..6), any::<bool>()).prop_map(|(fates, left)| Response::Fates { fates, left }),
         any::<bool>().prop_map(|together| Response::Standing { together }),
         ".{0,40}".prop_map(Response::Error),
@@ -383,7 +383,7 @@ fn byte_counts_are_pinned() {
     assert_eq!(request_len(Request::Replicate(batch)), 8 + 8 + 4 + COPY_LEN_MIN + 4 + 12 + 16);
     assert_eq!(response_len(Response::Acked { position: 1, full: vec![3], vouches: true }), 8 + 4 + 4 + 1);
     assert_eq!(response_len(Response::Fates { fates: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
-    assert_eq!(response_len(Response::Shares(vec![Homecoming::Full])), 4 + 1);
+    assert_eq!(response_len(Response::Shares(vec![HandoffResult::Full])), 4 + 1);
 }
 
 #[test]
