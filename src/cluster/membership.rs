@@ -92,7 +92,7 @@ impl View {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum Liveness {
     /// Gossip says that it lives.
     Live,
     /// Gossip says that it is dead, no ping has failed since.
@@ -104,7 +104,7 @@ enum Standing {
 #[derive(Debug)]
 struct Known {
     sighting: Sighting,
-    standing: Standing,
+    liveness: Liveness,
     last_heard_ms: u64,
     /// Seen ready, or when this node and it were founding the cluster, and not a client, and not
     /// known to have left in order since.
@@ -115,7 +115,7 @@ struct Known {
 
 impl Known {
     fn in_view(&self) -> bool {
-        self.standing != Standing::Dead
+        self.liveness != Liveness::Dead
     }
 
     /// Takes over what the node says of itself. `founding`: see [`Membership::is_founding`].
@@ -200,7 +200,7 @@ impl Membership {
             self.joined |= chosen.live && knows_more;
             let known = self.known.entry(node_id.to_owned()).or_insert_with(|| Known {
                 sighting: chosen.clone(),
-                standing: Standing::Live,
+                liveness: Liveness::Live,
                 last_heard_ms: now_ms,
                 settled: false,
                 left_ms: None,
@@ -215,10 +215,10 @@ impl Membership {
             let leaves = known.sighting.phase.leaves();
             known.left_ms = known.left_ms.filter(|_| leaves).or(leaves.then_some(now_ms));
             if known.sighting.live {
-                known.standing = Standing::Live;
+                known.liveness = Liveness::Live;
                 known.last_heard_ms = now_ms;
-            } else if known.standing == Standing::Live {
-                known.standing = Standing::Suspect;
+            } else if known.liveness == Liveness::Live {
+                known.liveness = Liveness::Suspect;
             }
         }
         self.release_those_who_left();
@@ -283,11 +283,11 @@ impl Membership {
         } else if let Some(known) = self.known.get_mut(node_id) {
             if ok {
                 known.last_heard_ms = now_ms;
-                if known.standing == Standing::Dead {
-                    known.standing = Standing::Suspect;
+                if known.liveness == Liveness::Dead {
+                    known.liveness = Liveness::Suspect;
                 }
-            } else if known.standing == Standing::Suspect {
-                known.standing = Standing::Dead;
+            } else if known.liveness == Liveness::Suspect {
+                known.liveness = Liveness::Dead;
             }
         }
     }
@@ -295,7 +295,7 @@ impl Membership {
     /// Nodes to be pinged now: members that gossip calls dead while no ping has failed since (they stay members until
     /// one does), and nodes that have our id and were there before us.
     pub fn suspects(&self) -> Vec<NodeInfo> {
-        let silent = self.known.values().filter(|known| known.standing == Standing::Suspect);
+        let silent = self.known.values().filter(|known| known.liveness == Liveness::Suspect);
         let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
         silent
             .map(|known| &known.sighting)
@@ -306,7 +306,7 @@ impl Membership {
 
     /// Members that are gone and remembered. A ping now and then brings one back that TCP reaches and gossip does not.
     pub fn lost(&self) -> Vec<NodeInfo> {
-        let dead = self.known.values().filter(|known| known.standing == Standing::Dead && known.settled);
+        let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.settled);
         dead.map(|known| known.sighting.info.clone()).collect()
     }
 
