@@ -141,7 +141,7 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     if state != NodeState::Joining {
         node.segment.annex().end_join_wait();
     }
-    table.set_heard(lease != 0);
+    table.set_lease_status_held(lease != 0);
     if lease != 0 && !held {
         // What was changed without an owner is settled, or replayed, now.
         node.store.rescan_dirty();

@@ -142,7 +142,7 @@ impl Replicator {
     async fn compact(&self, digests: &Digests) {
         let table = self.peers.table();
         let gone = self.gone(digests);
-        if !table.lease_holds(self.store.clock().now_ms()) || !table.is_heard() {
+        if !table.lease_holds(self.store.clock().now_ms()) || !table.is_lease_status_held() {
             return;
         }
         let mut compacted = 0;

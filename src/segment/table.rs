@@ -24,10 +24,10 @@ const USERS_MAX: usize = 64;
 const RETIRED: u64 = u64::MAX;
 
 /// This host speaks for its cluster.
-const HEARD: u32 = 0;
+const LEASE_HELD: u32 = 0;
 
 /// It does not at the moment: what it counts as an owner is not home before it has met the others.
-const UNHEARD: u32 = 1;
+const LEASE_LOST: u32 = 1;
 
 /// It has not for so long that members may have forgotten it and what was deleted since.
 const APART: u32 = 2;
@@ -118,8 +118,8 @@ pub struct MemberCell {
 pub struct Table {
     /// Coarse monotonic milliseconds until which inline operations are the cluster's; renewed by the node.
     pub lease_until_ms: AtomicU64,
-    /// [`HEARD`], [`UNHEARD`] or [`APART`].
-    standing: AtomicU32,
+    /// [`LEASE_HELD`], [`LEASE_LOST`] or [`APART`].
+    lease_status: AtomicU32,
     /// Number of the view that the slots were computed from.
     pub epoch: AtomicU64,
     /// This node's generation (boot time in nanoseconds); 0 before the first start.
@@ -340,25 +340,25 @@ impl Table {
     /// Whether this host has been away from the side that speaks for its cluster for so long that members may have
     /// forgotten it and what was deleted since.
     pub fn is_apart(&self) -> bool {
-        self.standing.load(Ordering::Acquire) == APART
+        self.lease_status.load(Ordering::Acquire) == APART
     }
 
     /// Publishes that; whether it is news.
     pub fn set_apart(&self, apart: bool) -> bool {
-        let standing = if apart { APART } else { UNHEARD };
-        self.standing.swap(standing, Ordering::AcqRel) != standing
+        let lease_status = if apart { APART } else { LEASE_LOST };
+        self.lease_status.swap(lease_status, Ordering::AcqRel) != lease_status
     }
 
     /// Whether what this host counts as an owner is the cluster's count: it speaks for it.
     #[inline]
-    pub fn is_heard(&self) -> bool {
-        self.standing.load(Ordering::Relaxed) == HEARD
+    pub fn is_lease_status_held(&self) -> bool {
+        self.lease_status.load(Ordering::Relaxed) == LEASE_HELD
     }
 
     /// Publishes that, unless the host is apart.
-    pub fn set_heard(&self, heard: bool) {
-        let (from, to) = if heard { (UNHEARD, HEARD) } else { (HEARD, UNHEARD) };
-        let _ = self.standing.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
+    pub fn set_lease_status_held(&self, held: bool) {
+        let (from, to) = if held { (LEASE_LOST, LEASE_HELD) } else { (LEASE_HELD, LEASE_LOST) };
+        let _ = self.lease_status.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
     }
 
     /// The member at `index`.

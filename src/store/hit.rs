@@ -85,7 +85,7 @@ impl Inner {
         let Seen::Entry(reference, first) = self.look(key, hash) else { return None };
         let cell = self.area.pair(reference);
         let incarnation = self.area.incarnation(reference);
-        let degraded = standing == Standing::Degraded || self.options.clustered && self.is_unheard();
+        let degraded = standing == Standing::Degraded || self.options.clustered && self.is_lease_status_lost();
         let set = self.flags(Meta::OWN | Meta::DIRTY | if degraded { Meta::PENDING } else { 0 });
         let (mut value, mut meta) = self.area.halves(reference);
         loop {

@@ -216,10 +216,10 @@ impl Inner {
         ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Meta::EXPIRES_AT_MAX))
     }
 
-    /// Whether counts as an owner are not home either, see [`crate::segment::table::Table::is_heard`].
+    /// Whether counts as an owner are not home either, see [`crate::segment::table::Table::is_lease_status_held`].
     #[inline]
-    pub(super) fn is_unheard(&self) -> bool {
-        !self.area.segment().table().is_heard()
+    pub(super) fn is_lease_status_lost(&self) -> bool {
+        !self.area.segment().table().is_lease_status_held()
     }
 
     pub(super) fn lose(&self, amount: u64) {

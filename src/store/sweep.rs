@@ -216,7 +216,11 @@ impl Locked<'_> {
     /// What is lost with an entry that is `pending`. On a host that does not speak for its cluster nothing: nobody else would
     /// have counted on what that counts as an owner.
     fn undelivered(&self, reference: u32, pending: bool) -> u64 {
-        if pending && !self.inner.is_unheard() { self.load(reference).own_amount(self.inner.origin()) } else { 0 }
+        if pending && !self.inner.is_lease_status_lost() {
+            self.load(reference).own_amount(self.inner.origin())
+        } else {
+            0
+        }
     }
 
     /// Whether older copies of what expires here may live on elsewhere. A change made apart ends with what it was made over.

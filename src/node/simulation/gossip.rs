@@ -267,10 +267,10 @@ impl Gossips {
         let mut sightings: Vec<Sighting> = best.into_values().collect();
         sightings.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let heard_anyone = sightings.iter().any(|sighting| sighting.live);
-        let is_heard = |seed: Place| {
+        let is_lease_status_held = |seed: Place| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
-        let seeds_silent = !(0..self.seeds).all(is_heard);
+        let seeds_silent = !(0..self.seeds).all(is_lease_status_held);
         let snapshot = Snapshot { sightings, heard_anyone, namesakes: Vec::new(), seeds_are_me, seeds_silent };
         if snapshot == *talker.shown {
             return false;
