@@ -98,7 +98,7 @@ impl Absence {
     fn go_on(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         let here = self.settled.iter().filter(|node_id| view.member(node_id).is_some()).count();
         if here * 2 > self.settled.len() {
-            table.together_ms.store(since_boot_ms, Ordering::Release);
+            table.connected_ms.store(since_boot_ms, Ordering::Release);
             table.set_apart(false);
         }
         self.still = false;
@@ -114,9 +114,9 @@ impl Absence {
     }
 
     /// This host speaks for its cluster.
-    pub(super) fn together(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
+    pub(super) fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         if !table.is_apart() {
-            table.together_ms.store(since_boot_ms, Ordering::Release);
+            table.connected_ms.store(since_boot_ms, Ordering::Release);
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
                 self.settled = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
@@ -127,7 +127,7 @@ impl Absence {
     /// A new host becomes a member: of a side that is apart, if all that it joins are.
     pub(super) fn joined(&mut self, table: &Table, view: &View, is_apart: impl Fn(&str) -> bool) {
         let ready = || view.members.iter().filter(|m| !m.is_me && !m.info.client && m.phase == Phase::Ready);
-        let fresh = table.together_ms.load(Ordering::Acquire) == 0;
+        let fresh = table.connected_ms.load(Ordering::Acquire) == 0;
         if fresh && ready().next().is_some() && ready().all(|member| is_apart(&member.info.node_id)) {
             table.set_apart(true);
             self.companions = ready().map(|member| member.info.node_id.clone()).collect();
@@ -136,8 +136,8 @@ impl Absence {
 }
 
 fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
-    let together_ms = table.together_ms.load(Ordering::Acquire);
-    together_ms != 0 && since_boot_ms.saturating_sub(together_ms) >= away_max_ms
+    let connected_ms = table.connected_ms.load(Ordering::Acquire);
+    connected_ms != 0 && since_boot_ms.saturating_sub(connected_ms) >= away_max_ms
 }
 
 /// Away for this long: apart. Nobody keeps tombstones for clients. With some time to spare, since others' clocks and
@@ -149,11 +149,11 @@ fn away_max_ms(client: bool) -> u64 {
 }
 
 /// The answer to one who asks: whether this host has been with its cluster all along.
-pub(super) fn was_together(node: &Node) -> bool {
+pub(super) fn was_connected(node: &Node) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
     let client = node.peers.view().me().info.client;
     !table.is_apart()
-        && table.together_ms.load(Ordering::Acquire) != 0
+        && table.connected_ms.load(Ordering::Acquire) != 0
         && !is_away(table, away_max_ms(client), since_boot_ms)
 }
 
@@ -166,15 +166,15 @@ pub(super) async fn meet(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Abs
     for node_id in strangers {
         let node = node.clone();
         asked.spawn(async move {
-            let answer = node.peers.ask(&node_id, Request::Standing, ASK_TIMEOUT).await;
+            let answer = node.peers.ask(&node_id, Request::WasConnected, ASK_TIMEOUT).await;
             (node_id, answer)
         });
     }
     let mut all_apart = true;
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok((_, Ok(Response::Standing { together: true }))) => return start_clean(node, gossip, absence).await,
-            Ok((node_id, Ok(Response::Standing { together: false }))) => {
+            Ok((_, Ok(Response::WasConnected { connected: true }))) => return start_clean(node, gossip, absence).await,
+            Ok((node_id, Ok(Response::WasConnected { connected: false }))) => {
                 absence.companions.insert(node_id);
             }
             _ => all_apart = false,
@@ -223,7 +223,7 @@ async fn start_clean(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Absence
     node.replicator.open();
     absence.companions.clear();
     (absence.still, absence.confirming) = (false, true);
-    table.together_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
+    table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
     table.set_apart(false);
     gossip.set_number(APART, 0).await;
 }
@@ -288,9 +288,9 @@ mod tests {
             self.absence.look(self.segment.table(), &view, now)
         }
 
-        fn together(&mut self, others: &[(&str, Phase)], now: u64) {
+        fn note_connected(&mut self, others: &[(&str, Phase)], now: u64) {
             let view = self.view(others, now);
-            self.absence.together(self.segment.table(), &view, now);
+            self.absence.note_connected(self.segment.table(), &view, now);
         }
 
         fn is_apart(&self) -> bool {
@@ -315,7 +315,7 @@ mod tests {
     fn a_short_absence_and_one_that_never_was_together_ask_nobody() {
         let mut host = Host::new();
         assert!(host.look(&[A, C], AWAY).is_empty(), "it has just started");
-        host.together(&[A, C], AWAY);
+        host.note_connected(&[A, C], AWAY);
         assert!(host.look(&[A, C], 2 * AWAY - 1).is_empty());
         assert!(!host.is_apart());
     }
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn one_that_stood_still_asks_all_that_it_sees() {
         let mut host = Host::new();
-        host.together(&[A, C], 1);
+        host.note_connected(&[A, C], 1);
         assert_eq!(host.look(&[A, C], 1 + AWAY), ["a", "c"]);
         assert!(host.is_apart());
     }
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn one_on_a_smaller_side_asks_those_that_it_has_not_seen_all_along() {
         let mut host = Host::new();
-        host.together(&[A, C], 1);
+        host.note_connected(&[A, C], 1);
         for second in 0..AWAY / 1_000 + 2 {
             assert!(host.look(&[C], second * 1_000).is_empty());
         }
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn a_cluster_that_slept_goes_on_once_most_of_it_is_there() {
         let mut host = Host::new();
-        host.together(&[A, C], 1);
+        host.note_connected(&[A, C], 1);
         assert_eq!(host.look(&[A], 1 + AWAY), ["a"]);
         host.absence.still = true;
         // Those that keep still, too, have become joining ones.

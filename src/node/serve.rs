@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::absence::was_together;
+use super::absence::was_connected;
 use super::parts::Node;
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;
@@ -84,7 +84,7 @@ impl PeerHandler {
             Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
                 Answer::Now(Response::Error("not a request of a peer".to_string()))
             }
-            Request::Standing => Answer::Now(Response::Standing { together: was_together(node) }),
+            Request::WasConnected => Answer::Now(Response::WasConnected { connected: was_connected(node) }),
             Request::Flush { namespace } => {
                 let (node, caller) = (node.clone(), peer.node_id.clone());
                 Answer::Later(Box::pin(async move {

@@ -332,7 +332,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
         }
         warned &= !view.joined;
         if publish(&node, &view, let_in, now, now - member_since) {
-            absence.together(table, &view, since_boot_ms);
+            absence.note_connected(table, &view, since_boot_ms);
         }
     }
 }

@@ -154,7 +154,7 @@ pub struct Table {
     /// How long tombstones are kept, in milliseconds; 0: as long as they may be. See `store::TOMBSTONE_GRACE_MS`.
     pub tombstone_grace_ms: AtomicU64,
     /// Milliseconds since boot when this host was last seen to be on the side that speaks for its cluster; 0: never.
-    pub together_ms: AtomicU64,
+    pub connected_ms: AtomicU64,
     /// Why the node is in its state; empty when there is nothing to say.
     pub reason: Text<240>,
     /// See [`Table::keyring`].

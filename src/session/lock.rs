@@ -192,7 +192,7 @@ pub(super) async fn wait_for_owner(host: &impl Calls) -> bool {
     }
     annex.lockless_at_ms.store(now_ms, Ordering::Release);
     // A host that has never been with its cluster has had its wait, `ephpm_kv.join_wait_ms`.
-    let has_joined = segment.table().together_ms.load(Ordering::Relaxed) != 0;
+    let has_joined = segment.table().connected_ms.load(Ordering::Relaxed) != 0;
     let waits = has_joined && now_ms.saturating_sub(annex.lockless_since_ms.load(Ordering::Acquire)) < OWNER_WAIT_MS;
     if waits {
         host.sleep(PAUSE_MS.1).await;

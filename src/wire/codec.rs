@@ -49,7 +49,7 @@ mod kind {
     /// Stays on the host.
     pub const UNANSWERED: u8 = 0x70;
 
-    pub const STANDING: u8 = 0x20;
+    pub const WAS_CONNECTED: u8 = 0x20;
     pub const DIGEST: u8 = 0x21;
     pub const OFFER: u8 = 0x22;
     pub const RECEIPT: u8 = 0x23;
@@ -71,7 +71,7 @@ mod kind {
     pub const FATES: u8 = 0x8a;
     pub const ANNOUNCED: u8 = 0x8b;
     pub const ERROR: u8 = 0x8f;
-    pub const STANDING_IS: u8 = 0xa0;
+    pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
 }
 
 /// Appends `request` as a frame.
@@ -114,7 +114,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             put_text(out, node_id);
             out.put_u64_le(*origin);
         }),
-        Request::Standing => encode_frame(kind::STANDING, id, out, |_| ()),
+        Request::WasConnected => encode_frame(kind::WAS_CONNECTED, id, out, |_| ()),
         Request::Digest { small_max, slots } => encode_frame(kind::DIGEST, id, out, |out| {
             out.put_u32_le(*small_max);
             put_list(out, slots, |out, (slot, digest)| {
@@ -286,7 +286,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::SHARE => Request::Share(shares(r)?),
         kind::REPLAY => Request::Replay(shares(r)?),
         kind::RESOLVE => Request::Resolve { stream: r.u64()?, ids: ids(r)?, of: (r.text()?, r.u64()?) },
-        kind::STANDING => Request::Standing,
+        kind::WAS_CONNECTED => Request::WasConnected,
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list(10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
@@ -352,8 +352,8 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
                 });
             });
         }),
-        Response::Standing { together } => {
-            encode_frame(kind::STANDING_IS, id, out, |out| out.put_u8((*together).into()))
+        Response::WasConnected { connected } => {
+            encode_frame(kind::WAS_CONNECTED_REPLY, id, out, |out| out.put_u8((*connected).into()))
         }
         Response::Error(text) => encode_frame(kind::ERROR, id, out, |out| put_text(out, text)),
     }
@@ -395,7 +395,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
             })?;
             Response::Fates { fates, left }
         }
-        kind::STANDING_IS => Response::Standing { together: r.flag()? },
+        kind::WAS_CONNECTED_REPLY => Response::WasConnected { connected: r.flag()? },
         kind::ERROR => Response::Error(r.text()?),
         kind => return Err(WireError::UnknownType(kind)),
     };

@@ -181,7 +181,7 @@ pub enum Request {
         namespace: Bytes,
     },
     /// Has the receiver been with its cluster all along, as far as members remember?
-    Standing,
+    WasConnected,
     /// What the sender owns, in short: the receiver compares.
     Digest {
         /// Bytes up to this length are in the digests.
@@ -268,9 +268,9 @@ pub enum Response {
         left: bool,
     },
     /// To Standing.
-    Standing {
+    WasConnected {
         /// It has.
-        together: bool,
+        connected: bool,
     },
     /// The request could not be understood or served; nothing was applied.
     Error(String),

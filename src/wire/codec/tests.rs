@@ -11,7 +11,7 @@ use crate::record::{Body, Diverged, Incarnation, KeyState, Share, State};
 
 const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
 /// Besides these.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::STANDING..=kind::FORGET;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::FORGET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -111,7 +111,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u64>(), vec(any::<u64>(), 0..5), (".{0,20}", any::<u64>()))
             .prop_map(|(stream, ids, of)| Request::Resolve { stream, ids, of }),
         arb_bytes(64).prop_map(|namespace| Request::Flush { namespace }),
-        Just(Request::Standing),
+        Just(Request::WasConnected),
         (any::<u32>(), vec(any::<(u16, u64)>(), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
@@ -168,7 +168,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),
         (vec(fate, 0..6), any::<bool>()).prop_map(|(fates, left)| Response::Fates { fates, left }),
-        any::<bool>().prop_map(|together| Response::Standing { together }),
+        any::<bool>().prop_map(|connected| Response::WasConnected { connected }),
         ".{0,40}".prop_map(Response::Error),
     ]
 }
@@ -272,7 +272,7 @@ fn all_256_types_are_known_or_refused() {
             decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
             !REQUESTS.contains(&kind) && !FURTHER.contains(&kind)
         );
-        let known = RESPONSES.contains(&kind) || kind == kind::ERROR || kind == kind::STANDING_IS;
+        let known = RESPONSES.contains(&kind) || kind == kind::ERROR || kind == kind::WAS_CONNECTED_REPLY;
         assert_eq!(
             decode_response(frame) == unknown.map(|()| (0, Response::Pong { vouches: true })),
             !known,
