@@ -11,11 +11,11 @@ use ephpm_kv::placement::{Order, slot};
 use ephpm_kv::ratelimit::{Hit, Policy, Rule};
 use ephpm_kv::record::{Key, KeyBuf};
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Op, Standing, Store, StoreOptions};
+use ephpm_kv::store::{Op, Store, StoreOptions, WriteRole};
 use ephpm_kv::wire::message::{Call, Request};
 use ephpm_kv::wire::{decode_frame, decode_request, encode_request};
 
-const OWNER: Standing = Standing::Owner { term: 1 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 };
 const NAME: &[u8] = b"a counter with 24 bytes.";
 
 fn key(name: &[u8]) -> Key<'_> {

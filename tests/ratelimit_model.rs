@@ -7,9 +7,9 @@ use ephpm_kv::clock::Clock;
 use ephpm_kv::ratelimit::{Decision, Hit, Policy, Rule};
 use ephpm_kv::record::{Key, LIMIT_PREFIX};
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Standing, Store, StoreOptions};
+use ephpm_kv::store::{Store, StoreOptions, WriteRole};
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use ephpm_kv::clock::Clock;
 use ephpm_kv::record::Key;
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Op, RequestId, Standing, Store, StoreOptions, Value};
+use ephpm_kv::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 
 fn key(name: &[u8]) -> Key<'_> {
     Key { namespace: b"", name }

@@ -19,7 +19,7 @@ use crate::node::LogSink;
 use crate::record::Body;
 use crate::segment::Segment;
 use crate::segment::table::NodeState;
-use crate::store::{Standing, Store, StoreOptions, Value};
+use crate::store::{Store, StoreOptions, Value, WriteRole};
 
 /// Time between two looks at whether the node has joined.
 const JOIN_POLL: Duration = Duration::from_millis(2);
@@ -167,9 +167,9 @@ impl Host {
                 let amount = counted.ok().flatten().unwrap_or(0);
                 // Others may still count there: what is taken out is exactly what is counted here.
                 let taken = amount != 0
-                    && amount.checked_neg().is_some_and(|by| from.incr(key, by, None, Standing::Degraded).is_ok());
+                    && amount.checked_neg().is_some_and(|by| from.incr(key, by, None, WriteRole::Degraded).is_ok());
                 if taken && self.incr(key, amount, copy.state.ttl_ms).is_err() {
-                    let _ = from.incr(key, amount, None, Standing::Degraded);
+                    let _ = from.incr(key, amount, None, WriteRole::Degraded);
                 }
             }
             cursor = next;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::host::{Host, Open};
 use super::tally;
-use crate::caller::{Place, standing_of_hit};
+use crate::caller::{Place, role_of_hit};
 use crate::error::Refusal;
 use crate::metrics::OpKind;
 use crate::placement;
@@ -80,11 +80,11 @@ impl Open {
     /// Decides a hit here, if this host can, or has the owner do it.
     fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
         match self.place(key) {
-            Place::Here(standing, speaks) => {
-                let standing = standing_of_hit(rule, standing, speaks);
+            Place::Here(role, speaks) => {
+                let role = role_of_hit(rule, role, speaks);
                 self.sweep();
-                let decision = self.store.limit(key, rule, hit, standing);
-                self.record(OpKind::Limit, speaks && self.still_speaks(key, standing));
+                let decision = self.store.limit(key, rule, hit, role);
+                self.record(OpKind::Limit, speaks && self.still_speaks(key, role));
                 decision
             }
             Place::Node => match self.store.denied(key, rule, hit) {
@@ -102,9 +102,9 @@ impl Open {
     fn limit_slot(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
         let key = calls[0].key.as_key();
         match self.place(key) {
-            Place::Here(standing, speaks) => {
-                let decisions = self.store.limit_all(calls, |rule| standing_of_hit(rule, standing, speaks));
-                self.record(OpKind::Limit, speaks && self.still_speaks(key, standing));
+            Place::Here(role, speaks) => {
+                let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, speaks));
+                self.record(OpKind::Limit, speaks && self.still_speaks(key, role));
                 decisions
             }
             Place::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {

@@ -9,7 +9,7 @@ use super::host::{Host, Open};
 use super::starter::Starter;
 use super::tally;
 use crate::caller::{
-    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, standing_of_write,
+    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, role_of_write,
     still_speaks,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -21,7 +21,7 @@ use crate::record::{Body, Incarnation, Key, KeyBuf, State};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::NodeState;
-use crate::store::{Counted, Op, Outcome, Standing, Store, Ttl, Value, counter_value};
+use crate::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
 use crate::wire::message::{Call, Reply, Request, Response};
 
 /// How long a flush of all owners may take, in deadlines of one operation.
@@ -38,7 +38,7 @@ impl Host {
             if op.is_conditional() {
                 return Ok(open.conditional(key, op));
             }
-            let inline = |store: &Store, standing| match store.execute(key, &op, standing) {
+            let inline = |store: &Store, role| match store.execute(key, &op, role) {
                 Outcome::Refused(refusal) => Err(refusal),
                 outcome => Ok(outcome),
             };
@@ -62,10 +62,10 @@ impl Host {
         if open.clustered {
             // The way of most increments: one look for the slot and one at the clock.
             let (table, slot) = (open.segment.table(), placement::slot(key.name));
-            if let Some(standing) = as_owner(table, slot) {
-                let done = open.store.incr(key, by, ttl_ms, standing);
+            if let Some(role) = as_owner(table, slot) {
+                let done = open.store.incr(key, by, ttl_ms, role);
                 let now = open.store.clock().now_ms();
-                let speaks = still_speaks(table, slot, standing, now);
+                let speaks = still_speaks(table, slot, role, now);
                 open.record(OpKind::Incr, speaks);
                 if !speaks {
                     open.ensure_node(now);
@@ -74,9 +74,9 @@ impl Host {
             }
         }
         match open.place(key) {
-            Place::Here(standing, speaks) => {
-                let done = open.store.incr(key, by, ttl_ms, standing);
-                open.record(OpKind::Incr, speaks && open.still_speaks(key, standing));
+            Place::Here(role, speaks) => {
+                let done = open.store.incr(key, by, ttl_ms, role);
+                open.record(OpKind::Incr, speaks && open.still_speaks(key, role));
                 counted(done)
             }
             Place::Node => {
@@ -93,7 +93,7 @@ impl Host {
         if value.len() > open.config.value_max as usize {
             return Err(Refusal::ValueTooLarge);
         }
-        let inline = |store: &Store, standing| store.set(key, value, ttl_ms, standing);
+        let inline = |store: &Store, role| store.set(key, value, ttl_ms, role);
         let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms };
         open.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
     }
@@ -119,7 +119,7 @@ impl Host {
 
     /// Deletes the key; whether it was there.
     pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        let inline = |store: &Store, standing| store.del(key, standing);
+        let inline = |store: &Store, role| store.del(key, role);
         let asked = |reply: Reply, was_there: Option<bool>| {
             reply.outcome.into_bool().map(|there| there || was_there == Some(true))
         };
@@ -187,7 +187,7 @@ impl Host {
         let open = self.open_host()?;
         if !open.clustered {
             open.record(OpKind::Del, true);
-            let flushed = guard(|| open.store.flush(namespace, &|_| true, Standing::Owner { term: 0 }));
+            let flushed = guard(|| open.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
             return if flushed.is_err() || open.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
         }
         let now = open.store.clock().now_ms();
@@ -261,7 +261,7 @@ impl Open {
     #[inline]
     pub(super) fn place(&self, key: Key<'_>) -> Place {
         if !self.clustered {
-            return Place::Here(Standing::Owner { term: 0 }, true);
+            return Place::Here(WriteRole::Owner { term: 0 }, true);
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
@@ -273,16 +273,16 @@ impl Open {
 
     /// Whether the slot changed hands while this thread changed the key as its owner: then the change, which can be
     /// repeated, is made again where the owner is now. (An increment is not: it goes home as a share.)
-    fn has_moved(&self, key: Key<'_>, standing: Standing) -> bool {
-        self.clustered && has_moved(self.segment.table(), placement::slot(key.name), standing)
+    fn has_moved(&self, key: Key<'_>, role: WriteRole) -> bool {
+        self.clustered && has_moved(self.segment.table(), placement::slot(key.name), role)
     }
 
     /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
     fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
         match self.place(key) {
-            Place::Here(standing, speaks) if !self.clustered => {
+            Place::Here(role, speaks) if !self.clustered => {
                 self.record(op.kind(), speaks);
-                self.store.execute(key, &op, standing)
+                self.store.execute(key, &op, role)
             }
             Place::Here(_, false) => {
                 self.record(op.kind(), false);
@@ -298,24 +298,24 @@ impl Open {
         &self,
         key: Key<'_>,
         kind: OpKind,
-        inline: impl FnOnce(&Store, Standing) -> Result<T, Refusal>,
+        inline: impl FnOnce(&Store, WriteRole) -> Result<T, Refusal>,
         op: impl FnOnce() -> Op,
         asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let Place::Here(standing, speaks) = self.place(key) else { return asked(self.ask(key, op()), None) };
+        let Place::Here(role, speaks) = self.place(key) else { return asked(self.ask(key, op()), None) };
         self.sweep();
-        let standing = standing_of_write(standing, speaks);
-        let done = inline(&self.store, standing);
-        if done.is_ok() && self.has_moved(key, standing) {
+        let role = role_of_write(role, speaks);
+        let done = inline(&self.store, role);
+        if done.is_ok() && self.has_moved(key, role) {
             return asked(self.ask(key, op()), Some(done?));
         }
-        self.record(kind, speaks && self.still_speaks(key, standing));
+        self.record(kind, speaks && self.still_speaks(key, role));
         done
     }
 
     /// Whether this host spoke for the key all the time since its place was looked up.
-    pub(super) fn still_speaks(&self, key: Key<'_>, standing: Standing) -> bool {
-        let speaks = |now_ms| still_speaks(self.segment.table(), placement::slot(key.name), standing, now_ms);
+    pub(super) fn still_speaks(&self, key: Key<'_>, role: WriteRole) -> bool {
+        let speaks = |now_ms| still_speaks(self.segment.table(), placement::slot(key.name), role, now_ms);
         !self.clustered || speaks(self.store.clock().now_ms())
     }
 

@@ -3,7 +3,7 @@
 use crate::error::Refusal;
 use crate::ratelimit::Hit;
 use crate::record::{Limited, State};
-use crate::store::{Op, Outcome, Standing, Store, Value};
+use crate::store::{Op, Outcome, Store, Value, WriteRole};
 use crate::wire::message::{Call, Reply};
 
 /// The degraded answer to an unresolved call: for increments, this host's copy plus the deltas, uncounted.
@@ -12,15 +12,15 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
         Op::Incr { deltas, .. } => Outcome::Values(estimated_values(store, call, deltas)),
         // Counted there or nowhere: one hit more or less is no reason to count it twice.
         Op::Limit { rule, hit } => store
-            .limit(call.key.as_key(), rule, Hit { counts: false, ..*hit }, Standing::Degraded)
+            .limit(call.key.as_key(), rule, Hit { counts: false, ..*hit }, WriteRole::Degraded)
             .map_or_else(Outcome::Refused, Outcome::Decided),
         Op::LimitAll(calls) => {
             let asked = calls.iter().cloned().map(|call| Limited { hit: Hit { counts: false, ..call.hit }, ..call });
             let asked: Vec<Limited> = asked.collect();
-            store.limit_all(&asked, |_| Standing::Degraded).map_or_else(Outcome::Refused, Outcome::DecidedAll)
+            store.limit_all(&asked, |_| WriteRole::Degraded).map_or_else(Outcome::Refused, Outcome::DecidedAll)
         }
         // Repeating these does no harm, and the owner's state replaces what they leave here.
-        _ => store.execute(call.key.as_key(), &call.op, Standing::Degraded),
+        _ => store.execute(call.key.as_key(), &call.op, WriteRole::Degraded),
     };
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }
@@ -48,7 +48,7 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
 
 /// The degraded answer of a host that counts for itself.
 pub fn count_here(store: &Store, call: &Call) -> Reply {
-    let outcome = store.execute(call.key.as_key(), &call.op, Standing::Degraded);
+    let outcome = store.execute(call.key.as_key(), &call.op, WriteRole::Degraded);
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }
 

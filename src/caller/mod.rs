@@ -28,7 +28,7 @@ use crate::wire::message::{Call, Reply, Request};
 pub use degraded::{amount, count_here, estimate, incarnation_state};
 pub use group::{Group, part_of};
 pub use route::{
-    Look, Place, as_owner, direct_owner, has_moved, place, place_read, standing_of_hit, standing_of_write, still_speaks,
+    Look, Place, as_owner, direct_owner, has_moved, place, place_read, role_of_hit, role_of_write, still_speaks,
 };
 
 /// Read your writes of a thread that has asked the owner itself: where every host has every key, this host's copy is up to date

@@ -2,13 +2,13 @@
 
 use crate::ratelimit::Rule;
 use crate::segment::table::{NodeState, Owner, Table};
-use crate::store::Standing;
+use crate::store::WriteRole;
 
 /// Where an operation runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// In this thread; the flag says whether the answer is the cluster's.
-    Here(Standing, bool),
+    Here(WriteRole, bool),
     /// Wherever the node finds the owner.
     Node,
 }
@@ -18,17 +18,17 @@ pub enum Place {
 pub fn place(table: &Table, slot: u16, now_ms: u64) -> Place {
     let (owner, term) = table.ownership(slot);
     match owner {
-        owner if table.is_self(owner) => Place::Here(Standing::Owner { term }, table.lease_holds(now_ms)),
+        owner if table.is_self(owner) => Place::Here(WriteRole::Owner { term }, table.lease_holds(now_ms)),
         Owner::Member(index) => {
             if table.member(index).takes_calls() && !table.node_is_silent(now_ms) {
                 Place::Node
             } else {
-                Place::Here(Standing::Degraded, false)
+                Place::Here(WriteRole::Degraded, false)
             }
         }
         // An owner is being established: the node waits for it. Before the cluster is joined there is none.
         Owner::Nobody | Owner::Frozen if table.state() == NodeState::Ready => Place::Node,
-        Owner::Nobody | Owner::Frozen => Place::Here(Standing::Degraded, false),
+        Owner::Nobody | Owner::Frozen => Place::Here(WriteRole::Degraded, false),
     }
 }
 
@@ -68,29 +68,29 @@ pub fn place_read(table: &Table, slot: u16, now_ms: u64) -> Look {
 /// As whom this host counts in a slot that it owns. Whether it speaks for the cluster is to be asked afterwards, of
 /// [`still_speaks`]: where an increment is counted does not depend on it.
 #[inline]
-pub fn as_owner(table: &Table, slot: u16) -> Option<Standing> {
-    table.own_term(slot).map(|term| Standing::Owner { term })
+pub fn as_owner(table: &Table, slot: u16) -> Option<WriteRole> {
+    table.own_term(slot).map(|term| WriteRole::Owner { term })
 }
 
-/// Whether the slot changed hands since an operation was placed with `standing`.
-pub fn has_moved(table: &Table, slot: u16, standing: Standing) -> bool {
-    let Standing::Owner { term } = standing else { return false };
+/// Whether the slot changed hands since an operation was placed with `role`.
+pub fn has_moved(table: &Table, slot: u16, role: WriteRole) -> bool {
+    let WriteRole::Owner { term } = role else { return false };
     table.own_term(slot) != Some(term)
 }
 
-/// Whether this host spoke for `slot` all the time since an operation was placed with `standing`. If not, another owner's
+/// Whether this host spoke for `slot` all the time since an operation was placed with `role`. If not, another owner's
 /// state may win over what was changed here, or it has given out values that this one does not follow.
-pub fn still_speaks(table: &Table, slot: u16, standing: Standing, now_ms: u64) -> bool {
-    !has_moved(table, slot, standing) && table.lease_holds(now_ms)
+pub fn still_speaks(table: &Table, slot: u16, role: WriteRole, now_ms: u64) -> bool {
+    !has_moved(table, slot, role) && table.lease_holds(now_ms)
 }
 
 /// As whom a set, delete or new expiry is made: an owner that does not speak for the cluster makes it as a change to be
 /// replayed. (An increment needs nothing of that: its share counts whoever owns the key.)
-pub fn standing_of_write(standing: Standing, speaks: bool) -> Standing {
-    if speaks { standing } else { Standing::Degraded }
+pub fn role_of_write(role: WriteRole, speaks: bool) -> WriteRole {
+    if speaks { role } else { WriteRole::Degraded }
 }
 
 /// As whom a hit on a rate limit is counted. Where hits add up that is as for an increment, else as for a set.
-pub fn standing_of_hit(rule: &Rule, standing: Standing, speaks: bool) -> Standing {
-    if rule.policy.adds_up() { standing } else { standing_of_write(standing, speaks) }
+pub fn role_of_hit(rule: &Rule, role: WriteRole, speaks: bool) -> WriteRole {
+    if rule.policy.adds_up() { role } else { role_of_write(role, speaks) }
 }

@@ -20,9 +20,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::caller::{
-    Group, can_be_abandoned, count_here, incarnation_state, standing_of_hit, standing_of_write, still_speaks,
-};
+use crate::caller::{Group, can_be_abandoned, count_here, incarnation_state, role_of_hit, role_of_write, still_speaks};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::Lost;
@@ -31,7 +29,7 @@ use crate::placement;
 use crate::record::{Body, KeyState, RequestId};
 use crate::replicator::{Keeps, Replicator};
 use crate::segment::table::Owner;
-use crate::store::{Op, Outcome, Standing, Store};
+use crate::store::{Op, Outcome, Store, WriteRole};
 use crate::wire::message::{Call, Reply, Request, Response};
 
 pub use undo::is_unlock;
@@ -311,14 +309,14 @@ impl Router {
         if !speaks() && call.op.is_conditional() {
             return refused(call);
         }
-        let outcome = self.store.execute(call.key.as_key(), &call.op, standing_of(&call.op, term, speaks()));
+        let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, speaks()));
         let degraded = !self.still_speaks(placement::slot(call.key.as_key().name), term);
         Reply { outcome, state: incarnation_state(&self.store, call), degraded }
     }
 
     /// Whether this host has spoken for the slot, as its owner of `term`, until now.
     fn still_speaks(&self, slot: u16, term: u64) -> bool {
-        still_speaks(self.peers.table(), slot, Standing::Owner { term }, self.store.clock().now_ms())
+        still_speaks(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
     }
 
     /// No owner to be had: counted in this host's share.
@@ -329,12 +327,12 @@ impl Router {
 }
 
 /// As whom the owner of `term` carries out an operation.
-fn standing_of(op: &Op, term: u64, speaks: bool) -> Standing {
-    let owner = Standing::Owner { term };
+fn role_of(op: &Op, term: u64, speaks: bool) -> WriteRole {
+    let owner = WriteRole::Owner { term };
     match op {
         Op::Incr { .. } => owner,
-        Op::Limit { rule, .. } => standing_of_hit(rule, owner, speaks),
-        _ => standing_of_write(owner, speaks),
+        Op::Limit { rule, .. } => role_of_hit(rule, owner, speaks),
+        _ => role_of_write(owner, speaks),
     }
 }
 

@@ -2,13 +2,13 @@
 
 use super::Router;
 use super::confirm::Begun;
-use crate::caller::standing_of_hit;
+use crate::caller::role_of_hit;
 use crate::dataplane::Peer;
 use crate::placement;
 use crate::ratelimit::Rule;
 use crate::record::{Key, Limited};
 use crate::segment::table::{Owner, SLOTS};
-use crate::store::{Op, Outcome, RequestId, Standing, Store};
+use crate::store::{Op, Outcome, RequestId, Store, WriteRole};
 use crate::wire::message::{Call, Reply, Response};
 
 /// Bytes that a flush scans before it yields.
@@ -52,8 +52,7 @@ impl Router {
                 return Response::Error("limits of several slots".to_string()).into();
             }
             // Not marked as applied: nobody asks after hits.
-            let outcome =
-                limit_all(&self.store, calls, |rule| standing_of_hit(rule, Standing::Owner { term }, !degraded));
+            let outcome = limit_all(&self.store, calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
             let degraded = degraded || !self.still_speaks(slot, term);
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
         }
@@ -65,8 +64,8 @@ impl Router {
             return Response::Reply(super::refused(call)).into();
         }
         let begun = conditional.then(|| self.begin(request, call, term));
-        let standing = super::standing_of(&call.op, term, !degraded);
-        match self.store.call(call.key.as_key(), &call.op, standing, request) {
+        let role = super::role_of(&call.op, term, !degraded);
+        match self.store.call(call.key.as_key(), &call.op, role, request) {
             Ok((outcome, state)) => {
                 if let Some(begun) = begun {
                     self.send_receipt(call, begun, &outcome);
@@ -91,7 +90,7 @@ impl Router {
             for copy in copies {
                 let key = copy.key.as_key();
                 if let Some(term) = table.own_term(placement::slot(key.name)) {
-                    let _ = self.store.del(key, Standing::Owner { term });
+                    let _ = self.store.del(key, WriteRole::Owner { term });
                 }
             }
             cursor = next;
@@ -111,6 +110,6 @@ impl Router {
 }
 
 /// Hits that are all of one slot.
-fn limit_all(store: &Store, calls: &[Limited], standing: impl Fn(&Rule) -> Standing) -> Outcome {
-    store.limit_all(calls, standing).map_or_else(Outcome::Refused, Outcome::DecidedAll)
+fn limit_all(store: &Store, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Outcome {
+    store.limit_all(calls, role).map_or_else(Outcome::Refused, Outcome::DecidedAll)
 }

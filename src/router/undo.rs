@@ -15,11 +15,11 @@ use tokio::time::Instant;
 
 use super::Router;
 use super::recent::Recent;
-use crate::caller::{as_owner, standing_of_write};
+use crate::caller::{as_owner, role_of_write};
 use crate::cluster::membership::remember_ms;
 use crate::placement;
 use crate::record::{Body, Key, RequestId, State, WriteId, canonical_integer};
-use crate::store::{Op, Standing, counter_value};
+use crate::store::{Op, WriteRole, counter_value};
 use crate::wire::message::{Call, Receipt, Request};
 
 /// How long a host looks for the write of a refused call: the write or its receipt may still be on the way.
@@ -159,13 +159,13 @@ impl Router {
             _ => return None,
         };
         let table = self.peers.table();
-        let standing = as_owner(table, placement::slot(key.name)).unwrap_or(Standing::Degraded);
-        let standing = standing_of_write(standing, table.lease_holds(self.store.clock().now_ms()));
+        let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
+        let role = role_of_write(role, table.lease_holds(self.store.clock().now_ms()));
         // The incarnation of a counter or of a session cannot go back.
         let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
-            self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, standing).ok()?;
-        } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, standing) == Ok(true) {
+            self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role).ok()?;
+        } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true) {
             lists.restored.insert(receipt.before, self.write_id(key), 0);
         }
         Some(())

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
-use crate::store::{Standing, Store};
+use crate::store::{Store, WriteRole};
 use lock::Lock;
 
 /// Longest id, as PHP's own handler for files has it.
@@ -235,7 +235,7 @@ impl Session {
     /// Ends the session.
     pub async fn destroy(&self, host: &impl Calls) -> Result<(), Refusal> {
         // The owner may not have it yet.
-        let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), Standing::Degraded)?;
+        let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.del(self.key.as_key()).await?;
         if is_ahead || host.degraded() {
             host.reconcile(&self.key).await;

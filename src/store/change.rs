@@ -8,7 +8,7 @@ use super::item::{Content, Item, Kind, clamped};
 use super::layout::{Meta, Shape, shard_of};
 use super::shard::Locked;
 use super::sweep::Room;
-use super::{Counted, Fail, RequestId, Standing, Store, Ttl, Value, session};
+use super::{Counted, Fail, RequestId, Store, Ttl, Value, WriteRole, session};
 use crate::error::Refusal;
 use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
 use crate::segment::damage::guard;
@@ -23,7 +23,7 @@ const ATTEMPTS: usize = 4;
 pub(super) struct Change<'a> {
     pub key: Key<'a>,
     pub hash: u64,
-    pub standing: Standing,
+    pub role: WriteRole,
     pub request: Option<RequestId>,
 }
 
@@ -50,17 +50,17 @@ impl Locked<'_> {
     /// The head of an entry that begins a new life over `old`, and the share it loses by that.
     fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, expires_at: u64) -> (Item, u64) {
         let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
-        let (term, own_stamp, diverged) = match change.standing {
-            Standing::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
+        let (term, own_stamp, diverged) = match change.role {
+            WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
             // Degraded, or an owner that has been replaced since it looked.
-            Standing::Owner { .. } | Standing::Degraded => {
+            WriteRole::Owner { .. } | WriteRole::Degraded => {
                 let at = |old: &Item| old.diverged.map(|_| Diverged { at: stamp, amount: 0, sets: true });
                 old.map_or((0, 0, None), |old| (old.term, old.stamp, at(old)))
             }
         };
         let pending = old.is_some_and(|old| old.has(Meta::PENDING));
-        let lost = match (change.standing, old) {
-            (Standing::Degraded, Some(old)) if pending => old.own_amount(origin),
+        let lost = match (change.role, old) {
+            (WriteRole::Degraded, Some(old)) if pending => old.own_amount(origin),
             _ => 0,
         };
         let shares = match old {
@@ -85,14 +85,14 @@ impl Locked<'_> {
     }
 
     fn restamp(&self, change: &Change<'_>, item: &mut Item) {
-        match change.standing {
-            Standing::Owner { term } if item.term <= term => {
+        match change.role {
+            WriteRole::Owner { term } if item.term <= term => {
                 (item.term, item.stamp) = (term, self.inner.hlc());
                 item.converge();
                 item.flags |= Meta::DIRTY;
             }
             // Degraded, or an owner that has been replaced since it looked.
-            Standing::Owner { .. } | Standing::Degraded => {
+            WriteRole::Owner { .. } | WriteRole::Degraded => {
                 let before = item.diverged.unwrap_or(Diverged { at: 0, amount: 0, sets: false });
                 item.diverge(Diverged { at: self.inner.hlc(), ..before });
             }
@@ -139,12 +139,12 @@ impl Locked<'_> {
             return Ok((counted, at.filter(|_| live)));
         }
         item.flags |= Meta::OWN | Meta::DIRTY;
-        match change.standing {
-            Standing::Degraded => item.flags |= Meta::PENDING,
-            Standing::Owner { .. } if self.inner.is_lease_status_lost() => item.flags |= Meta::PENDING,
+        match change.role {
+            WriteRole::Degraded => item.flags |= Meta::PENDING,
+            WriteRole::Owner { .. } if self.inner.is_lease_status_lost() => item.flags |= Meta::PENDING,
             // What the owner counts is home.
-            Standing::Owner { .. } if item.diverged.is_none() => item.flags &= !Meta::PENDING,
-            Standing::Owner { .. } => {}
+            WriteRole::Owner { .. } if item.diverged.is_none() => item.flags &= !Meta::PENDING,
+            WriteRole::Owner { .. } => {}
         }
         let content = if live { Content::Keep } else { Content::Shares };
         let reference = self.put_item(change, at, &item, content)?;
@@ -193,8 +193,8 @@ impl Locked<'_> {
         let integer = canonical_integer(value);
         let kind = integer.map_or(Kind::Bytes(value.len() as u32), |_| Kind::Counter);
         let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), kind, expires_at);
-        match (change.standing, integer) {
-            (Standing::Owner { term }, integer) if item.term == term => {
+        match (change.role, integer) {
+            (WriteRole::Owner { term }, integer) if item.term == term => {
                 if let Some(integer) = integer {
                     item.own = integer;
                     item.flags |= Meta::OWN;
@@ -223,7 +223,7 @@ impl Locked<'_> {
         let (found, now_ms) = self.open(change);
         let Some((reference, mut item)) = found else { return Ok((false, None)) };
         if !item.is_live(now_ms) {
-            let owns = matches!(change.standing, Standing::Owner { term } if item.term <= term);
+            let owns = matches!(change.role, WriteRole::Owner { term } if item.term <= term);
             if item.kind != Kind::Tombstone || !owns || item.diverged.is_some() || !self.inner.options.clustered {
                 self.unclaim();
                 return Ok((false, None));
@@ -242,7 +242,7 @@ impl Locked<'_> {
             item.incarnation = session::deleted(item.incarnation);
         }
         let content = item.end(self.inner.tombstone_expiry(now_ms));
-        if change.standing != Standing::Degraded {
+        if change.role != WriteRole::Degraded {
             // What the owner counted is home. A degraded delete may yet yield to the owner's state, and then what was
             // counted before it still has to go home.
             item.flags &= !Meta::PENDING;
@@ -374,16 +374,16 @@ impl Store {
         })
     }
 
-    pub(super) fn change<'a>(&self, key: Key<'a>, standing: Standing) -> Change<'a> {
-        Change { key, hash: self.inner.area.hash(key), standing, request: None }
+    pub(super) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
+        Change { key, hash: self.inner.area.hash(key), role, request: None }
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
     /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
     #[inline]
-    pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, standing: Standing) -> Result<Counted, Refusal> {
-        let change = self.change(key, standing);
-        if let Some(counted) = self.inner.hit(key, change.hash, standing, |value, _| value.checked_add(by)) {
+    pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
+        let change = self.change(key, role);
+        if let Some(counted) = self.inner.hit(key, change.hash, role, |value, _| value.checked_add(by)) {
             return Ok(counted);
         }
         self.incr_locked(&change, by, ttl_ms)
@@ -398,7 +398,7 @@ impl Store {
     /// be counted perhaps. If the key has been deleted since (with an owner or without) and is not there again, the incarnation that it
     /// belongs to is over, and it is lost with that.
     pub fn incr_late(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, told: u64) -> Result<(), Refusal> {
-        let change = self.change(key, Standing::Degraded);
+        let change = self.change(key, WriteRole::Degraded);
         self.run(change.hash, |locked| {
             let (found, _) = locked.open(&change);
             if found.is_some_and(|(_, item)| item.deleted_at().is_some_and(|at| at > told)) {
@@ -412,20 +412,20 @@ impl Store {
 
     /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing changed):
     /// ValueTooLarge, MemoryFull, Busy.
-    pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, standing: Standing) -> Result<(), Refusal> {
-        let change = self.change(key, standing);
+    pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<(), Refusal> {
+        let change = self.change(key, role);
         self.run(change.hash, |locked| locked.replace(&change, value, ttl_ms).map(|_| ()))
     }
 
     /// Deletes. Whether the key was there. Errors: Busy.
-    pub fn del(&self, key: Key<'_>, standing: Standing) -> Result<bool, Refusal> {
-        let change = self.change(key, standing);
+    pub fn del(&self, key: Key<'_>, role: WriteRole) -> Result<bool, Refusal> {
+        let change = self.change(key, role);
         self.run(change.hash, |locked| locked.remove(&change).map(|(was_there, _)| was_there))
     }
 
     /// Sets the time to live (milliseconds, above 0), or removes it. Whether the key was there. Errors: Busy.
-    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, standing: Standing) -> Result<bool, Refusal> {
-        let change = self.change(key, standing);
+    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
+        let change = self.change(key, role);
         self.run(change.hash, |locked| locked.set_expiry(&change, ttl_ms).map(|(was_there, _)| was_there))
     }
 

@@ -3,7 +3,7 @@
 use super::change::Change;
 use super::item::{Item, Kind};
 use super::shard::Locked;
-use super::{Fail, Standing, Store};
+use super::{Fail, Store, WriteRole};
 use crate::error::Refusal;
 use crate::record::{Incarnation, Key};
 
@@ -85,9 +85,9 @@ impl Store {
         [before, now]: [Incarnation; 2],
         bytes: &[u8],
         ttl_ms: Option<u64>,
-        standing: Standing,
+        role: WriteRole,
     ) -> Result<bool, Refusal> {
-        let change = self.change(key, standing);
+        let change = self.change(key, role);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             if found.as_ref().is_none_or(|(_, item)| item.incarnation != now || !item.is_live(now_ms)) {
@@ -102,15 +102,15 @@ impl Store {
 
     /// Sets the value unless the key is there; whether it did. Errors (nothing changed): ValueTooLarge, MemoryFull,
     /// Busy.
-    pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, standing: Standing) -> Result<bool, Refusal> {
-        self.cas(key, None, Some(value), ttl_ms, standing)
+    pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
+        self.cas(key, None, Some(value), ttl_ms, role)
     }
 
     /// Adds bytes at the end of the value; the new length. A key that is there keeps its expiry, one that is not
     /// begins without. A canonical integer becomes a counter, as with [`Store::set`]. Errors (nothing changed):
     /// ValueTooLarge, MemoryFull, Busy.
-    pub fn append(&self, key: Key<'_>, more: &[u8], standing: Standing) -> Result<usize, Refusal> {
-        let change = self.change(key, standing);
+    pub fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal> {
+        let change = self.change(key, role);
         self.run(change.hash, |locked| locked.append(&change, more).map(|(len, _)| len))
     }
 
@@ -122,9 +122,9 @@ impl Store {
         expected: Option<&[u8]>,
         new: Option<&[u8]>,
         ttl_ms: Option<u64>,
-        standing: Standing,
+        role: WriteRole,
     ) -> Result<bool, Refusal> {
-        let change = self.change(key, standing);
+        let change = self.change(key, role);
         self.run(change.hash, |locked| locked.cas(&change, expected, new, ttl_ms).map(|(done, _)| done))
     }
 }

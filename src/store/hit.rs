@@ -8,7 +8,7 @@ use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
 
 use super::layout::{Meta, PIECE_HEAD, Shape, pair, shard_of, tag_of, unpair};
-use super::{Counted, Inner, Standing, Ttl, Value};
+use super::{Counted, Inner, Ttl, Value, WriteRole};
 use crate::record::Key;
 
 /// A chain longer than this is walked under the lock: a walker may have been led astray by changes under its feet.
@@ -79,13 +79,13 @@ impl Inner {
         &self,
         key: Key<'_>,
         hash: u64,
-        standing: Standing,
+        role: WriteRole,
         mut next: impl FnMut(i64, Option<u64>) -> Option<i64>,
     ) -> Option<Counted> {
         let Seen::Entry(reference, first) = self.look(key, hash) else { return None };
         let cell = self.area.pair(reference);
         let incarnation = self.area.incarnation(reference);
-        let degraded = standing == Standing::Degraded || self.options.clustered && self.is_lease_status_lost();
+        let degraded = role == WriteRole::Degraded || self.options.clustered && self.is_lease_status_lost();
         let set = self.flags(Meta::OWN | Meta::DIRTY | if degraded { Meta::PENDING } else { 0 });
         let (mut value, mut meta) = self.area.halves(reference);
         loop {

@@ -6,7 +6,7 @@
 use super::change::Change;
 use super::item::Kind;
 use super::shard::Locked;
-use super::{Fail, Standing, Store};
+use super::{Fail, Store, WriteRole};
 use crate::error::Refusal;
 use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
@@ -50,23 +50,23 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Decides several hits and counts all of them or none, each as whom `standing` says. Another thread may see some of them
+    /// Decides several hits and counts all of them or none, each as whom `role` says. Another thread may see some of them
     /// counted for a moment. Errors (nothing is left counted): MemoryFull, Busy.
-    pub fn limit_all(&self, calls: &[Limited], standing: impl Fn(&Rule) -> Standing) -> Result<Vec<Decision>, Refusal> {
+    pub fn limit_all(&self, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Result<Vec<Decision>, Refusal> {
         let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
         all_or_none(&hits, |index, hit| {
             let Limited { key, rule, .. } = &calls[index];
-            self.limit(key.as_key(), rule, hit, standing(rule))
+            self.limit(key.as_key(), rule, hit, role(rule))
         })
     }
 
     /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull, Busy.
     #[inline]
-    pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, standing: Standing) -> Result<Decision, Refusal> {
-        let change = self.change(key, standing);
+    pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
+        let change = self.change(key, role);
         if rule.policy == Policy::Fixed {
             let mut decision = None;
-            let counted = self.inner.hit(key, change.hash, standing, |count, left_ms| {
+            let counted = self.inner.hit(key, change.hash, role, |count, left_ms| {
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);
                 count.checked_add(delta)

@@ -69,7 +69,7 @@ pub struct StoreOptions {
 
 /// Who a change is made as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum WriteRole {
     /// This segment owns the key's slot (or there is no cluster: term 0).
     Owner {
         /// The term of the ownership.

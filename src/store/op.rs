@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::change::Change;
 use super::layout::shard_of;
 use super::shard::Locked;
-use super::{Fail, Standing, Store};
+use super::{Fail, Store, WriteRole};
 use crate::error::NoReply::NotApplied;
 use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::OpKind;
@@ -191,19 +191,19 @@ impl Locked<'_> {
 
 impl Store {
     /// Applies an operation of this host. Without an owner it refuses a conditional one with NoOwner.
-    pub fn execute(&self, key: Key<'_>, op: &Op, standing: Standing) -> Outcome {
+    pub fn execute(&self, key: Key<'_>, op: &Op, role: WriteRole) -> Outcome {
         let outcome = match op {
-            _ if standing == Standing::Degraded && op.is_conditional() => Err(Refusal::NoOwner),
+            _ if role == WriteRole::Degraded && op.is_conditional() => Err(Refusal::NoOwner),
             // These four try without the lock first.
             Op::Incr { deltas, ttl_ms } => {
-                let incr = |delta: &i64| self.incr(key, *delta, *ttl_ms, standing).map(|counted| counted.value);
+                let incr = |delta: &i64| self.incr(key, *delta, *ttl_ms, role).map(|counted| counted.value);
                 Ok(Outcome::Values(deltas.iter().map(incr).collect()))
             }
-            Op::Limit { rule, hit } => self.limit(key, rule, *hit, standing).map(Outcome::Decided),
-            Op::LimitAll(calls) => self.limit_all(calls, |_| standing).map(Outcome::DecidedAll),
+            Op::Limit { rule, hit } => self.limit(key, rule, *hit, role).map(Outcome::Decided),
+            Op::LimitAll(calls) => self.limit_all(calls, |_| role).map(Outcome::DecidedAll),
             Op::Get { .. } => self.read(key, |_| ()).map(|held| Outcome::Done(held.is_some())),
             _ => {
-                let change = self.change(key, standing);
+                let change = self.change(key, role);
                 self.run(change.hash, |locked| locked.execute(&change, op)).map(|executed| executed.outcome)
             }
         };
@@ -218,13 +218,13 @@ impl Store {
         &self,
         key: Key<'_>,
         op: &Op,
-        standing: Standing,
+        role: WriteRole,
         request: RequestId,
     ) -> CallResult<(Outcome, Option<State>)> {
         if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
-            return Ok((self.execute(key, op, standing), None));
+            return Ok((self.execute(key, op, role), None));
         }
-        let change = Change { request: Some(request), ..self.change(key, standing) };
+        let change = Change { request: Some(request), ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
             let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;
             let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());

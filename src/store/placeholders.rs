@@ -6,7 +6,7 @@ use super::drain::Stuck;
 use super::item::{Content, Kind};
 use super::layout::{Meta, shard_of, unpair};
 use super::shard::Locked;
-use super::{Fail, Standing, Store};
+use super::{Fail, Store, WriteRole};
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
 
 /// Pages that one call of [`Store::values`] looks at.
@@ -74,7 +74,7 @@ impl Store {
     /// earlier of their expiries, or deletes it if there is none. Whether it did.
     pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: u64) -> bool {
         let key = held.key.as_key();
-        let change = self.change(key, Standing::Owner { term });
+        let change = self.change(key, WriteRole::Owner { term });
         let done = self.attempt(change.hash, |locked| {
             let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
             let item = locked.load(reference);

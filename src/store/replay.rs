@@ -5,7 +5,7 @@ use super::change::Change;
 use super::item::{Content, Item, Kind};
 use super::layout::Meta;
 use super::shard::Locked;
-use super::{Fail, Replayed, Standing, Store};
+use super::{Fail, Replayed, Store, WriteRole};
 use crate::record::{Body, Diverged, KeyState, Share, State};
 
 impl Locked<'_> {
@@ -73,7 +73,7 @@ impl Locked<'_> {
         theirs: &[Share],
         now_ms: u64,
     ) -> Result<u32, Fail> {
-        let Standing::Owner { term } = change.standing else { return Err(Fail::Handled) };
+        let WriteRole::Owner { term } = change.role else { return Err(Fail::Handled) };
         let stamp = self.inner.hlc();
         let mut shares =
             found.as_ref().map_or(Vec::new(), |(_, old)| old.end_markers_for(state.incarnation.origin, stamp));
@@ -134,7 +134,7 @@ impl Store {
     /// The owner, in `term`, takes a change that was made without it, if the key was not written since.
     pub fn replay(&self, copy: &KeyState, term: u64) -> Replayed {
         self.observe(&copy.state);
-        let change = self.change(copy.key.as_key(), Standing::Owner { term });
+        let change = self.change(copy.key.as_key(), WriteRole::Owner { term });
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
         self.attempt(change.hash, |locked| locked.replay(&change, &copy.state, made)).unwrap_or(Replayed::Full)
     }
@@ -143,7 +143,7 @@ impl Store {
     /// the owner had `applied` it; then the later change is one over that state.
     pub fn settle_replay(&self, answer: &KeyState, sent: Diverged, applied: bool) {
         self.observe(&answer.state);
-        let hash = self.change(answer.key.as_key(), Standing::Degraded).hash;
+        let hash = self.change(answer.key.as_key(), WriteRole::Degraded).hash;
         // When it fails the change stays, and is replayed and answered once more.
         let _ = self.attempt(hash, |locked| locked.settle_replay(answer, hash, sent, applied));
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use super::item::{Item, Kind};
 use super::layout::{Meta, SHARDS, Shape, unpair};
 use super::shard::Locked;
-use super::{Inner, Standing, Store};
+use super::{Inner, Store, WriteRole};
 use crate::error::Refusal;
 use crate::record::{Body, Incarnation, Key, State, canonical_integer};
 
@@ -141,7 +141,7 @@ impl Store {
     /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version with
     /// more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn write_session(&self, key: Key<'_>, read: Incarnation, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
-        let change = self.change(key, Standing::Degraded);
+        let change = self.change(key, WriteRole::Degraded);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             let version = self.inner.version_after(Some(read));
@@ -185,8 +185,8 @@ mod tests {
     use crate::store::StoreOptions;
 
     const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
-    const OLD: Standing = Standing::Owner { term: 1 };
-    const NEW: Standing = Standing::Owner { term: 2 };
+    const OLD: WriteRole = WriteRole::Owner { term: 1 };
+    const NEW: WriteRole = WriteRole::Owner { term: 2 };
 
     fn host() -> Store {
         Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
@@ -196,8 +196,8 @@ mod tests {
         KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap() }
     }
 
-    fn write(store: &Store, standing: Standing, values: &[&str]) {
-        values.iter().for_each(|value| store.set(KEY, value.as_bytes(), None, standing).unwrap());
+    fn write(store: &Store, role: WriteRole, values: &[&str]) {
+        values.iter().for_each(|value| store.set(KEY, value.as_bytes(), None, role).unwrap());
     }
 
     /// What the new owner has in the end, after two writes of its own and what a host that was cut off has done.
@@ -218,11 +218,11 @@ mod tests {
 
     #[test]
     fn the_version_with_more_writes_wins_and_a_logout_wins_over_any() {
-        for standing in [OLD, Standing::Degraded] {
-            assert_eq!(after_a_split(true, |store| write(store, standing, &["x", "y", "z"])), Body::Bytes("z".into()));
-            assert_eq!(after_a_split(true, |store| write(store, standing, &["x"])), Body::Bytes("owner's".into()));
+        for role in [OLD, WriteRole::Degraded] {
+            assert_eq!(after_a_split(true, |store| write(store, role, &["x", "y", "z"])), Body::Bytes("z".into()));
+            assert_eq!(after_a_split(true, |store| write(store, role, &["x"])), Body::Bytes("owner's".into()));
             assert_eq!(
-                after_a_split(true, |store| assert_eq!(store.del(KEY, standing), Ok(true))),
+                after_a_split(true, |store| assert_eq!(store.del(KEY, role), Ok(true))),
                 Body::Tombstone(Vec::new())
             );
         }
@@ -231,15 +231,15 @@ mod tests {
     #[test]
     fn a_new_login_under_the_same_id_wins_as_its_logout_does() {
         let again = |store: &Store| {
-            store.del(KEY, Standing::Degraded).unwrap();
-            write(store, Standing::Degraded, &["again"]);
+            store.del(KEY, WriteRole::Degraded).unwrap();
+            write(store, WriteRole::Degraded, &["again"]);
         };
         assert_eq!(after_a_split(true, again), Body::Bytes("again".into()));
     }
 
     #[test]
     fn a_host_that_never_had_the_session_does_not_replace_it() {
-        let blind = |store: &Store| write(store, Standing::Degraded, &["v", "w", "x", "y", "z"]);
+        let blind = |store: &Store| write(store, WriteRole::Degraded, &["v", "w", "x", "y", "z"]);
         assert_eq!(after_a_split(false, blind), Body::Bytes("owner's".into()));
     }
 }

@@ -6,7 +6,7 @@ use super::drain::Stuck;
 use super::item::{Item, is_end_marker};
 use super::layout::{ENTRY_CLASSES, Meta, Shape, unpair};
 use super::shard::Locked;
-use super::{Fail, Inner, Standing, Stats, Store, Swept, TOMBSTONE_GRACE_MS};
+use super::{Fail, Inner, Stats, Store, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 use crate::error::Refusal;
 use crate::placement;
 use crate::record::Key;
@@ -381,12 +381,12 @@ impl Store {
 
     /// Deletes all live keys of a namespace that pass `filter` (called with no lock held); how many. Keys in a
     /// shard that a stopped process holds are left.
-    pub fn flush(&self, namespace: &[u8], filter: &dyn Fn(Key<'_>) -> bool, standing: Standing) -> usize {
+    pub fn flush(&self, namespace: &[u8], filter: &dyn Fn(Key<'_>) -> bool, role: WriteRole) -> usize {
         let mut stuck = Stuck::default();
         let keys = (0..self.inner.area.page_count).flat_map(|page| self.keys_of(page, 0, &mut stuck));
         keys.filter(|(_, key)| {
             let key = key.as_key();
-            key.namespace == namespace && filter(key) && self.del(key, standing).unwrap_or(false)
+            key.namespace == namespace && filter(key) && self.del(key, role).unwrap_or(false)
         })
         .count()
     }

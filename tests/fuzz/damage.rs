@@ -9,9 +9,9 @@ use ephpm_kv::ratelimit::{Hit, Policy, Rule};
 use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
 use ephpm_kv::segment::damage::guard;
 use ephpm_kv::segment::{MEMORY_MIN, Segment};
-use ephpm_kv::store::{Drained, Op, RequestId, Standing, Store, StoreOptions, Value};
+use ephpm_kv::store::{Drained, Op, RequestId, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: Standing = Standing::Owner { term: 7 };
+const OWNER: WriteRole = WriteRole::Owner { term: 7 };
 
 /// Overwrites words of a segment in use and goes on using it. Whatever an operation makes of that, it ends; and where it
 /// sees the damage, everything is refused from then on.
@@ -76,20 +76,20 @@ fn work(store: &Store, round: u64) -> Seen {
     let names: Vec<Vec<u8>> = (0..12_usize).map(|i| format!("key {i}").repeat(1 + i % 3 * 4).into_bytes()).collect();
     for (i, name) in names.iter().enumerate() {
         let (key, ttl_ms) = (key(name), (i % 2 == 0).then_some(50_000 + i as u64));
-        let standing = if i % 5 == 4 { Standing::Degraded } else { OWNER };
+        let role = if i % 5 == 4 { WriteRole::Degraded } else { OWNER };
         let long = vec![b'a' + i as u8; [9, 300, 5_000][i % 3]];
         let written = match i % 4 {
-            0 => store.incr(key, 3, ttl_ms, standing).err(),
-            1 => store.set(key, &long, ttl_ms, standing).err(),
-            2 => store.append(key, &long, standing).err(),
-            _ => store.cas(key, None, Some(&long), ttl_ms, standing).err(),
+            0 => store.incr(key, 3, ttl_ms, role).err(),
+            1 => store.set(key, &long, ttl_ms, role).err(),
+            2 => store.append(key, &long, role).err(),
+            _ => store.cas(key, None, Some(&long), ttl_ms, role).err(),
         };
         let refusals = [
             written,
             store.read(key, |value| matches!(value, Value::Bytes(bytes) if bytes.is_empty())).err(),
             store.ttl(key).err(),
-            (i % 6 == 5).then(|| store.del(key, standing).err()).flatten(),
-            (i % 6 == 4).then(|| store.expire(key, Some(9), standing).err()).flatten(),
+            (i % 6 == 5).then(|| store.del(key, role).err()).flatten(),
+            (i % 6 == 4).then(|| store.expire(key, Some(9), role).err()).flatten(),
         ];
         if refusals.contains(&Some(Refusal::Damaged)) {
             return Seen::Damage;

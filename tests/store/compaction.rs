@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use ephpm_kv::record::KeyState;
-use ephpm_kv::store::{COMPACTION_KEPT_S, Joined, Standing};
+use ephpm_kv::store::{COMPACTION_KEPT_S, Joined, WriteRole};
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -32,8 +32,8 @@ impl Host {
     }
 }
 
-const fn owner(term: u64) -> Standing {
-    Standing::Owner { term: term << 32 }
+const fn owner(term: u64) -> WriteRole {
+    WriteRole::Owner { term: term << 32 }
 }
 
 /// An owner with the shares of two that were owners before it.
@@ -76,7 +76,7 @@ fn shares_become_one_and_late_copies_of_them_count_nothing() {
 fn one_that_was_taken_for_gone_counts_on() {
     let (a, b, c) = heir();
     a.take(&c.copy().unwrap());
-    a.store.incr(KEY, 4, None, Standing::Degraded).unwrap();
+    a.store.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
     assert!(c.compact(3, &[a.origin(), b.origin()]));
     for _ in 0..2 {
         a.hand_off(&c, 3);
@@ -88,7 +88,7 @@ fn one_that_was_taken_for_gone_counts_on() {
         page = b.store.forget_copies(from);
     }
     b.take(&c.copy().unwrap());
-    b.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
     b.hand_off(&c, 3);
     assert_eq!((b.value(), c.value(), b.store.rescan_dirty()), (Some(22), Some(22), 0));
 }
@@ -98,7 +98,7 @@ fn what_two_sides_of_a_split_compaction_counts_once() {
     let (a, b, c) = heir();
     b.take(&c.copy().unwrap());
     assert!(c.compact(3, &[a.origin()]) && b.compact(3, &[a.origin()]));
-    b.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 3, None, WriteRole::Degraded).unwrap();
     for _ in 0..2 {
         b.hand_off(&c, 3);
         b.take(&c.copy().unwrap());
@@ -184,8 +184,8 @@ fn history(seed: u64) -> Result<(), String> {
             let by = [1, 1, 1, 2, 5, -1][dice.below(6)];
             let j = view[i];
             let reachable = j == i || side[j] == side[i] && view[j] == j;
-            let (at, standing) = if reachable { (j, owner(terms[j])) } else { (i, Standing::Degraded) };
-            hosts[at].store.incr(KEY, by, None, standing).map_err(|error| error.to_string())?;
+            let (at, role) = if reachable { (j, owner(terms[j])) } else { (i, WriteRole::Degraded) };
+            hosts[at].store.incr(KEY, by, None, role).map_err(|error| error.to_string())?;
             due += by;
         } else {
             let j = dice.below(n);

@@ -8,10 +8,10 @@ use ephpm_kv::placement;
 use ephpm_kv::record::{Body, Key, KeyBuf, KeyState};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::Owner;
-use ephpm_kv::store::{Applied, Drained, Standing, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl};
+use ephpm_kv::store::{Applied, Drained, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole};
 
 const TERM: u64 = 1 << 32;
-const OWNER: Standing = Standing::Owner { term: TERM };
+const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 const KEY: Key<'_> = Key { namespace: b"", name: b"key" };
 
 fn host() -> (Store, Arc<AtomicU64>) {
@@ -140,7 +140,7 @@ fn a_change_made_apart_that_an_owner_takes_over_is_told_of_when_it_has_expired()
     let old = copy(&store);
     apart.apply_copy(&old, true);
     other.apply_copy(&old, true);
-    apart.set(KEY, b"apart", Some(1_000), Standing::Degraded).unwrap();
+    apart.set(KEY, b"apart", Some(1_000), WriteRole::Degraded).unwrap();
     // The next owner has nothing else of it.
     let (next, hand) = owner();
     next.apply_copy(&copy(&apart), true);
@@ -156,9 +156,9 @@ fn a_change_made_apart_that_an_owner_takes_over_is_told_of_when_it_has_expired()
 #[test]
 fn what_was_changed_apart_ends_with_what_it_was_made_over() {
     let (store, hand) = host();
-    store.incr(KEY, 5, None, Standing::Owner { term: TERM }).unwrap();
-    store.expire(KEY, Some(1_000), Standing::Degraded).unwrap();
-    store.set(KEY, b"apart", Some(500), Standing::Degraded).unwrap();
+    store.incr(KEY, 5, None, WriteRole::Owner { term: TERM }).unwrap();
+    store.expire(KEY, Some(1_000), WriteRole::Degraded).unwrap();
+    store.set(KEY, b"apart", Some(500), WriteRole::Degraded).unwrap();
     hand.fetch_add(2_000, Ordering::Relaxed);
     // Whatever its owner has comes by itself: nothing is told of it, before it is swept or after.
     assert_eq!(sent(&store), []);
@@ -171,8 +171,8 @@ fn without_a_cluster_nothing_is_left() {
     let (clock, hand) = Clock::manual(1_000);
     let options = StoreOptions { clustered: false, value_max: 1 << 20 };
     let store = Store::open(Segment::create(4 << 20).unwrap(), clock, options);
-    store.incr(KEY, 1, None, Standing::Degraded).unwrap();
-    store.expire(KEY, Some(1_000), Standing::Degraded).unwrap();
+    store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    store.expire(KEY, Some(1_000), WriteRole::Degraded).unwrap();
     hand.fetch_add(2_000, Ordering::Relaxed);
     sweep(&store);
     assert_eq!((store.stats().tombstones, store.stats().bytes_used), (0, 0));

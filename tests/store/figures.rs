@@ -6,9 +6,9 @@ use std::time::Instant;
 use ephpm_kv::clock::Clock;
 use ephpm_kv::record::Key;
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Standing, Store, StoreOptions};
+use ephpm_kv::store::{Store, StoreOptions, WriteRole};
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 
 fn time(what: &str, rounds: u64, mut work: impl FnMut(u64)) {
     (0..rounds / 10).for_each(&mut work);

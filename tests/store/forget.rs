@@ -7,9 +7,9 @@ use ephpm_kv::clock::Clock;
 use ephpm_kv::metrics::Lost;
 use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share};
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Joined, Standing, Store, StoreOptions, Value};
+use ephpm_kv::store::{Joined, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 
 fn host() -> (Store, Arc<AtomicU64>) {
     let (clock, hand) = Clock::manual(1_000);
@@ -70,8 +70,8 @@ fn copies_and_tombstones_go_and_unacknowledged_shares_stay() {
     send(&owner, &away, b"bytes");
     owner.del(key(b"gone"), OWNER).unwrap();
     send(&owner, &away, b"gone");
-    away.incr(key(b"both"), 3, None, Standing::Degraded).unwrap();
-    away.incr(key(b"only"), 4, None, Standing::Degraded).unwrap();
+    away.incr(key(b"both"), 3, None, WriteRole::Degraded).unwrap();
+    away.incr(key(b"only"), 4, None, WriteRole::Degraded).unwrap();
     forget(&away);
     let stats = away.stats();
     assert_eq!((stats.entries, stats.tombstones, stats.pending), (2, 0, 2));
@@ -95,7 +95,7 @@ fn a_share_of_an_incarnation_that_no_owner_shows_any_more_has_ended() {
     let ((owner, _), (away, _)) = (host(), host());
     owner.incr(key(b"k"), 10, None, OWNER).unwrap();
     send(&owner, &away, b"k");
-    away.incr(key(b"k"), 3, None, Standing::Degraded).unwrap();
+    away.incr(key(b"k"), 3, None, WriteRole::Degraded).unwrap();
     // Deleted since, and the tombstone is gone: nothing comes.
     forget(&away);
     end_unconfirmed(&away);
@@ -149,7 +149,7 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
     }
     assert!(copy.contradicts(&wrong, owner.segment().origin()));
     assert!(copy.drop_copy(key(b"k")) && value(&copy, b"k").is_none());
-    copy.incr(key(b"mine"), 1, None, Standing::Degraded).unwrap();
+    copy.incr(key(b"mine"), 1, None, WriteRole::Degraded).unwrap();
     assert!(!copy.drop_copy(key(b"mine")), "nobody else has it");
 }
 
@@ -160,7 +160,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
     hand.fetch_add(500, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
-    other.incr(key(b"k"), 1, None, Standing::Degraded).unwrap();
+    other.incr(key(b"k"), 1, None, WriteRole::Degraded).unwrap();
     assert!(matches!(hand_off(&other, &owner, b"k"), Joined::Merged(_)));
     send(&owner, &copy, b"k");
     let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
@@ -218,17 +218,17 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
     assert_eq!((value(&owner, b"k"), copy.outranks(&shown(&owner), 2 << 32)), (None, None));
     // What is this host's own finds its way by itself.
     send(&gone, &owner, b"k");
-    copy.set(key(b"k"), b"1", None, Standing::Degraded).unwrap();
+    copy.set(key(b"k"), b"1", None, WriteRole::Degraded).unwrap();
     assert_eq!(copy.outranks(&shown(&owner), 2 << 32), None);
 }
 
 #[test]
 fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_anew() {
     let ((owner, hand), (apart, _)) = (host(), host());
-    apart.incr(key(b"k"), 5, Some(60_000), Standing::Degraded).unwrap();
+    apart.incr(key(b"k"), 5, Some(60_000), WriteRole::Degraded).unwrap();
     let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };
     assert!(matches!(hand_off(&apart, &owner, b"k"), Joined::Merged(_)));
-    owner.set(key(b"k"), b"1", Some(300), Standing::Owner { term: 2 << 32 }).unwrap();
+    owner.set(key(b"k"), b"1", Some(300), WriteRole::Owner { term: 2 << 32 }).unwrap();
     hand.fetch_add(300, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     assert_eq!(value(&owner, b"k"), None);
@@ -245,7 +245,7 @@ fn a_change_made_apart_that_has_expired_keeps_nothing_out() {
     let ((owner, _), (apart, hand)) = (host(), host());
     owner.set(key(b"k"), b"7", None, OWNER).unwrap();
     send(&owner, &apart, b"k");
-    apart.set(key(b"k"), b"8", Some(300), Standing::Degraded).unwrap();
+    apart.set(key(b"k"), b"8", Some(300), WriteRole::Degraded).unwrap();
     send(&owner, &apart, b"k");
     assert_eq!(value(&apart, b"k"), Some(8), "made over what is sent");
     hand.fetch_add(300, Ordering::Relaxed);

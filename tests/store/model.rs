@@ -7,7 +7,7 @@ use ephpm_kv::clock::Clock;
 use ephpm_kv::error::Refusal;
 use ephpm_kv::record::{Key, canonical_integer};
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Standing, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, Value};
+use ephpm_kv::store::{Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 type Model = HashMap<u8, (Vec<u8>, Option<u64>)>;
 
 fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<(), TestCaseError> {
-    let owner = Standing::Owner { term: 3 };
+    let owner = WriteRole::Owner { term: 3 };
     model.retain(|_, (_, expires_at)| expires_at.is_none_or(|expires_at| *now < expires_at));
     let name = |index: u8| key_name(index);
     match step {
@@ -182,7 +182,7 @@ proptest! {
         prop_assert_eq!(store.verify(), Ok(()));
         for index in 0..12 {
             let name = key_name(index);
-            store.del(Key { namespace: namespace(index), name: &name }, Standing::Owner { term: 3 }).unwrap();
+            store.del(Key { namespace: namespace(index), name: &name }, WriteRole::Owner { term: 3 }).unwrap();
         }
         // What has expired may leave a tombstone, which has its own time.
         for _ in 0..2 {

@@ -9,11 +9,11 @@ use ephpm_kv::error::{CallResult, Cause, Refusal};
 use ephpm_kv::record::{Body, Key, PROCESS_STREAM, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::store::{
-    Drained, Op, Outcome, RequestId, Standing, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl,
-    Value,
+    Drained, Op, Outcome, RequestId, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl, Value,
+    WriteRole,
 };
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 const MB: u32 = 1 << 20;
 
 fn key(name: &[u8]) -> Key<'_> {
@@ -394,7 +394,7 @@ fn draining_hands_out_each_change_once_with_its_requests() {
     assert!(out.copies.iter().all(|drain| !drain.pending));
     store.mark_dirty(key(&9_u32.to_le_bytes()));
     assert_eq!(drain(100).copies.len(), 1);
-    store.incr(key(b"mine"), 2, None, Standing::Degraded).unwrap();
+    store.incr(key(b"mine"), 2, None, WriteRole::Degraded).unwrap();
     let out = drain(100);
     assert!(out.copies.len() == 1 && out.copies[0].pending);
     assert_eq!(store.stats().pending, 1);
@@ -430,9 +430,9 @@ fn a_scan_sees_every_entry_that_stays() {
 #[test]
 fn without_a_cluster_nothing_is_marked() {
     let (store, _) = store(4 << 20, false);
-    store.incr(key(b"k"), 1, None, Standing::Owner { term: 0 }).unwrap();
-    store.set(key(b"v"), b"x", None, Standing::Owner { term: 0 }).unwrap();
-    store.del(key(b"v"), Standing::Owner { term: 0 }).unwrap();
+    store.incr(key(b"k"), 1, None, WriteRole::Owner { term: 0 }).unwrap();
+    store.set(key(b"v"), b"x", None, WriteRole::Owner { term: 0 }).unwrap();
+    store.del(key(b"v"), WriteRole::Owner { term: 0 }).unwrap();
     let mut out = Drained::default();
     assert_eq!(store.drain(10, &mut out), 0);
     assert_eq!((store.stats().tombstones, store.stats().entries), (0, 1));
@@ -445,7 +445,7 @@ fn values_that_were_set_without_an_owner_give_way_once_there_is_one_however_full
     let mut names = Vec::new();
     loop {
         let name = format!("cache:{}", names.len()).into_bytes();
-        if store.set(key(&name), &value, None, Standing::Degraded) == Err(Refusal::MemoryFull) {
+        if store.set(key(&name), &value, None, WriteRole::Degraded) == Err(Refusal::MemoryFull) {
             break;
         }
         names.push(name);

@@ -9,11 +9,11 @@ use ephpm_kv::placement;
 use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::Owner;
-use ephpm_kv::store::{Applied, Drained, Held, Standing, Store, StoreOptions, Ttl, Value};
+use ephpm_kv::store::{Applied, Drained, Held, Store, StoreOptions, Ttl, Value, WriteRole};
 use proptest::prelude::*;
 
 const KEY: Key<'static> = Key { namespace: b"n", name: b"page" };
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 
 struct Host {
     store: Store,

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 use ephpm_kv::record::{Body, Incarnation, KeyBuf, KeyState, Share, State};
-use ephpm_kv::store::{Applied, Joined, Replayed, Standing, Ttl, Value};
+use ephpm_kv::store::{Applied, Joined, Replayed, Ttl, Value, WriteRole};
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -17,8 +17,8 @@ impl Host {
     }
 }
 
-const fn owner(term: u64) -> Standing {
-    Standing::Owner { term: term << 32 }
+const fn owner(term: u64) -> WriteRole {
+    WriteRole::Owner { term: term << 32 }
 }
 
 /// Sends the host's share home and hands back the answer, as the replicator does.
@@ -45,7 +45,7 @@ fn degraded_increments_start_from_the_copy_and_come_home_once() {
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(replicate(&a, &b), Applied::Stale);
-    assert_eq!(b.store.incr(KEY, 5, None, Standing::Degraded).unwrap().value, 15);
+    assert_eq!(b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap().value, 15);
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     assert_eq!(b.store.rescan_dirty(), 1);
     for _ in 0..3 {
@@ -53,9 +53,9 @@ fn degraded_increments_start_from_the_copy_and_come_home_once() {
     }
     assert_eq!((a.value(), b.value()), (Some(16), Some(16)));
     assert_eq!(b.store.rescan_dirty(), 0);
-    assert_eq!(b.store.incr(KEY, 1, None, Standing::Degraded).unwrap().value, 17);
+    assert_eq!(b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap().value, 17);
     let late = b.copy().unwrap();
-    b.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     hand_off(&b, &a, 1);
     a.store.merge_handoff(&late, 1 << 32);
     assert_eq!((a.value(), b.value()), (Some(18), Some(18)));
@@ -66,10 +66,10 @@ fn degraded_increments_start_from_the_copy_and_come_home_once() {
 #[test]
 fn counting_on_keeps_the_share_pending() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
-    b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
     let copy = b.copy().unwrap();
     let Joined::Merged(state) = a.store.merge_handoff(&copy, 1 << 32) else { panic!() };
-    b.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     b.store.acknowledge_share(KEY, &b.own(&copy.state), &state);
     assert_eq!(b.store.rescan_dirty(), 1);
     hand_off(&b, &a, 1);
@@ -80,7 +80,7 @@ fn counting_on_keeps_the_share_pending() {
 fn incarnations_created_apart_are_summed_under_the_owners() {
     let (a, b, c) = (Host::new(1_000), Host::new(2_000), Host::new(3_000));
     let incarnation = a.store.incr(KEY, 10, Some(60_000), owner(1)).unwrap().incarnation;
-    b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), Some(15), "counted apart, and not yet home");
     assert_eq!(b.store.rescan_dirty(), 1);
@@ -103,14 +103,14 @@ fn a_share_of_an_incarnation_that_ended_is_dropped_and_counted() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
     a.store.del(KEY, owner(1)).unwrap();
     assert!(matches!(hand_off(&b, &a, 1), Joined::Ended(Some(_))));
     assert_eq!((a.value(), b.value(), b.lost()), (None, None, 5));
     // The same, but the owner has begun anew.
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.incr(KEY, 7, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 7, None, WriteRole::Degraded).unwrap();
     a.store.set(KEY, b"100", None, owner(1)).unwrap();
     assert!(matches!(hand_off(&b, &a, 1), Joined::Ended(Some(_))));
     assert_eq!((a.value(), b.value(), b.lost()), (Some(100), Some(100), 12));
@@ -125,7 +125,7 @@ fn what_a_new_owner_ended_stays_ended_although_it_began_elsewhere() {
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
     replicate(&a, &c);
-    b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
     let old = b.copy().unwrap();
     // C takes over, deletes and begins anew; B hears of the new incarnation only.
     c.store.del(KEY, owner(2)).unwrap();
@@ -153,7 +153,7 @@ fn what_was_counted_apart_does_not_bring_back_an_incarnation_that_its_own_beginn
     owns.store.expire(KEY, Some(100), owner(1)).unwrap();
     owns.hand.fetch_add(100, Ordering::Relaxed);
     while !owns.store.sweep(1_000).round_ended {}
-    apart.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+    apart.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     assert!(matches!(hand_off(&apart, &owns, 1), Joined::Ended(Some(_))));
     assert_eq!((owns.value(), apart.value()), (None, None));
 }
@@ -168,14 +168,14 @@ fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
         owns.store.incr(KEY, 10, long, owner(1)).unwrap();
         replicate(&owns, &apart);
         replicate(&owns, &other);
-        apart.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+        apart.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
         if by_delete {
             owns.store.del(KEY, owner(1)).unwrap();
             owns.hand.fetch_add(700_000, Ordering::Relaxed);
             while !owns.store.sweep(1_000).round_ended {}
             assert!(owns.store.state(KEY).is_none());
         } else {
-            owns.store.expire(KEY, Some(100), Standing::Degraded).unwrap();
+            owns.store.expire(KEY, Some(100), WriteRole::Degraded).unwrap();
             owns.hand.fetch_add(100, Ordering::Relaxed);
         }
         assert!(matches!(hand_off(&apart, &owns, 2), Joined::Ended(Some(_))));
@@ -191,9 +191,9 @@ fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
 #[test]
 fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ended() {
     let (owns, apart) = (Host::new(1_000), Host::new(9_000));
-    apart.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
+    apart.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
     let early = apart.copy().unwrap();
-    apart.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+    apart.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     let late = apart.copy().unwrap();
     owns.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&owns, &apart);
@@ -205,7 +205,7 @@ fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ende
     replicate(&owns, &apart);
     assert_eq!((owns.value(), apart.value()), (Some(2), Some(3)));
     owns.store.merge_handoff(&late, 1 << 32);
-    apart.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+    apart.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     hand_off(&apart, &owns, 1);
     assert_eq!((owns.value(), apart.value()), (Some(4), Some(4)));
 }
@@ -213,11 +213,11 @@ fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ende
 #[test]
 fn a_minority_that_took_over_does_not_undo_what_the_others_deleted() {
     let (owner, cut_off) = (Host::new(1_000), Host::new(1_000));
-    owner.store.incr(KEY, 5, None, Standing::Owner { term: 1 << 32 }).unwrap();
+    owner.store.incr(KEY, 5, None, WriteRole::Owner { term: 1 << 32 }).unwrap();
     cut_off.store.apply_copy(&owner.copy().unwrap(), true);
     cut_off.store.settle_own(KEY, 2 << 32, false);
-    cut_off.store.incr(KEY, 1, None, Standing::Owner { term: 2 << 32 }).unwrap();
-    owner.store.del(KEY, Standing::Owner { term: 1 << 32 }).unwrap();
+    cut_off.store.incr(KEY, 1, None, WriteRole::Owner { term: 2 << 32 }).unwrap();
+    owner.store.del(KEY, WriteRole::Owner { term: 1 << 32 }).unwrap();
     // The split heals: each takes in what the other has.
     owner.store.apply_copy(&cut_off.copy().unwrap(), true);
     assert_eq!(owner.text(), None);
@@ -239,7 +239,7 @@ fn a_tombstone_travels_and_an_older_copy_does_not_bring_the_key_back() {
     assert_eq!(b.value(), None);
     // A share counted apart survives the tombstone of an incarnation it had nothing to do with.
     let c = Host::new(5_000);
-    c.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
+    c.store.incr(KEY, 3, None, WriteRole::Degraded).unwrap();
     replicate(&a, &c);
     assert_eq!(c.value(), Some(3));
     assert!(matches!(hand_off(&c, &a, 1), Joined::Merged(_)));
@@ -257,13 +257,13 @@ fn remaining_time_travels_and_clocks_may_differ() {
     b.hand.fetch_add(1, Ordering::Relaxed);
     assert_eq!(b.value(), None);
     // Degraded after the expiry: a new incarnation, whose share the owner takes in when its own has expired, too.
-    b.store.incr(KEY, 2, Some(1_000), Standing::Degraded).unwrap();
+    b.store.incr(KEY, 2, Some(1_000), WriteRole::Degraded).unwrap();
     a.hand.fetch_add(300, Ordering::Relaxed);
     assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), b.value()), (Some(2), Some(2)));
     // Expired here but not at the owner, whose clock rules: counted under the owner's incarnation.
     b.hand.fetch_add(1_000, Ordering::Relaxed);
-    b.store.incr(KEY, 4, Some(1_000), Standing::Degraded).unwrap();
+    b.store.incr(KEY, 4, Some(1_000), WriteRole::Degraded).unwrap();
     assert_eq!(b.value(), Some(4));
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), Some(6));
@@ -276,8 +276,8 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.set(KEY, b"100", None, Standing::Degraded).unwrap();
-    assert_eq!(b.store.incr(KEY, 1, None, Standing::Degraded).unwrap().value, 101);
+    b.store.set(KEY, b"100", None, WriteRole::Degraded).unwrap();
+    assert_eq!(b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap().value, 101);
     // Increments are no write: the change stays, to be replayed.
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     replicate(&a, &b);
@@ -288,8 +288,8 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     assert_eq!(b.value(), Some(12));
     hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.value()), (Some(12), Some(12)));
-    b.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
-    b.store.del(KEY, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
+    b.store.del(KEY, WriteRole::Degraded).unwrap();
     assert_eq!(b.value(), None);
     a.store.expire(KEY, None, owner(1)).unwrap();
     assert!(matches!(replay(&b, &a, 1), Replayed::Yielded(Some(_))));
@@ -297,8 +297,8 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.value(), b.lost()), (Some(14), Some(14), 0));
     // A set that yields to a delete takes what it set with it, and not what was counted on it.
-    b.store.set(KEY, b"100", None, Standing::Degraded).unwrap();
-    b.store.incr(KEY, 3, None, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"100", None, WriteRole::Degraded).unwrap();
+    b.store.incr(KEY, 3, None, WriteRole::Degraded).unwrap();
     a.store.del(KEY, owner(1)).unwrap();
     replicate(&a, &b);
     assert_eq!(b.value(), Some(3));
@@ -307,7 +307,7 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
     // Bytes: the same rules.
     a.store.set(KEY, b"text", None, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.set(KEY, b"other", None, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"other", None, WriteRole::Degraded).unwrap();
     a.store.set(KEY, b"third", None, owner(1)).unwrap();
     replicate(&a, &b);
     assert_eq!((b.text().as_deref(), b.store.rescan_dirty()), (Some("third"), 0));
@@ -346,8 +346,8 @@ fn degraded_changes_are_replayed_where_nothing_was_written() {
     // A set to an integer, and what was counted on it; the owner counts on, too, and a takeover is no write.
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     share();
-    b.store.set(KEY, b"100", Some(60_000), Standing::Degraded).unwrap();
-    b.store.incr(KEY, 5, None, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"100", Some(60_000), WriteRole::Degraded).unwrap();
+    b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
     a.store.settle_own(KEY, 2 << 32, true);
     share();
     assert_eq!((a.value(), b.value()), (Some(10), Some(105)));
@@ -355,24 +355,24 @@ fn degraded_changes_are_replayed_where_nothing_was_written() {
     share();
     agree(&all, Some("105"));
     // Once more changes nothing: its base is no longer there.
-    b.store.incr(KEY, 1, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     hand_off(&b, &a, 2);
     share();
     agree(&all, Some("106"));
     // A new expiry, with increments.
-    b.store.incr(KEY, 4, None, Standing::Degraded).unwrap();
-    b.store.expire(KEY, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
+    b.store.expire(KEY, None, WriteRole::Degraded).unwrap();
     assert!(matches!(replay(&b, &a, 2), Replayed::Applied(_)));
     share();
     agree(&all, Some("110"));
     assert_eq!(c.store.ttl(KEY), Ok(Ttl::NoExpiry));
     // A delete; then a set of a key that is gone.
-    b.store.del(KEY, Standing::Degraded).unwrap();
+    b.store.del(KEY, WriteRole::Degraded).unwrap();
     assert!(matches!(replay(&b, &a, 2), Replayed::Applied(_)));
     share();
     agree(&all, None);
-    c.store.set(KEY, b"bytes", Some(60_000), Standing::Degraded).unwrap();
-    c.store.expire(KEY, Some(90_000), Standing::Degraded).unwrap();
+    c.store.set(KEY, b"bytes", Some(60_000), WriteRole::Degraded).unwrap();
+    c.store.expire(KEY, Some(90_000), WriteRole::Degraded).unwrap();
     assert!(matches!(replay(&c, &a, 2), Replayed::Applied(_)));
     share();
     agree(&all, Some("bytes"));
@@ -385,8 +385,8 @@ fn of_two_degraded_writes_one_wins_everywhere() {
     let (a, b, c) = (Host::new(1_000), Host::new(1_000), Host::new(1_000));
     a.store.set(KEY, b"old", None, owner(1)).unwrap();
     [&b, &c].into_iter().for_each(|to| assert_ne!(replicate(&a, to), Applied::Full));
-    b.store.set(KEY, b"from b", None, Standing::Degraded).unwrap();
-    c.store.del(KEY, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"from b", None, WriteRole::Degraded).unwrap();
+    c.store.del(KEY, WriteRole::Degraded).unwrap();
     assert!(matches!(replay(&b, &a, 1), Replayed::Applied(_)));
     assert!(matches!(replay(&c, &a, 1), Replayed::Yielded(Some(_))));
     agree(&[&a, &b, &c], Some("from b"));
@@ -397,7 +397,7 @@ fn a_change_made_apart_yields_to_a_later_delete_of_what_was_deleted_before() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.set(KEY, b"1", None, owner(1)).unwrap();
     assert!(a.store.del(KEY, owner(1)).unwrap());
-    b.store.set(KEY, b"2", None, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"2", None, WriteRole::Degraded).unwrap();
     let sent = b.copy().unwrap();
     a.hand.fetch_add(10, Ordering::Relaxed);
     assert!(!a.store.del(KEY, owner(1)).unwrap());
@@ -411,9 +411,9 @@ fn a_change_made_while_an_earlier_one_is_replayed_is_one_over_that() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.set(KEY, b"old", None, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.set(KEY, b"first", None, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"first", None, WriteRole::Degraded).unwrap();
     let sent = b.copy().unwrap();
-    b.store.set(KEY, b"second", None, Standing::Degraded).unwrap();
+    b.store.set(KEY, b"second", None, WriteRole::Degraded).unwrap();
     let Replayed::Applied(state) = a.store.replay(&sent, 1 << 32) else { panic!() };
     let answer = KeyState { key: KeyBuf::new(KEY), state };
     b.store.settle_replay(&answer, sent.state.diverged.unwrap(), true);
@@ -430,7 +430,7 @@ fn a_minority_owner_s_changes_reach_its_side_and_are_replayed_by_whoever_is_left
     [&majority, &peer].into_iter().for_each(|to| assert_ne!(replicate(&minority, to), Applied::Full));
     majority.store.settle_own(KEY, 2 << 32, true);
     for value in [&b"one"[..], b"two"] {
-        minority.store.set(KEY, value, None, Standing::Degraded).unwrap();
+        minority.store.set(KEY, value, None, WriteRole::Degraded).unwrap();
         let copy = minority.copy().unwrap();
         peer.store.apply_copy(&copy, true);
         // Late, and of an owner that has been replaced: nothing for the other side.
@@ -450,8 +450,8 @@ fn what_was_counted_on_a_change_does_not_begin_its_incarnation_before_the_change
     let (majority, minority) = (Host::new(1_000), Host::new(1_000));
     minority.store.incr(KEY, 3, Some(100), owner(1)).unwrap();
     replicate(&minority, &majority);
-    minority.store.set(KEY, b"292", None, Standing::Degraded).unwrap();
-    minority.store.incr(KEY, 7, None, Standing::Degraded).unwrap();
+    minority.store.set(KEY, b"292", None, WriteRole::Degraded).unwrap();
+    minority.store.incr(KEY, 7, None, WriteRole::Degraded).unwrap();
     for expired in [false, true] {
         // It still believes to be the owner, and replicates.
         majority.store.merge_handoff(&minority.copy().unwrap(), 2 << 32);
@@ -476,7 +476,7 @@ fn a_copy_that_has_expired_on_its_way_ends_older_ones_of_its_incarnation() {
     assert_eq!(copy.value(), None);
     // But not what was counted apart, in an incarnation of its own.
     let apart = Host::new(9_000);
-    apart.store.incr(KEY, 2, None, Standing::Degraded).unwrap();
+    apart.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
     assert_eq!(apart.store.apply_copy(&late, true), Applied::Stale);
     assert_eq!(apart.value(), Some(2));
 }
@@ -576,25 +576,25 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
             let by = [1, 1, 1, 2, 5, -1][dice.below(6)];
             let j = view[i];
             let reachable = j == i || side[j] == side[i] && view[j] == j;
-            let (at, standing) = if reachable { (j, owner(terms[j])) } else { (i, Standing::Degraded) };
+            let (at, role) = if reachable { (j, owner(terms[j])) } else { (i, WriteRole::Degraded) };
             if with_ends && dice.chance() < 0.1 {
-                hosts[at].store.del(KEY, standing).map_err(|error| error.to_string())?;
+                hosts[at].store.del(KEY, role).map_err(|error| error.to_string())?;
                 continue;
             }
             if with_ends && dice.chance() < 0.05 {
                 let ttl = (dice.chance() < 0.5).then_some(100_000_000);
-                hosts[at].store.expire(KEY, ttl, standing).map_err(|error| error.to_string())?;
+                hosts[at].store.expire(KEY, ttl, role).map_err(|error| error.to_string())?;
                 continue;
             }
             if with_ends && dice.chance() < 0.05 {
                 let value: &[u8] = if dice.chance() < 0.5 { b"1000" } else { b"bytes" };
-                hosts[at].store.set(KEY, value, None, standing).map_err(|error| error.to_string())?;
+                hosts[at].store.set(KEY, value, None, role).map_err(|error| error.to_string())?;
                 continue;
             }
             if with_ends && hosts[at].text() == Some("bytes".into()) {
                 continue;
             }
-            let counted = hosts[at].store.incr(KEY, by, None, standing).map_err(|error| error.to_string())?;
+            let counted = hosts[at].store.incr(KEY, by, None, role).map_err(|error| error.to_string())?;
             *truth.entry(Id(hosts[at].origin(), counted.incarnation)).or_default() += by;
         } else {
             let j = dice.below(n);
@@ -703,7 +703,7 @@ fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
     b.store.incr_late(KEY, 2, None, now(&b)).unwrap();
     assert_eq!(b.value(), Some(2));
     let before = now(&b);
-    b.store.del(KEY, Standing::Degraded).unwrap();
+    b.store.del(KEY, WriteRole::Degraded).unwrap();
     b.store.incr_late(KEY, 1, None, before).unwrap();
     assert_eq!(b.value(), None);
 }
@@ -711,7 +711,7 @@ fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
 #[test]
 fn a_share_that_was_on_its_way_when_the_key_was_deleted_begins_nothing_anew() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
-    b.store.incr(KEY, 7, None, Standing::Degraded).unwrap();
+    b.store.incr(KEY, 7, None, WriteRole::Degraded).unwrap();
     let early = b.copy().unwrap();
     a.hand.fetch_add(500, Ordering::Relaxed);
     a.store.incr(KEY, 1, None, owner(1)).unwrap();

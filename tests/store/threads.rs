@@ -7,9 +7,9 @@ use ephpm_kv::clock::Clock;
 use ephpm_kv::ratelimit::{Decision, Hit, Policy, Rule};
 use ephpm_kv::record::{Key, LIMIT_PREFIX};
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Drained, Standing, Store, StoreOptions, Value};
+use ephpm_kv::store::{Drained, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 const THREADS: u64 = 4;
 const KEYS: u64 = 6;
 

@@ -16,10 +16,10 @@ use ephpm_kv::error::NoReply::NotApplied;
 use ephpm_kv::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::{Owner, SLOTS};
-use ephpm_kv::store::{Op, RequestId, Standing, Store, StoreOptions, Value};
+use ephpm_kv::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
 use tracer::{Path, Stop, Traced};
 
-const OWNER: Standing = Standing::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 const KEY: Key<'static> = Key { namespace: b"n", name: b"the key under test" };
 
 struct World {
@@ -189,7 +189,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, &BIG, None, OWNER).unwrap(),
             act: |world| {
-                let _ = world.store.set(KEY, b"5", None, Standing::Degraded);
+                let _ = world.store.set(KEY, b"5", None, WriteRole::Degraded);
             },
             happened: |world| {
                 let happened = either(world, Some(&BIG), Some(b"5"))?;

@@ -12,12 +12,12 @@ use super::network::Place;
 use super::plant::Plant;
 use super::random::Random;
 use crate::caller::{
-    Place as Where, abandon, amount, count_here, estimate, has_moved, place, standing_of_write, still_speaks,
+    Place as Where, abandon, amount, count_here, estimate, has_moved, place, role_of_write, still_speaks,
 };
 use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::record::KeyBuf;
-use crate::store::{Op, Outcome, Standing, Store, StoreOptions};
+use crate::store::{Op, Outcome, Store, StoreOptions, WriteRole};
 use crate::wire::message::{Call, Reply};
 
 /// How long a thread waits for its node.
@@ -31,7 +31,7 @@ enum Doing {
     /// It knows where its call runs, and was stopped before it ran.
     Stopped {
         record: usize,
-        standing: Standing,
+        role: WriteRole,
         speaks: bool,
         until: u64,
     },
@@ -94,9 +94,9 @@ impl Thread {
                     self.begin(now, host, workload);
                 }
             }
-            Doing::Stopped { record, standing, speaks, until } if now >= until => {
+            Doing::Stopped { record, role, speaks, until } if now >= until => {
                 self.doing = Doing::Nothing;
-                self.here(now, record, standing, speaks, true, host, workload);
+                self.here(now, record, role, speaks, true, host, workload);
             }
             Doing::Waiting { record, number, deadline } => {
                 match host.process.as_ref().and_then(|process| process.take_answer(number)) {
@@ -154,12 +154,12 @@ impl Thread {
             Where::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask(now, record, host, workload)
             }
-            Where::Here(standing, speaks) => {
+            Where::Here(role, speaks) => {
                 if self.random.next() % 1_000 < workload.stopped_permille {
                     let until = now + self.random.between(1, 400);
-                    self.doing = Doing::Stopped { record, standing, speaks, until };
+                    self.doing = Doing::Stopped { record, role, speaks, until };
                 } else {
-                    self.here(now, record, standing, speaks, false, host, workload);
+                    self.here(now, record, role, speaks, false, host, workload);
                 }
             }
             Where::Node => self.ask(now, record, host, workload),
@@ -193,7 +193,7 @@ impl Thread {
         &mut self,
         now: u64,
         record: usize,
-        standing: Standing,
+        role: WriteRole,
         speaks: bool,
         late: bool,
         host: &mut Host,
@@ -203,28 +203,28 @@ impl Thread {
         let call = workload.call(record);
         let slot = workload.keys[workload.records[record].key].slot;
         let table = machine.segment.table();
-        let moved = has_moved(table, slot, standing);
+        let moved = has_moved(table, slot, role);
         if workload.plant == Plant::SlipPastFreeze && late && moved && matches!(call.op, Op::Incr { .. }) {
             workload.log.lock().planted += 1;
             // As if nothing had to be noticed: no mark is left.
             let options = StoreOptions { clustered: false, ..machine.store.options() };
             let unseen = Store::open(machine.segment.clone(), machine.store.clock().clone(), options);
-            return self.apply(now, record, standing, speaks, &unseen, machine, &call, workload);
+            return self.apply(now, record, role, speaks, &unseen, machine, &call, workload);
         }
         let store = machine.store.clone();
         if call.op.is_conditional() && !speaks {
             return self.refuse(now, record, workload);
         }
-        let standing = match call.op {
-            Op::Set { .. } | Op::Del | Op::Expire { .. } => standing_of_write(standing, speaks),
-            _ => standing,
+        let role = match call.op {
+            Op::Set { .. } | Op::Del | Op::Expire { .. } => role_of_write(role, speaks),
+            _ => role,
         };
-        self.apply(now, record, standing, speaks, &store, machine, &call, workload);
+        self.apply(now, record, role, speaks, &store, machine, &call, workload);
         let (table, now_ms) = (machine.segment.table(), machine.now_ms());
         let is_write = matches!(call.op, Op::Set { .. } | Op::Del | Op::Expire { .. });
-        if is_write && has_moved(table, slot, standing) && !matches!(workload.records[record].ret, Ret::Refused(_)) {
+        if is_write && has_moved(table, slot, role) && !matches!(workload.records[record].ret, Ret::Refused(_)) {
             self.ask(now, record, host, workload);
-        } else if !still_speaks(table, slot, standing, now_ms) && !call.op.is_conditional() {
+        } else if !still_speaks(table, slot, role, now_ms) && !call.op.is_conditional() {
             workload.records[record].degraded = true;
         }
     }
@@ -240,17 +240,17 @@ impl Thread {
         &mut self,
         now: u64,
         record: usize,
-        standing: Standing,
+        role: WriteRole,
         speaks: bool,
         store: &Store,
         machine: &Machine,
         call: &Call,
         workload: &mut Workload,
     ) {
-        let outcome = store.execute(call.key.as_key(), &call.op, standing);
+        let outcome = store.execute(call.key.as_key(), &call.op, role);
         let state = store.state(call.key.as_key());
         let reply = Reply { outcome, state, degraded: !speaks };
-        if let Standing::Owner { term } = standing {
+        if let WriteRole::Owner { term } = role {
             workload.note(now, record, term, &reply, machine);
         }
         let path = if speaks { Path::Local } else { Path::Degraded };

@@ -12,7 +12,7 @@ use crate::node::parts::Node;
 use crate::node::serve::PeerHandler;
 use crate::placement;
 use crate::record::{Body, KeyBuf, KeyState};
-use crate::store::{Op, Outcome, Standing};
+use crate::store::{Op, Outcome, WriteRole};
 use crate::wire::message::{Batch, HandoffResult, Reply, Request, Response};
 
 /// A fault planted on purpose, for the checker to find.
@@ -122,7 +122,7 @@ impl Planted {
         if let (true, Body::Counter(shares)) = (is_mine, &copy.state.body) {
             self.played();
             let by = shares.iter().map(|share| share.amount).find(|amount| *amount != 0).unwrap_or(1);
-            let _ = node.store.incr(copy.key.as_key(), by, None, Standing::Owner { term });
+            let _ = node.store.incr(copy.key.as_key(), by, None, WriteRole::Owner { term });
         }
     }
 

@@ -14,7 +14,7 @@ use super::network::{Life, Place};
 use super::php::Workload;
 use super::plant::Plant;
 use super::random::Random;
-use crate::caller::{self, Look, count_here, estimate, standing_of_write};
+use crate::caller::{self, Look, count_here, estimate, role_of_write};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::placement;
@@ -211,9 +211,9 @@ impl Thread {
     async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
         let call = Call { key: KeyBuf::new(key), op };
         let outcome = match caller::place(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            caller::Place::Here(standing, speaks) if !(speaks && call.op.is_conditional()) => {
+            caller::Place::Here(role, speaks) if !(speaks && call.op.is_conditional()) => {
                 self.degraded.set(!speaks);
-                self.store.execute(call.key.as_key(), &call.op, standing_of_write(standing, speaks))
+                self.store.execute(call.key.as_key(), &call.op, role_of_write(role, speaks))
             }
             _ => self.ask_node(&call).await.outcome,
         };
