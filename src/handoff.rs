@@ -195,8 +195,8 @@ impl HintedHandoff {
         let applied = matches!(result, HandoffResult::Merged(_));
         match result {
             HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => self.settle_with(sent, state, applied),
-            // Where this side does not speak for the cluster either, nobody will for a while.
-            HandoffResult::NotOwner if self.speaks() => self.park(sent.key, PAUSE),
+            // Where this side does not hold the lease either, nobody will for a while.
+            HandoffResult::NotOwner if self.holds_lease() => self.park(sent.key, PAUSE),
             HandoffResult::NotOwner | HandoffResult::Ended(None) | HandoffResult::Full => {
                 self.park(sent.key, LONG_PAUSE)
             }
@@ -220,8 +220,8 @@ impl HintedHandoff {
         }
     }
 
-    fn speaks(&self) -> bool {
-        self.peers.table().lease_holds(self.store.clock().now_ms())
+    fn holds_lease(&self) -> bool {
+        self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
     /// This host as the owner: shares of another host.
@@ -240,7 +240,7 @@ impl HintedHandoff {
     /// This host as the owner: changes that another host made without one.
     pub fn replay(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
-            if !self.speaks() {
+            if !self.holds_lease() {
                 return HandoffResult::NotOwner;
             }
             match self.store.replay(copy, term) {

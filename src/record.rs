@@ -150,7 +150,7 @@ pub struct State {
     pub incarnation: Incarnation,
     /// Remaining time to live in milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
-    /// Set when this is a change that nobody has made who speaks for the cluster.
+    /// Set when this is a change that nobody has made who holds the lease.
     pub diverged: Option<Diverged>,
     /// The content.
     pub body: Body,
@@ -198,7 +198,7 @@ impl State {
     }
 }
 
-/// A set, delete or new expiry made without an owner that speaks for the cluster. The state keeps the (term, stamp) that
+/// A set, delete or new expiry made without an owner that holds the lease. The state keeps the (term, stamp) that
 /// it was made over, its base: an owner applies the change when the key still has that stamp, otherwise it yields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diverged {

@@ -261,8 +261,8 @@ impl Replicator {
                     step.foreign.push(item.copy);
                     continue;
                 }
-                if (item.pending || item.copy.state.diverged.is_some()) && self.speaks() {
-                    // Changed, or counted, while this owner did not speak for the cluster: that counts from now on.
+                if (item.pending || item.copy.state.diverged.is_some()) && self.holds_lease() {
+                    // Changed, or counted, while this owner did not hold the lease: that counts from now on.
                     step.settled |= self.store.settle_own(item.copy.key.as_key(), self.peers.table().term(slot), true);
                 }
                 own.push(item.copy);
@@ -298,8 +298,8 @@ impl Replicator {
         (foreign, false)
     }
 
-    fn speaks(&self) -> bool {
-        self.peers.table().lease_holds(self.store.clock().now_ms())
+    fn holds_lease(&self) -> bool {
+        self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
     fn owns(&self, slot: u16) -> bool {

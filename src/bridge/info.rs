@@ -81,7 +81,7 @@ impl Host {
     /// A script asks for the host's state: as good a first use as any.
     pub fn touch(&self) {
         if let Ok(open) = self.current() {
-            self.settle(open).speaks();
+            self.settle(open).holds_lease();
         }
     }
 

@@ -80,11 +80,11 @@ impl Open {
     /// Decides a hit here, if this host can, or has the owner do it.
     fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
         match self.place(key) {
-            Place::Here(role, speaks) => {
-                let role = role_of_hit(rule, role, speaks);
+            Place::Here(role, holds_lease) => {
+                let role = role_of_hit(rule, role, holds_lease);
                 self.sweep();
                 let decision = self.store.limit(key, rule, hit, role);
-                self.record(OpKind::Limit, speaks && self.still_speaks(key, role));
+                self.record(OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decision
             }
             Place::Node => match self.store.denied(key, rule, hit) {
@@ -102,9 +102,9 @@ impl Open {
     fn limit_slot(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
         let key = calls[0].key.as_key();
         match self.place(key) {
-            Place::Here(role, speaks) => {
-                let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, speaks));
-                self.record(OpKind::Limit, speaks && self.still_speaks(key, role));
+            Place::Here(role, holds_lease) => {
+                let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
+                self.record(OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decisions
             }
             Place::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {

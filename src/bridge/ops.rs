@@ -10,7 +10,7 @@ use super::starter::Starter;
 use super::tally;
 use crate::caller::{
     Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, role_of_write,
-    still_speaks,
+    still_holds_lease,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{Cause, Refusal};
@@ -65,18 +65,18 @@ impl Host {
             if let Some(role) = as_owner(table, slot) {
                 let done = open.store.incr(key, by, ttl_ms, role);
                 let now = open.store.clock().now_ms();
-                let speaks = still_speaks(table, slot, role, now);
-                open.record(OpKind::Incr, speaks);
-                if !speaks {
+                let holds_lease = still_holds_lease(table, slot, role, now);
+                open.record(OpKind::Incr, holds_lease);
+                if !holds_lease {
                     open.ensure_node(now);
                 }
                 return counted(done);
             }
         }
         match open.place(key) {
-            Place::Here(role, speaks) => {
+            Place::Here(role, holds_lease) => {
                 let done = open.store.incr(key, by, ttl_ms, role);
-                open.record(OpKind::Incr, speaks && open.still_speaks(key, role));
+                open.record(OpKind::Incr, holds_lease && open.still_holds_lease(key, role));
                 counted(done)
             }
             Place::Node => {
@@ -139,7 +139,7 @@ impl Host {
             Value::Placeholder(_) => None,
             value => f.take().map(|f| f(value)),
         };
-        if let Look::Here { speaks } = open.look(key) {
+        if let Look::Here { holds_lease } = open.look(key) {
             match open.store.read(key, &mut whole)? {
                 Some(None) if open.can_ask() => {}
                 Some(None) => {
@@ -147,7 +147,7 @@ impl Host {
                     return Ok(None);
                 }
                 found => {
-                    open.record(OpKind::Get, speaks);
+                    open.record(OpKind::Get, holds_lease);
                     return Ok(found.flatten());
                 }
             }
@@ -169,8 +169,8 @@ impl Host {
     /// The remaining time to live.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
         let open = self.open_host()?;
-        if let Look::Here { speaks } = open.look(key) {
-            open.record(OpKind::Get, speaks);
+        if let Look::Here { holds_lease } = open.look(key) {
+            open.record(OpKind::Get, holds_lease);
             return open.store.ttl(key);
         }
         let reply = open.ask(key, Op::Get { bytes: false });
@@ -191,7 +191,7 @@ impl Host {
             return if flushed.is_err() || open.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
         }
         let now = open.store.clock().now_ms();
-        if !open.segment.table().lease_holds(now) {
+        if !open.segment.table().holds_lease(now) {
             open.ensure_node(now);
         }
         let deadline = Instant::now() + FLUSH_PATIENCE * Duration::from_millis(open.config.timeout_ms);
@@ -226,27 +226,27 @@ impl Host {
 
 impl Open {
     /// Whether what this host says of its own keys is the cluster's word.
-    pub(super) fn speaks(&self) -> bool {
+    pub(super) fn holds_lease(&self) -> bool {
         if !self.clustered {
             return true;
         }
         let now = self.store.clock().now_ms();
-        let speaks = self.segment.table().lease_holds(now);
-        if !speaks {
+        let holds_lease = self.segment.table().holds_lease(now);
+        if !holds_lease {
             self.ensure_node(now);
         }
-        speaks
+        holds_lease
     }
 
     /// Where a read of `key` runs.
     #[inline]
     fn look(&self, key: Key<'_>) -> Look {
         if !self.clustered {
-            return Look::Here { speaks: true };
+            return Look::Here { holds_lease: true };
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
-        if !table.lease_holds(now) {
+        if !table.holds_lease(now) {
             self.ensure_node(now);
         }
         place_read(table, placement::slot(key.name), now)
@@ -265,7 +265,7 @@ impl Open {
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
-        if !table.lease_holds(now) {
+        if !table.holds_lease(now) {
             self.ensure_node(now);
         }
         place(table, placement::slot(key.name), now)
@@ -280,8 +280,8 @@ impl Open {
     /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
     fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
         match self.place(key) {
-            Place::Here(role, speaks) if !self.clustered => {
-                self.record(op.kind(), speaks);
+            Place::Here(role, holds_lease) if !self.clustered => {
+                self.record(op.kind(), holds_lease);
                 self.store.execute(key, &op, role)
             }
             Place::Here(_, false) => {
@@ -302,25 +302,25 @@ impl Open {
         op: impl FnOnce() -> Op,
         asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let Place::Here(role, speaks) = self.place(key) else { return asked(self.ask(key, op()), None) };
+        let Place::Here(role, holds_lease) = self.place(key) else { return asked(self.ask(key, op()), None) };
         self.sweep();
-        let role = role_of_write(role, speaks);
+        let role = role_of_write(role, holds_lease);
         let done = inline(&self.store, role);
         if done.is_ok() && self.has_moved(key, role) {
             return asked(self.ask(key, op()), Some(done?));
         }
-        self.record(kind, speaks && self.still_speaks(key, role));
+        self.record(kind, holds_lease && self.still_holds_lease(key, role));
         done
     }
 
     /// Whether this host spoke for the key all the time since its place was looked up.
-    pub(super) fn still_speaks(&self, key: Key<'_>, role: WriteRole) -> bool {
-        let speaks = |now_ms| still_speaks(self.segment.table(), placement::slot(key.name), role, now_ms);
-        !self.clustered || speaks(self.store.clock().now_ms())
+    pub(super) fn still_holds_lease(&self, key: Key<'_>, role: WriteRole) -> bool {
+        let holds_lease = |now_ms| still_holds_lease(self.segment.table(), placement::slot(key.name), role, now_ms);
+        !self.clustered || holds_lease(self.store.clock().now_ms())
     }
 
-    pub(super) fn record(&self, op: OpKind, speaks: bool) {
-        tally::record(self.segment.metrics(), op, if speaks { Path::Local } else { Path::Degraded });
+    pub(super) fn record(&self, op: OpKind, holds_lease: bool) {
+        tally::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
     }
 
     /// Asks the owner, or the node.

@@ -18,7 +18,7 @@ pub enum Place {
 pub fn place(table: &Table, slot: u16, now_ms: u64) -> Place {
     let (owner, term) = table.ownership(slot);
     match owner {
-        owner if table.is_self(owner) => Place::Here(WriteRole::Owner { term }, table.lease_holds(now_ms)),
+        owner if table.is_self(owner) => Place::Here(WriteRole::Owner { term }, table.holds_lease(now_ms)),
         Owner::Member(index) => {
             if table.member(index).takes_calls() && !table.node_is_silent(now_ms) {
                 Place::Node
@@ -45,7 +45,7 @@ pub enum Look {
     /// In this thread: what is not here is not there. A placeholder's bytes are the node's to find.
     Here {
         /// Whether the answer is the cluster's.
-        speaks: bool,
+        holds_lease: bool,
     },
     /// Wherever the node finds the key.
     Node,
@@ -54,19 +54,21 @@ pub enum Look {
 /// Where a read of a key of `slot` runs at `now_ms`, on a host with a cluster.
 #[inline]
 pub fn place_read(table: &Table, slot: u16, now_ms: u64) -> Look {
-    let (lease, silent) = (table.lease_holds(now_ms), table.node_is_silent(now_ms));
+    let (lease, silent) = (table.holds_lease(now_ms), table.node_is_silent(now_ms));
     let local = table.is_complete() || silent;
     match table.owner(slot) {
-        owner if table.is_self(owner) => Look::Here { speaks: lease },
-        Owner::Member(index) if local => Look::Here { speaks: lease && table.member(index).takes_calls() },
+        owner if table.is_self(owner) => Look::Here { holds_lease: lease },
+        Owner::Member(index) if local => Look::Here { holds_lease: lease && table.member(index).takes_calls() },
         Owner::Member(_) => Look::Node,
-        Owner::Nobody | Owner::Frozen if local || table.state() != NodeState::Ready => Look::Here { speaks: lease },
+        Owner::Nobody | Owner::Frozen if local || table.state() != NodeState::Ready => {
+            Look::Here { holds_lease: lease }
+        }
         Owner::Nobody | Owner::Frozen => Look::Node,
     }
 }
 
-/// As whom this host counts in a slot that it owns. Whether it speaks for the cluster is to be asked afterwards, of
-/// [`still_speaks`]: where an increment is counted does not depend on it.
+/// As whom this host counts in a slot that it owns. Whether it holds the lease is to be asked afterwards, of
+/// [`still_holds_lease`]: where an increment is counted does not depend on it.
 #[inline]
 pub fn as_owner(table: &Table, slot: u16) -> Option<WriteRole> {
     table.own_term(slot).map(|term| WriteRole::Owner { term })
@@ -80,17 +82,17 @@ pub fn has_moved(table: &Table, slot: u16, role: WriteRole) -> bool {
 
 /// Whether this host spoke for `slot` all the time since an operation was placed with `role`. If not, another owner's
 /// state may win over what was changed here, or it has given out values that this one does not follow.
-pub fn still_speaks(table: &Table, slot: u16, role: WriteRole, now_ms: u64) -> bool {
-    !has_moved(table, slot, role) && table.lease_holds(now_ms)
+pub fn still_holds_lease(table: &Table, slot: u16, role: WriteRole, now_ms: u64) -> bool {
+    !has_moved(table, slot, role) && table.holds_lease(now_ms)
 }
 
-/// As whom a set, delete or new expiry is made: an owner that does not speak for the cluster makes it as a change to be
+/// As whom a set, delete or new expiry is made: an owner that does not hold the lease makes it as a change to be
 /// replayed. (An increment needs nothing of that: its share counts whoever owns the key.)
-pub fn role_of_write(role: WriteRole, speaks: bool) -> WriteRole {
-    if speaks { role } else { WriteRole::Degraded }
+pub fn role_of_write(role: WriteRole, holds_lease: bool) -> WriteRole {
+    if holds_lease { role } else { WriteRole::Degraded }
 }
 
 /// As whom a hit on a rate limit is counted. Where hits add up that is as for an increment, else as for a set.
-pub fn role_of_hit(rule: &Rule, role: WriteRole, speaks: bool) -> WriteRole {
-    if rule.policy.adds_up() { role } else { role_of_write(role, speaks) }
+pub fn role_of_hit(rule: &Rule, role: WriteRole, holds_lease: bool) -> WriteRole {
+    if rule.policy.adds_up() { role } else { role_of_write(role, holds_lease) }
 }

@@ -1,5 +1,5 @@
 //! From what gossip and pings say to the view: who is a member, whether this node has joined, whether its side may
-//! speak for the cluster. Pure: no I/O, no clock; times are milliseconds of any monotonic clock the caller likes.
+//! hold the lease. Pure: no I/O, no clock; times are milliseconds of any monotonic clock the caller likes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -53,7 +53,7 @@ pub struct View {
     /// Another node that may own slots (for a member also: a client that has joined) has been seen alive since the start,
     /// or there is nobody to join.
     pub joined: bool,
-    /// This side may speak for the cluster: joined, and more than half of the voters are alive here, or
+    /// This side may hold the lease: joined, and more than half of the voters are alive here, or
     /// exactly half with the lowest node id among them.
     pub quorum: bool,
     /// Why this node must not take part: another node has its id and was there first.

@@ -1,4 +1,4 @@
-//! Membership: who the nodes of the cluster are, which of them live, and whether this side speaks for the cluster.
+//! Membership: who the nodes of the cluster are, which of them live, and whether this side holds the lease.
 //!
 //! [`gossip`] runs chitchat over UDP and reports what it sees as a [`Snapshot`]; [`membership`] turns snapshots and
 //! the results of TCP pings into the [`View`] that placement and quorum are computed from. The latter is pure.

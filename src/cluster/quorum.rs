@@ -1,4 +1,4 @@
-//! Who counts when it is asked whether this side may speak for the cluster, and how many of them it takes.
+//! Who counts when it is asked whether this side may hold the lease, and how many of them it takes.
 
 use std::collections::BTreeSet;
 

@@ -113,7 +113,7 @@ impl Absence {
         (member.phase == Phase::Ready || self.still) && !self.companions.contains(&member.info.node_id)
     }
 
-    /// This host speaks for its cluster.
+    /// This host holds the lease.
     pub(super) fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         if !table.is_apart() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);

@@ -12,7 +12,7 @@ use crate::record::{Key, KeyBuf};
 use crate::replicator::Synced;
 use crate::segment::table::{NodeState, Owner, SLOTS};
 use crate::store::Op;
-use crate::wire::hello::{protocol, speaks_with};
+use crate::wire::hello::{is_compatible, protocol};
 use crate::wire::message::{Call, Request, Response};
 
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
@@ -63,14 +63,14 @@ pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
 /// Why answers are degraded when a live member speaks no protocol that this node does: it may own what we ask for.
 fn foreign(view: &View) -> Option<String> {
     let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
-    let mut foreign = others.filter(|member| !speaks_with(member.info.protocol));
+    let mut foreign = others.filter(|member| !is_compatible(member.info.protocol));
     foreign.next().map(|member| {
         let (node_id, theirs, ours) = (&member.info.node_id, member.info.protocol, protocol());
         format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
     })
 }
 
-/// Until when this host may speak for the cluster: as long after a quorum was there to answer as others wait before they
+/// Until when this host may hold the lease: as long after a quorum was there to answer as others wait before they
 /// take over from one that is gone. So one that the others do not hear stops in time, whatever it hears of them.
 pub(super) fn may_lease_until(node: &Node, now: u64) -> u64 {
     node.peers.quorum_answered_ago().map_or(0, |ago| now.saturating_sub(ago.as_millis() as u64) + LEASE_MS)
@@ -84,7 +84,7 @@ pub(super) fn hears_quorum(node: &Node, view: &View, now: u64) -> bool {
 /// Publishes the state and renews the lease; whether this host is with its cluster.
 pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, member_for_ms: u64) -> bool {
     let table = node.segment.table();
-    let held = table.lease_holds(now);
+    let held = table.holds_lease(now);
     let was_ready = table.state() == NodeState::Ready;
     // A new member takes the lease before it takes slots, so that it answers their first calls under it.
     let owned = || (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Nobody);
@@ -92,12 +92,12 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     let lease_until = may_lease_until(node, now);
     let heard = hears_quorum(node, view, now);
     let able = view.refused.is_none() && settled && view.joined && heard;
-    let speaks = node.ownership.may_speak(able, held);
+    let holds_lease = node.ownership.may_hold_lease(able, held);
     // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs does not
     // hold this up for long.
     let votes = || view.me().info.client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
     let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
-    let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (speaks && votes() || !view.quorum);
+    let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (holds_lease && votes() || !view.quorum);
     let ready = settled && (was_ready || may_begin());
     let foreign = foreign(view);
     let (state, reason) = match (&view.refused, ready) {
@@ -116,12 +116,12 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
             format!("less than half of the members can be seen; answers are degraded{}", missing(node)),
         ),
         (None, true) if foreign.is_some() => (NodeState::Ready, foreign.clone().unwrap_or_default()),
-        (None, true) if !speaks => {
+        (None, true) if !holds_lease => {
             (NodeState::Ready, "asking the members who owns what; answers are degraded until then".to_string())
         }
         (None, true) => (NodeState::Ready, String::new()),
     };
-    let lease = if speaks && foreign.is_none() { lease_until } else { 0 };
+    let lease = if holds_lease && foreign.is_none() { lease_until } else { 0 };
     if !held || awaited(node, view).next().is_some() {
         node.segment.annex().reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
     }

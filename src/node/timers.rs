@@ -189,7 +189,7 @@ fn rescan(node: &Node) {
 }
 
 /// Pings members whose breaker is open, since an answer in time closes it, and those that have not answered anything for
-/// a while, since this node speaks for the cluster only as long as a quorum answers.
+/// a while, since this node holds the lease only as long as a quorum answers.
 async fn ping_members(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(BEAT_MS));
     // One ping at a time to each.
@@ -257,7 +257,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
             {
                 membership.start_alone();
             }
-            membership.elect(node.segment.table().lease_holds(now), &|| slots_are_owned(&node), now);
+            membership.elect(node.segment.table().holds_lease(now), &|| slots_are_owned(&node), now);
             let suspects = membership.suspects();
             (membership.view(now), suspects, membership.vote().clone())
         };
@@ -302,7 +302,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
         told.tell_vote(gossip.as_ref(), vote);
         if *node.leaving.borrow() {
             // Until its slots have moved it speaks for them; one that never spoke for the cluster does not begin to.
-            if !node.closing.load(Ordering::Relaxed) && view.quorum && node.segment.table().lease_holds(now) {
+            if !node.closing.load(Ordering::Relaxed) && view.quorum && node.segment.table().holds_lease(now) {
                 node.segment.table().lease_until_ms.store(may_lease_until(&node, now), Ordering::Release);
             }
             continue;
@@ -371,7 +371,7 @@ fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u
     view.joined && settled_for_ms >= settle_ms && awaited(node, view).next().is_none()
 }
 
-/// Whether one of those that are ready speaks for the cluster, or there is none: a new host would make a majority of a
+/// Whether one of those that are ready holds the lease, or there is none: a new host would make a majority of a
 /// smaller side, which the other side has not heard of. It counts there, as a joining node, and becomes ready afterwards.
 fn is_let_in(view: &View, is_in_minority: impl Fn(&str) -> bool) -> bool {
     view.me().info.client

@@ -81,16 +81,16 @@ impl Ownership {
     /// Whether this node may speak for what it owns, if it is `able` to (joined, on the majority's side) and its lease has
     /// been `held` all the time. One that has not spoken for a while asks every member first: another may have taken its
     /// slots over meanwhile, and two must not speak for one key.
-    pub fn may_speak(self: &Arc<Self>, able: bool, held: bool) -> bool {
+    pub fn may_hold_lease(self: &Arc<Self>, able: bool, held: bool) -> bool {
         let mut inner = self.inner.lock();
         let voice = &mut inner.voice;
-        if !able || voice.spoke && !held {
-            voice.fall_silent();
+        if !able || voice.held && !held {
+            voice.lose();
         }
         // A node without slots has nothing to ask.
         voice.confirmed = voice.confirmed || able && !voice.asking && !self.holds_any();
         if able && voice.confirmed {
-            voice.spoke = true;
+            voice.held = true;
         } else if able && !voice.asking {
             voice.asking = true;
             let (ownership, round) = (self.clone(), voice.round);
@@ -101,7 +101,7 @@ impl Ownership {
                 voice.confirmed = agreed && voice.round == round;
             });
         }
-        voice.spoke
+        voice.held
     }
 
     /// Announces everything to every member; whether all of them have agreed.

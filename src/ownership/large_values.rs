@@ -141,7 +141,7 @@ impl Ownership {
     /// Without the majority nothing is given up: the other side may have the bytes.
     fn give_up(&self, missing: Missing) {
         let table = self.peers.table();
-        if !self.peers.view().quorum || !table.lease_holds(self.store.clock().now_ms()) {
+        if !self.peers.view().quorum || !table.holds_lease(self.store.clock().now_ms()) {
             return;
         }
         let (mut older, mut deleted) = (0, 0);

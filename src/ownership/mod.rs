@@ -26,10 +26,10 @@ use crate::segment::table::{MemberCell, Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::message::{Request, Response, SlotRange};
 
-/// How long inline operations of a node that is gone may still speak for the cluster, in milliseconds.
+/// How long inline operations of a node that is gone may still hold the lease, in milliseconds.
 pub const LEASE_MS: u64 = 1_000;
 
-/// When a node has left the view for this long it speaks for the cluster no more. Until then it may: it finds out that
+/// When a node has left the view for this long it holds the lease no more. Until then it may: it finds out that
 /// it is alone about when others find out that it is gone, but not before, and its lease runs on from there.
 const LEASE_OVER_MS: u64 = LEASE_MS + 250;
 
@@ -97,7 +97,7 @@ struct Inner {
 #[derive(Default)]
 struct Voice {
     /// It speaks, or did until its lease ran out.
-    spoke: bool,
+    held: bool,
     /// Every member has agreed to what it owns.
     confirmed: bool,
     /// They are being asked.
@@ -107,8 +107,8 @@ struct Voice {
 }
 
 impl Voice {
-    fn fall_silent(&mut self) {
-        (self.spoke, self.confirmed, self.round) = (false, false, self.round + 1);
+    fn lose(&mut self) {
+        (self.held, self.confirmed, self.round) = (false, false, self.round + 1);
     }
 }
 
@@ -335,7 +335,7 @@ impl Ownership {
             if sure { _ = inner.provisional.remove(slot) } else { _ = inner.provisional.insert(*slot) }
         }
         if !sure {
-            inner.voice.fall_silent();
+            inner.voice.lose();
             // For the host's processes from now on, not only when the lease is looked at next.
             self.peers.table().lease_until_ms.store(0, Ordering::Release);
         }
@@ -503,12 +503,12 @@ impl Ownership {
             .collect();
         let now_ms = self.store.clock().now_ms();
         let inner = self.inner.lock();
-        let may_speak = |node_id: &String| {
+        let may_hold_lease = |node_id: &String| {
             let lately = || inner.gone.get(node_id).is_some_and(|heard_ms| now_ms < heard_ms + LEASE_MS);
             self.peers.cell(node_id).is_some_and(MemberCell::is_present) || lately()
         };
         let node_ids = owners.into_iter().map(|index| table.member(index).node_id.get());
-        node_ids.filter(|node_id| node_id != claimant).partition(may_speak)
+        node_ids.filter(|node_id| node_id != claimant).partition(may_hold_lease)
     }
 
     /// `peer` claims slots: those we own are frozen, flushed to it and let go, if it should own them.
@@ -554,7 +554,7 @@ impl Ownership {
             table.set_owner(*slot, next, table.term(*slot));
         }
         // Of what this node owned without a quorum others may know more: its heir asks them.
-        let stale = !table.lease_holds(self.store.clock().now_ms());
+        let stale = !table.holds_lease(self.store.clock().now_ms());
         let doubtful = |inner: &Inner, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
         let (unsure, released) = {
             let mut inner = self.inner.lock();

@@ -142,7 +142,7 @@ impl Replicator {
     async fn compact(&self, digests: &Digests) {
         let table = self.peers.table();
         let gone = self.gone(digests);
-        if !table.lease_holds(self.store.clock().now_ms()) || !table.is_lease_status_held() {
+        if !table.holds_lease(self.store.clock().now_ms()) || !table.is_lease_status_held() {
             return;
         }
         let mut compacted = 0;
@@ -192,7 +192,7 @@ impl Replicator {
     /// Tells every peer that keeps copies of everything what this host's slots come to.
     fn tell(self: &Arc<Self>, digests: &Digests) {
         let table = self.peers.table();
-        if !table.lease_holds(self.store.clock().now_ms()) {
+        if !table.holds_lease(self.store.clock().now_ms()) {
             return;
         }
         let own = (0..SLOTS as u16).filter(|slot| table.owns(*slot));
@@ -351,7 +351,7 @@ impl Replicator {
     /// that come after what it showed.
     pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
         let table = self.peers.table();
-        let speaks = table.lease_holds(self.store.clock().now_ms());
+        let holds_lease = table.holds_lease(self.store.clock().now_ms());
         for copy in copies {
             let key = copy.key.as_key();
             let whole = !matches!(copy.state.body, Body::Placeholder { .. });
@@ -359,7 +359,7 @@ impl Replicator {
             if whole && self.take_session(&copy) {
                 continue;
             }
-            if !(speaks && whole && self.owns(slot)) || copy.state.term > table.term(slot) {
+            if !(holds_lease && whole && self.owns(slot)) || copy.state.term > table.term(slot) {
                 continue;
             }
             // As changed: everybody gets it.

@@ -185,7 +185,7 @@ impl Router {
             }
             !locks.is_empty()
         });
-        if !self.peers.table().lease_holds(self.store.clock().now_ms()) {
+        if !self.peers.table().holds_lease(self.store.clock().now_ms()) {
             return;
         }
         let has_owner = |lock: &&Lock| {

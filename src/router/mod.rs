@@ -20,7 +20,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::caller::{Group, can_be_abandoned, count_here, incarnation_state, role_of_hit, role_of_write, still_speaks};
+use crate::caller::{
+    Group, can_be_abandoned, count_here, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
+};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::Lost;
@@ -305,18 +307,18 @@ impl Router {
 
     /// This host owns the key (by now): the same as an inline operation.
     fn apply_here(&self, call: &Call, term: u64) -> Reply {
-        let speaks = || self.peers.table().lease_holds(self.store.clock().now_ms());
-        if !speaks() && call.op.is_conditional() {
+        let holds_lease = || self.peers.table().holds_lease(self.store.clock().now_ms());
+        if !holds_lease() && call.op.is_conditional() {
             return refused(call);
         }
-        let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, speaks()));
-        let degraded = !self.still_speaks(placement::slot(call.key.as_key().name), term);
+        let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, holds_lease()));
+        let degraded = !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
         Reply { outcome, state: incarnation_state(&self.store, call), degraded }
     }
 
     /// Whether this host has spoken for the slot, as its owner of `term`, until now.
-    fn still_speaks(&self, slot: u16, term: u64) -> bool {
-        still_speaks(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
+    fn still_holds_lease(&self, slot: u16, term: u64) -> bool {
+        still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
     }
 
     /// No owner to be had: counted in this host's share.
@@ -327,12 +329,12 @@ impl Router {
 }
 
 /// As whom the owner of `term` carries out an operation.
-fn role_of(op: &Op, term: u64, speaks: bool) -> WriteRole {
+fn role_of(op: &Op, term: u64, holds_lease: bool) -> WriteRole {
     let owner = WriteRole::Owner { term };
     match op {
         Op::Incr { .. } => owner,
-        Op::Limit { rule, .. } => role_of_hit(rule, owner, speaks),
-        _ => role_of_write(owner, speaks),
+        Op::Limit { rule, .. } => role_of_hit(rule, owner, holds_lease),
+        _ => role_of_write(owner, holds_lease),
     }
 }
 

@@ -47,8 +47,8 @@ impl Router {
                     if is_placeholder(&state) && call.op.needs_bytes() {
                         return read_reply(None, true);
                     }
-                    let speaks = self.peers.table().lease_holds(self.store.clock().now_ms());
-                    return read_reply(state, !speaks);
+                    let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
+                    return read_reply(state, !holds_lease);
                 }
                 Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
                     Ok(reply) => return reply,

@@ -42,7 +42,7 @@ impl Router {
         };
 
         let request = RequestId { stream: peer.stream, id };
-        let degraded = !table.lease_holds(self.store.clock().now_ms());
+        let degraded = !table.holds_lease(self.store.clock().now_ms());
         if self.lacks_bytes(call) {
             // They are on their way here.
             return Response::NotOwner { owner: None, term }.into();
@@ -53,7 +53,7 @@ impl Router {
             }
             // Not marked as applied: nobody asks after hits.
             let outcome = limit_all(&self.store, calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
-            let degraded = degraded || !self.still_speaks(slot, term);
+            let degraded = degraded || !self.still_holds_lease(slot, term);
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
         }
         if matches!(call.op, Op::Get { .. }) {
@@ -72,7 +72,7 @@ impl Router {
                 }
 
                 // This process may have been stopped meanwhile; what is conditional is confirmed, or refused, anyway.
-                let late = begun.is_none() && !self.still_speaks(slot, term);
+                let late = begun.is_none() && !self.still_holds_lease(slot, term);
                 Served { response: Response::Reply(Reply { outcome, state, degraded: degraded || late }), begun }
             }
             Err(_) => Response::Voided.into(),

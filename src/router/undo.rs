@@ -160,7 +160,7 @@ impl Router {
         };
         let table = self.peers.table();
         let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
-        let role = role_of_write(role, table.lease_holds(self.store.clock().now_ms()));
+        let role = role_of_write(role, table.holds_lease(self.store.clock().now_ms()));
         // The incarnation of a counter or of a session cannot go back.
         let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {

@@ -23,7 +23,7 @@ const USERS_MAX: usize = 64;
 /// A wanted stamp that no node has.
 const RETIRED: u64 = u64::MAX;
 
-/// This host speaks for its cluster.
+/// This host holds the lease.
 const LEASE_HELD: u32 = 0;
 
 /// It does not at the moment: what it counts as an owner is not home before it has met the others.
@@ -153,7 +153,7 @@ pub struct Table {
     copies_dropped: AtomicU32,
     /// How long tombstones are kept, in milliseconds; 0: as long as they may be. See `store::TOMBSTONE_GRACE_MS`.
     pub tombstone_grace_ms: AtomicU64,
-    /// Milliseconds since boot when this host was last seen to be on the side that speaks for its cluster; 0: never.
+    /// Milliseconds since boot when this host was last seen to be on the side that holds the lease; 0: never.
     pub connected_ms: AtomicU64,
     /// Why the node is in its state; empty when there is nothing to say.
     pub reason: Text<240>,
@@ -324,9 +324,9 @@ impl Table {
         self.owners[slot as usize].store(owner.encode(), Ordering::Release);
     }
 
-    /// Whether an inline operation at `now_ms` speaks for the cluster.
+    /// Whether an inline operation at `now_ms` holds the lease.
     #[inline]
-    pub fn lease_holds(&self, now_ms: u64) -> bool {
+    pub fn holds_lease(&self, now_ms: u64) -> bool {
         now_ms < self.lease_until_ms.load(Ordering::Acquire)
     }
 
@@ -337,7 +337,7 @@ impl Table {
         until != 0 && now_ms >= until
     }
 
-    /// Whether this host has been away from the side that speaks for its cluster for so long that members may have
+    /// Whether this host has been away from the side that holds the lease for so long that members may have
     /// forgotten it and what was deleted since.
     pub fn is_apart(&self) -> bool {
         self.lease_status.load(Ordering::Acquire) == APART
@@ -442,7 +442,7 @@ mod tests {
         assert_eq!(table.state(), NodeState::Alone);
         assert_eq!(table.self_index(), None);
         assert_eq!(table.owner(16_383), Owner::Nobody);
-        assert!(!table.lease_holds(0));
+        assert!(!table.holds_lease(0));
         assert_eq!(table.index_of(""), None);
     }
 

@@ -179,7 +179,7 @@ fn is_gone(host: &impl Calls, lock: &[u8]) -> bool {
         return holder.process.is_gone();
     }
     let mut present = segment.table().members.iter().filter(|member| member.is_present());
-    segment.table().lease_holds(host.now_ms())
+    segment.table().holds_lease(host.now_ms())
         && !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
 }
 

@@ -595,7 +595,7 @@ impl Store {
     }
 
     /// This segment owns the key's slot since `term`: its own share is home, and its state is the owner's. With `raise`
-    /// (it speaks for the cluster) that state outranks every copy's, and what was changed without an owner is a change of
+    /// (it holds the lease) that state outranks every copy's, and what was changed without an owner is a change of
     /// this one; without (a minority that took over: no write of the other side must yield to that) neither. The stamp
     /// stays where nothing was changed: a takeover is no write. Whether the key is there.
     pub fn settle_own(&self, key: Key<'_>, term: u64, raise: bool) -> bool {

@@ -75,7 +75,7 @@ pub enum WriteRole {
         /// The term of the ownership.
         term: u64,
     },
-    /// Nobody to be had who speaks for the cluster: increments count in the own share until an owner acknowledges it;
+    /// Nobody to be had who holds the lease: increments count in the own share until an owner acknowledges it;
     /// other changes diverge from the owner's state until they are replayed.
     Degraded,
 }

@@ -213,7 +213,7 @@ impl Locked<'_> {
         self.inner.lose(lost);
     }
 
-    /// What is lost with an entry that is `pending`. On a host that does not speak for its cluster nothing: nobody else would
+    /// What is lost with an entry that is `pending`. On a host that does not hold the lease nothing: nobody else would
     /// have counted on what that counts as an owner.
     fn undelivered(&self, reference: u32, pending: bool) -> u64 {
         if pending && !self.inner.is_lease_status_lost() {

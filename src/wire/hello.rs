@@ -32,7 +32,7 @@ fn protocol_oldest() -> u16 {
 
 /// Whether a node that announces protocol `theirs` and this one understand each other: each speaks its own and the one
 /// before.
-pub fn speaks_with(theirs: u16) -> bool {
+pub fn is_compatible(theirs: u16) -> bool {
     theirs.abs_diff(protocol()) <= PROTOCOL - PROTOCOL_OLDEST
 }
 

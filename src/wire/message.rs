@@ -113,7 +113,7 @@ pub enum HandoffResult {
     Merged(State),
     /// Its incarnation has ended at the owner (or the key was written meanwhile): dropped. The owner's state, if it has one.
     Ended(Option<State>),
-    /// The receiver does not own the key, or does not speak for the cluster; the share stays with its host.
+    /// The receiver does not own the key, or does not hold the lease; the share stays with its host.
     NotOwner,
     /// The receiver has no room; the share stays with its host.
     Full,

@@ -71,8 +71,8 @@ impl Held {
         }
     }
 
-    /// Every host must speak for the cluster again, with the value that all copies have.
-    pub fn speaks(&mut self, fleet: &Fleet, hosts: usize) {
+    /// Every host must hold the lease again, with the value that all copies have.
+    pub fn holds_lease(&mut self, fleet: &Fleet, hosts: usize) {
         for (key, (value, _)) in self.finals.iter().filter(|(key, _)| key.starts_with("c:")) {
             for host in 0..hosts {
                 match fleet.add_nothing(host, key) {

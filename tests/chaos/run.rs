@@ -138,7 +138,7 @@ pub fn run(plan: &Plan, dir: &Path, kinds: &str, plant: Option<&str>) -> Result<
     let unresolved = stage.await_resolved();
     let record = Record::read(dir);
     let mut held = Held::agreed(&fleet, &record, plan.hosts, ended);
-    held.speaks(&fleet, plan.hosts);
+    held.holds_lease(&fleet, plan.hosts);
     let mut lost: BTreeMap<String, u64> = BTreeMap::new();
     for host in 0..=plan.hosts {
         for (reason, amount) in fleet.last(host).lost {

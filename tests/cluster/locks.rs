@@ -109,7 +109,7 @@ fn an_owner_that_is_being_cut_off_decides_nothing_and_takes_back_what_nobody_kno
     agreed(&mut cluster, r#"[null,"a;","v1"]"#);
 
     cluster.hosts[1..].iter().for_each(Host::stop);
-    // For a second more it speaks for the cluster, as its count shows; then these are refused anyway.
+    // For a second more it holds the lease, as its count shows; then these are refused anyway.
     let code = format!(
         r#"set_error_handler(fn() => true);
         $told = [];

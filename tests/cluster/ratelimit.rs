@@ -156,7 +156,7 @@ fn a_limit_outlives_its_owner() {
         });
         let mut allowed = 0;
         poll("the limit is reached", Duration::from_secs(10), || {
-            // Until the new owner speaks for the cluster its decisions are degraded.
+            // Until the new owner holds the lease its decisions are degraded.
             let printed = two.run(&format!("$said = {}; echo json_encode($said);", call(policy, key)));
             allowed += u32::from(printed.contains(r#""allowed":true"#));
             if printed.contains(r#""allowed":false,"#) { Ok(()) } else { Err(printed) }

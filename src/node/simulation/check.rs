@@ -99,7 +99,7 @@ pub fn agreement(run: &Run) -> Result<(), String> {
         if members != running {
             return Err(format!("n{} sees {members} members of {running}", host.place));
         }
-        if !machine.segment.table().lease_holds(process.node.store.clock().now_ms()) {
+        if !machine.segment.table().holds_lease(process.node.store.clock().now_ms()) {
             return Err(format!("n{} does not speak for the cluster", host.place));
         }
         let table = machine.segment.table();

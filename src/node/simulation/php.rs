@@ -12,7 +12,7 @@ use super::network::Place;
 use super::plant::Plant;
 use super::random::Random;
 use crate::caller::{
-    Place as Where, abandon, amount, count_here, estimate, has_moved, place, role_of_write, still_speaks,
+    Place as Where, abandon, amount, count_here, estimate, has_moved, place, role_of_write, still_holds_lease,
 };
 use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
@@ -32,7 +32,7 @@ enum Doing {
     Stopped {
         record: usize,
         role: WriteRole,
-        speaks: bool,
+        holds_lease: bool,
         until: u64,
     },
     /// It waits for the node.
@@ -94,9 +94,9 @@ impl Thread {
                     self.begin(now, host, workload);
                 }
             }
-            Doing::Stopped { record, role, speaks, until } if now >= until => {
+            Doing::Stopped { record, role, holds_lease, until } if now >= until => {
                 self.doing = Doing::Nothing;
-                self.here(now, record, role, speaks, true, host, workload);
+                self.here(now, record, role, holds_lease, true, host, workload);
             }
             Doing::Waiting { record, number, deadline } => {
                 match host.process.as_ref().and_then(|process| process.take_answer(number)) {
@@ -154,12 +154,12 @@ impl Thread {
             Where::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask(now, record, host, workload)
             }
-            Where::Here(role, speaks) => {
+            Where::Here(role, holds_lease) => {
                 if self.random.next() % 1_000 < workload.stopped_permille {
                     let until = now + self.random.between(1, 400);
-                    self.doing = Doing::Stopped { record, role, speaks, until };
+                    self.doing = Doing::Stopped { record, role, holds_lease, until };
                 } else {
-                    self.here(now, record, role, speaks, false, host, workload);
+                    self.here(now, record, role, holds_lease, false, host, workload);
                 }
             }
             Where::Node => self.ask(now, record, host, workload),
@@ -194,7 +194,7 @@ impl Thread {
         now: u64,
         record: usize,
         role: WriteRole,
-        speaks: bool,
+        holds_lease: bool,
         late: bool,
         host: &mut Host,
         workload: &mut Workload,
@@ -209,22 +209,22 @@ impl Thread {
             // As if nothing had to be noticed: no mark is left.
             let options = StoreOptions { clustered: false, ..machine.store.options() };
             let unseen = Store::open(machine.segment.clone(), machine.store.clock().clone(), options);
-            return self.apply(now, record, role, speaks, &unseen, machine, &call, workload);
+            return self.apply(now, record, role, holds_lease, &unseen, machine, &call, workload);
         }
         let store = machine.store.clone();
-        if call.op.is_conditional() && !speaks {
+        if call.op.is_conditional() && !holds_lease {
             return self.refuse(now, record, workload);
         }
         let role = match call.op {
-            Op::Set { .. } | Op::Del | Op::Expire { .. } => role_of_write(role, speaks),
+            Op::Set { .. } | Op::Del | Op::Expire { .. } => role_of_write(role, holds_lease),
             _ => role,
         };
-        self.apply(now, record, role, speaks, &store, machine, &call, workload);
+        self.apply(now, record, role, holds_lease, &store, machine, &call, workload);
         let (table, now_ms) = (machine.segment.table(), machine.now_ms());
         let is_write = matches!(call.op, Op::Set { .. } | Op::Del | Op::Expire { .. });
         if is_write && has_moved(table, slot, role) && !matches!(workload.records[record].ret, Ret::Refused(_)) {
             self.ask(now, record, host, workload);
-        } else if !still_speaks(table, slot, role, now_ms) && !call.op.is_conditional() {
+        } else if !still_holds_lease(table, slot, role, now_ms) && !call.op.is_conditional() {
             workload.records[record].degraded = true;
         }
     }
@@ -241,7 +241,7 @@ impl Thread {
         now: u64,
         record: usize,
         role: WriteRole,
-        speaks: bool,
+        holds_lease: bool,
         store: &Store,
         machine: &Machine,
         call: &Call,
@@ -249,11 +249,11 @@ impl Thread {
     ) {
         let outcome = store.execute(call.key.as_key(), &call.op, role);
         let state = store.state(call.key.as_key());
-        let reply = Reply { outcome, state, degraded: !speaks };
+        let reply = Reply { outcome, state, degraded: !holds_lease };
         if let WriteRole::Owner { term } = role {
             workload.note(now, record, term, &reply, machine);
         }
-        let path = if speaks { Path::Local } else { Path::Degraded };
+        let path = if holds_lease { Path::Local } else { Path::Degraded };
         machine.segment.metrics().count(0, call.op.kind(), path, 1);
         self.finish(now, record, How::Inline, &reply, workload);
     }

@@ -211,9 +211,9 @@ impl Thread {
     async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
         let call = Call { key: KeyBuf::new(key), op };
         let outcome = match caller::place(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            caller::Place::Here(role, speaks) if !(speaks && call.op.is_conditional()) => {
-                self.degraded.set(!speaks);
-                self.store.execute(call.key.as_key(), &call.op, role_of_write(role, speaks))
+            caller::Place::Here(role, holds_lease) if !(holds_lease && call.op.is_conditional()) => {
+                self.degraded.set(!holds_lease);
+                self.store.execute(call.key.as_key(), &call.op, role_of_write(role, holds_lease))
             }
             _ => self.ask_node(&call).await.outcome,
         };
@@ -242,8 +242,8 @@ impl Calls for Thread {
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let is_placeholder = self.store.held(key).is_some_and(|held| !held.whole);
         let state = match caller::place_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            Look::Here { speaks } if !(is_placeholder && self.can_ask()) => {
-                self.degraded.set(!speaks || is_placeholder);
+            Look::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
+                self.degraded.set(!holds_lease || is_placeholder);
                 self.store.state(key)
             }
             _ => {
