@@ -66,24 +66,24 @@ impl Ages {
     /// Takes `frame` if it is the other side's clock.
     pub fn take(&mut self, frame: &Frame, now_ms: u64) -> bool {
         let Some(sent) = time_of(frame) else { return false };
-        let apart = (now_ms as u32).wrapping_sub(sent);
+        let offset = (now_ms as u32).wrapping_sub(sent);
         let state = self.state.get_or_insert(State {
-            base: apart,
+            base: offset,
             usual: 0,
             heard_ms: now_ms,
             late_ms: 0,
             since_ms: now_ms,
             least: 0,
         });
-        let apart = i64::from(apart.wrapping_sub(state.base) as i32);
+        let offset = i64::from(offset.wrapping_sub(state.base) as i32);
         if now_ms.saturating_sub(state.since_ms) >= ALWAYS_LATE_MS {
             state.usual = state.usual.max(state.least);
-            (state.since_ms, state.least) = (now_ms, apart);
+            (state.since_ms, state.least) = (now_ms, offset);
         }
-        state.least = state.least.min(apart);
+        state.least = state.least.min(offset);
         let drifted = (now_ms.saturating_sub(state.heard_ms) / DRIFT) as i64;
-        state.usual = apart.min(state.usual.saturating_add(drifted));
-        (state.heard_ms, state.late_ms) = (now_ms, (apart - state.usual) as u64);
+        state.usual = offset.min(state.usual.saturating_add(drifted));
+        (state.heard_ms, state.late_ms) = (now_ms, (offset - state.usual) as u64);
         true
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::numbers::APART;
+use super::numbers::ISOLATED;
 use super::parts::Node;
 use crate::cluster::membership::remember_ms;
 use crate::cluster::{Member, Phase, View, Voice};
@@ -78,10 +78,10 @@ impl Absence {
         let stood_still = since_boot_ms.saturating_sub(self.looked_ms) >= self.away_max_ms / 2;
         self.looked_ms = since_boot_ms;
         let others = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
-        if is_away(table, self.away_max_ms, since_boot_ms) && table.set_apart(true) && !stood_still {
+        if is_away(table, self.away_max_ms, since_boot_ms) && table.set_isolated(true) && !stood_still {
             self.companions = others().map(|member| member.info.node_id.clone()).collect();
         }
-        if !table.is_apart() {
+        if !table.is_isolated() {
             return Vec::new();
         }
         if !self.still {
@@ -99,7 +99,7 @@ impl Absence {
         let here = self.settled.iter().filter(|node_id| view.member(node_id).is_some()).count();
         if here * 2 > self.settled.len() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);
-            table.set_apart(false);
+            table.set_isolated(false);
         }
         self.still = false;
     }
@@ -115,7 +115,7 @@ impl Absence {
 
     /// This host holds the lease.
     pub(super) fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
-        if !table.is_apart() {
+        if !table.is_isolated() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
@@ -125,11 +125,11 @@ impl Absence {
     }
 
     /// A new host becomes a member: of a side that is apart, if all that it joins are.
-    pub(super) fn joined(&mut self, table: &Table, view: &View, is_apart: impl Fn(&str) -> bool) {
+    pub(super) fn joined(&mut self, table: &Table, view: &View, is_isolated: impl Fn(&str) -> bool) {
         let ready = || view.members.iter().filter(|m| !m.is_me && !m.info.client && m.phase == Phase::Ready);
         let fresh = table.connected_ms.load(Ordering::Acquire) == 0;
-        if fresh && ready().next().is_some() && ready().all(|member| is_apart(&member.info.node_id)) {
-            table.set_apart(true);
+        if fresh && ready().next().is_some() && ready().all(|member| is_isolated(&member.info.node_id)) {
+            table.set_isolated(true);
             self.companions = ready().map(|member| member.info.node_id.clone()).collect();
         }
     }
@@ -152,7 +152,7 @@ fn away_max_ms(client: bool) -> u64 {
 pub(super) fn was_connected(node: &Node) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
     let client = node.peers.view().me().info.client;
-    !table.is_apart()
+    !table.is_isolated()
         && table.connected_ms.load(Ordering::Acquire) != 0
         && !is_away(table, away_max_ms(client), since_boot_ms)
 }
@@ -170,17 +170,17 @@ pub(super) async fn meet(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Abs
             (node_id, answer)
         });
     }
-    let mut all_apart = true;
+    let mut all_isolated = true;
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok((_, Ok(Response::WasConnected { connected: true }))) => return start_clean(node, gossip, absence).await,
             Ok((node_id, Ok(Response::WasConnected { connected: false }))) => {
                 absence.companions.insert(node_id);
             }
-            _ => all_apart = false,
+            _ => all_isolated = false,
         }
     }
-    if all_apart {
+    if all_isolated {
         tracing::info!("away for long, and so were the others: going on together");
         absence.go_on(node.segment.table(), &node.peers.view(), node.store.clock().since_boot_ms());
         node.replicator.open();
@@ -224,8 +224,8 @@ async fn start_clean(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Absence
     absence.companions.clear();
     (absence.still, absence.confirming) = (false, true);
     table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
-    table.set_apart(false);
-    gossip.set_number(APART, 0).await;
+    table.set_isolated(false);
+    gossip.set_number(ISOLATED, 0).await;
 }
 
 /// Before a node that started clean is ready: what it counted in incarnations that have ended meanwhile has ended, too.
@@ -293,8 +293,8 @@ mod tests {
             self.absence.note_connected(self.segment.table(), &view, now);
         }
 
-        fn is_apart(&self) -> bool {
-            self.segment.table().is_apart()
+        fn is_isolated(&self) -> bool {
+            self.segment.table().is_isolated()
         }
     }
 
@@ -317,7 +317,7 @@ mod tests {
         assert!(host.look(&[A, C], AWAY).is_empty(), "it has just started");
         host.note_connected(&[A, C], AWAY);
         assert!(host.look(&[A, C], 2 * AWAY - 1).is_empty());
-        assert!(!host.is_apart());
+        assert!(!host.is_isolated());
     }
 
     #[test]
@@ -325,7 +325,7 @@ mod tests {
         let mut host = Host::new();
         host.note_connected(&[A, C], 1);
         assert_eq!(host.look(&[A, C], 1 + AWAY), ["a", "c"]);
-        assert!(host.is_apart());
+        assert!(host.is_isolated());
     }
 
     #[test]
@@ -335,7 +335,7 @@ mod tests {
         for second in 0..AWAY / 1_000 + 2 {
             assert!(host.look(&[C], second * 1_000).is_empty());
         }
-        assert!(host.is_apart());
+        assert!(host.is_isolated());
         assert!(host.look(&[C, ("d", Phase::Joining)], AWAY + 5_000).is_empty(), "it joins them anew");
         assert!(host.look(&[C, ("d", Phase::Ready)], AWAY + 6_000).is_empty());
         assert_eq!(host.look(&[A, C], AWAY + 7_000), ["a"]);
@@ -353,6 +353,6 @@ mod tests {
         assert!(host.look(&[("a", Phase::Joining)], 3 + AWAY).is_empty());
         let view = host.view(&[("a", Phase::Joining)], 3 + AWAY);
         host.absence.go_on(host.segment.table(), &view, 3 + AWAY);
-        assert!(!host.is_apart() && !host.absence.keeps_still(), "two of three");
+        assert!(!host.is_isolated() && !host.absence.keeps_still(), "two of three");
     }
 }

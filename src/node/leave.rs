@@ -32,12 +32,12 @@ fn has_heirs(node: &Node) -> bool {
     node.peers.view().owners_eligible().iter().any(|member| !member.is_me)
 }
 
-/// Whether there is nobody who may take what this node has, nor will be: to a side without a quorum (`apart`) the members
+/// Whether there is nobody who may take what this node has, nor will be: to a side without a quorum (`isolated`) the members
 /// that it remembers are only cut off, and may be there again in a moment.
-fn nobody_will_come(node: &Node, apart: bool) -> bool {
+fn nobody_will_come(node: &Node, isolated: bool) -> bool {
     let view = node.peers.view();
     let is_away = |node_id: &str| view.member(node_id).is_none();
-    !(has_heirs(node) || apart && view.voters.any(is_away))
+    !(has_heirs(node) || isolated && view.voters.any(is_away))
 }
 
 /// Hands slots and shares over, tells the cluster, and waits until it knows. That it has gone it says only if others know
@@ -60,7 +60,7 @@ fn vote_is_needed(node: &Node) -> bool {
 async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
     let table = node.segment.table();
     tracing::info!("leaving the cluster");
-    let mut apart = false;
+    let mut isolated = false;
     table.set_state(NodeState::Leaving, "");
     node.leaving.send_replace(true);
     node.membership.lock().set_phase(Phase::Leaving);
@@ -72,9 +72,9 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
         let (foreign, _) = node.replicator.tick();
         node.handoff.take(foreign);
         // Also when it finds that out only now.
-        apart |= !node.peers.view().quorum;
+        isolated |= !node.peers.view().quorum;
         let nothing_held = !node.ownership.holds_any() && node.handoff.all_delivered() && resolved;
-        if nothing_held || nobody_will_come(node, apart) || Instant::now() >= deadline {
+        if nothing_held || nobody_will_come(node, isolated) || Instant::now() >= deadline {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -97,8 +97,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
     // What was sent last is still being answered, and a thread that was stopped in the middle may count only now.
     let told_by = Instant::now() + TELL_PATIENCE;
     loop {
-        apart |= !node.peers.view().quorum;
-        let delivered = node.handoff.all_delivered() || nobody_will_come(node, apart);
+        isolated |= !node.peers.view().quorum;
+        let delivered = node.handoff.all_delivered() || nobody_will_come(node, isolated);
         if delivered && all_is_told(node) {
             break;
         }

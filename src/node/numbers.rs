@@ -10,7 +10,7 @@ const TELL_POSITION_MS: u64 = 1_000;
 const POSITION: &str = "position";
 
 /// Name of the number that is 1 while a host is apart.
-pub(super) const APART: &str = "apart";
+pub(super) const ISOLATED: &str = "apart";
 
 /// Name of the number that is 1 while a ready member has no quorum: whoever joins only such ones waits.
 const MINORITY: &str = "minority";
@@ -29,7 +29,7 @@ fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Opt
 #[derive(Default)]
 pub(super) struct Told {
     position: u64,
-    apart: bool,
+    isolated: bool,
     minority: bool,
     misses: bool,
     at_ms: u64,
@@ -39,11 +39,11 @@ pub(super) struct Told {
 impl Told {
     /// Publishes what has changed; the position once a second at the most. `minority`: this member has no quorum.
     pub(super) async fn tell(&mut self, node: &Node, gossip: &dyn Voice, view: &View, minority: bool) {
-        let apart = node.segment.table().is_apart();
+        let isolated = node.segment.table().is_isolated();
         for (name, is_so, told) in [
             (MINORITY, minority, &mut self.minority),
             (MISSES, view.misses_anyone(), &mut self.misses),
-            (APART, apart, &mut self.apart),
+            (ISOLATED, isolated, &mut self.isolated),
         ] {
             if is_so != *told {
                 *told = is_so;
@@ -83,8 +83,8 @@ pub(super) fn hear_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
 }
 
 /// Tells of a member's node id whether that is apart.
-pub(super) fn is_apart<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
-    move |node_id| number_of(snapshot, view, node_id, APART) == Some(1)
+pub(super) fn is_isolated<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
+    move |node_id| number_of(snapshot, view, node_id, ISOLATED) == Some(1)
 }
 
 /// Tells of a member's node id whether that has no quorum.

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::absence::{self, Absence};
-use super::numbers::{Told, hear_numbers, is_apart, is_in_minority};
+use super::numbers::{Told, hear_numbers, is_in_minority, is_isolated};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
 use crate::cluster::{Phase, Snapshot, View, Voice};
@@ -180,7 +180,7 @@ async fn housekeep(node: Arc<Node>) {
 /// has counted; that need not be sent again and again.
 fn rescan(node: &Node) {
     let table = node.segment.table();
-    if !table.is_apart() {
+    if !table.is_isolated() {
         node.store.rescan_dirty();
     } else {
         let mine = |slot| table.owns(slot);
@@ -315,7 +315,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
             && may_be_ready(&node, &view, &snapshot, now - settled_since)
         {
             absence::confirm(&node, &mut absence).await;
-            absence.joined(table, &view, is_apart(&snapshot, &view));
+            absence.joined(table, &view, is_isolated(&snapshot, &view));
             node.membership.lock().set_phase(Phase::Ready);
             gossip.set_phase(Phase::Ready).await;
         }

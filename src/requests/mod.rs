@@ -62,8 +62,8 @@ impl Settings {
         if rule.policy != Policy::Fixed {
             written = format!("{written} {}", rule.policy.name());
         }
-        let apart = name.as_ref().map_or(String::new(), |name| format!(" {name}"));
-        let key = [format!("request:{written}{apart}:").as_bytes(), &who].concat();
+        let suffix = name.as_ref().map_or(String::new(), |name| format!(" {name}"));
+        let key = [format!("request:{written}{suffix}:").as_bytes(), &who].concat();
         Some(Limited { name: name.unwrap_or(written), rule, key })
     }
 }

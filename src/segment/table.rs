@@ -30,7 +30,7 @@ const LEASE_HELD: u32 = 0;
 const LEASE_LOST: u32 = 1;
 
 /// It has not for so long that members may have forgotten it and what was deleted since.
-const APART: u32 = 2;
+const ISOLATED: u32 = 2;
 
 /// Who owns a slot, as this host knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub struct MemberCell {
 pub struct Table {
     /// Coarse monotonic milliseconds until which inline operations are the cluster's; renewed by the node.
     pub lease_until_ms: AtomicU64,
-    /// [`LEASE_HELD`], [`LEASE_LOST`] or [`APART`].
+    /// [`LEASE_HELD`], [`LEASE_LOST`] or [`ISOLATED`].
     lease_status: AtomicU32,
     /// Number of the view that the slots were computed from.
     pub epoch: AtomicU64,
@@ -339,13 +339,13 @@ impl Table {
 
     /// Whether this host has been away from the side that holds the lease for so long that members may have
     /// forgotten it and what was deleted since.
-    pub fn is_apart(&self) -> bool {
-        self.lease_status.load(Ordering::Acquire) == APART
+    pub fn is_isolated(&self) -> bool {
+        self.lease_status.load(Ordering::Acquire) == ISOLATED
     }
 
     /// Publishes that; whether it is news.
-    pub fn set_apart(&self, apart: bool) -> bool {
-        let lease_status = if apart { APART } else { LEASE_LOST };
+    pub fn set_isolated(&self, isolated: bool) -> bool {
+        let lease_status = if isolated { ISOLATED } else { LEASE_LOST };
         self.lease_status.swap(lease_status, Ordering::AcqRel) != lease_status
     }
 

@@ -499,9 +499,9 @@ impl Locked<'_> {
             item.expires_at != 0 && (meta.expires_at() == 0 || meta.expires_at() > item.expires_at + SHORTER_MS)
         };
         // What a change made apart was made over is the owner's, whatever this host has of it.
-        let apart = item.diverged.is_some();
+        let diverged = item.diverged.is_some();
         item.kind != Kind::Tombstone
-            && (apart || at.is_some_and(|at| self.has_flag(at, Shape::SHORTENED) || outlives(at)))
+            && (diverged || at.is_some_and(|at| self.has_flag(at, Shape::SHORTENED) || outlives(at)))
     }
 
     /// Whether the entry has this flag of [`Shape`].

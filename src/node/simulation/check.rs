@@ -270,7 +270,7 @@ fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted
         if record.at > kill.at {
             return false;
         }
-        let since = kill.apart_since.saturating_sub(LAG_MS);
+        let since = kill.isolated_since.saturating_sub(LAG_MS);
         let on_it = record.origin == kill.origin;
         if !kill.machine_too {
             // What the node was asked, and had neither answered nor brought home.
@@ -383,7 +383,7 @@ fn forks(counted: &[Counted]) -> u64 {
 fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
     let Some(at) = run.workload.retired[key] else { return };
     let clean = calls.iter().all(|record| !record.degraded && matches!(record.how, How::Inline | How::Asked));
-    let killed = run.kills.iter().any(|kill| kill.at >= at && kill.apart_since <= at + 2_000);
+    let killed = run.kills.iter().any(|kill| kill.at >= at && kill.isolated_since <= at + 2_000);
     if clean && !killed && *value != Seen::Absent {
         verdict.violations.push(format!("{name} was deleted at {at} and is {value:?}"));
     }

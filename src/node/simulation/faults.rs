@@ -312,7 +312,7 @@ impl Plan {
     }
 
     /// Since when what `place` did until `at` may not have reached the others, of whom those that have left are no help.
-    pub fn apart_since(&self, place: Place, at: u64) -> u64 {
+    pub fn isolated_since(&self, place: Place, at: u64) -> u64 {
         let troubled = |of: Place, now: u64| {
             let over = |until: u64| until + TROUBLE_OVER_MS;
             self.troubles.iter().any(|(at, from, until)| *at == of && (*from..=over(*until)).contains(&now))

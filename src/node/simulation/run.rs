@@ -47,7 +47,7 @@ pub struct Kill {
     pub at: u64,
     pub machine_too: bool,
     /// Since when lines of the host were not whole.
-    pub apart_since: u64,
+    pub isolated_since: u64,
 }
 
 /// Everything that moves in a run.
@@ -368,8 +368,8 @@ impl Run {
             if !clean {
                 let origin = self.hosts[place].machine.as_ref().map_or(0, |machine| machine.segment.origin());
                 // Cut off from everybody else, it takes with it what a killed one would.
-                let apart_since = self.plan.apart_since(place, self.now);
-                self.kills.push(Kill { origin, at: self.now, machine_too: true, apart_since });
+                let isolated_since = self.plan.isolated_since(place, self.now);
+                self.kills.push(Kill { origin, at: self.now, machine_too: true, isolated_since });
             }
             self.bury(place, true);
         }
@@ -479,9 +479,9 @@ impl Run {
         if host.process.is_none() && !machine_too {
             return;
         }
-        let apart_since = self.plan.apart_since(place, self.now);
+        let isolated_since = self.plan.isolated_since(place, self.now);
         let origin = machine.segment.origin();
-        self.kills.push(Kill { origin, at: self.now, machine_too, apart_since });
+        self.kills.push(Kill { origin, at: self.now, machine_too, isolated_since });
         self.bury(place, machine_too);
     }
 

@@ -27,12 +27,12 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
     for pair in visitor.visits.windows(2) {
         let (before, visit) = (&pair[0], &pair[1]);
         let (Some(wrote), Some((_, read))) = (before.wrote, visit.opened) else { continue };
-        if is_apart(run, before) || is_apart(run, visit) {
+        if is_isolated(run, before) || is_isolated(run, visit) {
             continue;
         }
         verdict.visits_judged += 1;
         let is_rival = read.ok().flatten().is_some_and(|read| read.writes >= wrote.writes || has_two_lives(visitor));
-        let had_trouble = visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_apart(run, earlier));
+        let had_trouble = visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));
         if read != Ok(Some(wrote)) && !(is_rival && had_trouble) {
             return Some(format!("{visit:?} follows {before:?}"));
         }
@@ -44,7 +44,7 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
 fn end(run: &Run, visitor: &Visitor) -> Option<String> {
     let (last, earlier) = visitor.visits.split_last()?;
     let is_lost =
-        |visit: &Visit| run.kills.iter().any(|kill| kill.machine_too && kill.at >= visit.at && is_apart(run, visit));
+        |visit: &Visit| run.kills.iter().any(|kill| kill.machine_too && kill.at >= visit.at && is_isolated(run, visit));
     let kept = earlier.iter().filter(|visit| visit.done.is_some() && !is_lost(visit)).filter_map(|visit| visit.wrote);
     let most = kept.map(|data| data.writes).max()?;
     let read = last.opened.and_then(|(_, read)| read.ok().flatten());
@@ -58,7 +58,7 @@ fn has_two_lives(visitor: &Visitor) -> bool {
 }
 
 /// Whether the request's own host could not reach all others, or died or left under it.
-fn is_apart(run: &Run, visit: &Visit) -> bool {
+fn is_isolated(run: &Run, visit: &Visit) -> bool {
     let Some(done) = visit.done else { return true };
     let leaves = run.plan.faults.iter().any(|(at, fault)| *fault == Fault::Leave(visit.place) && *at <= done);
     leaves || run.plan.is_host_troubled(visit.place, visit.at, done)
