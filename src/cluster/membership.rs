@@ -108,7 +108,7 @@ struct Known {
     last_heard_ms: u64,
     /// Seen ready, or when this node and it were founding the cluster, and not a client, and not
     /// known to have left in order since.
-    settled: bool,
+    default_voter: bool,
     /// Since when it is known to leave in order.
     left_ms: Option<u64>,
 }
@@ -120,12 +120,12 @@ impl Known {
 
     /// Takes over what the node says of itself. `founding`: see [`Membership::is_founding`].
     fn learn(&mut self, sighting: &Sighting, founding: bool) {
-        self.settled = match sighting.phase {
+        self.default_voter = match sighting.phase {
             _ if sighting.info.client => false,
             Phase::Ready => true,
             // A settled member that was started anew is expected back.
-            Phase::Joining => self.settled || founding,
-            Phase::Leaving | Phase::Gone => self.settled,
+            Phase::Joining => self.default_voter || founding,
+            Phase::Leaving | Phase::Gone => self.default_voter,
         };
         self.sighting = sighting.clone();
     }
@@ -202,7 +202,7 @@ impl Membership {
                 sighting: chosen.clone(),
                 liveness: Liveness::Live,
                 last_heard_ms: now_ms,
-                settled: false,
+                default_voter: false,
                 left_ms: None,
             });
             let moved = known.sighting.info.address != chosen.info.address;
@@ -241,11 +241,11 @@ impl Membership {
     /// since, the leaver still counts.
     fn release_those_who_left(&mut self) {
         let left = |known: &Known| known.sighting.phase.leaves();
-        let missing = |known: &Known| known.settled && !known.in_view() && !left(known);
+        let missing = |known: &Known| known.default_voter && !known.in_view() && !left(known);
         let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };
         let since = |left_ms: u64| in_sync_ms >= left_ms + ON_ITS_WAY_MS;
         let released = |known: &&mut Known| left(known) && known.left_ms.is_some_and(since);
-        self.known.values_mut().filter(released).for_each(|known| known.settled = false);
+        self.known.values_mut().filter(released).for_each(|known| known.default_voter = false);
     }
 
     fn observe_namesakes(&mut self, sightings: &[Sighting], now_ms: u64) {
@@ -306,14 +306,14 @@ impl Membership {
 
     /// Members that are gone and remembered. A ping now and then brings one back that TCP reaches and gossip does not.
     pub fn lost(&self) -> Vec<NodeInfo> {
-        let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.settled);
+        let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.default_voter);
         dead.map(|known| known.sighting.info.clone()).collect()
     }
 
     /// Whether a settled member is away: it may come back with copies of what is deleted meanwhile.
     pub fn anyone_away(&self, now_ms: u64) -> bool {
         let remembered = |known: &Known| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
-        self.known.values().any(|known| known.settled && !known.in_view() && remembered(known))
+        self.known.values().any(|known| known.default_voter && !known.in_view() && remembered(known))
     }
 
     /// The segments of this node and of all that it knows, those included that are gone and remembered.

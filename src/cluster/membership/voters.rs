@@ -24,17 +24,17 @@ impl Membership {
 
     /// Takes part in the agreement on the voter set. `slots_are_owned`: whether every slot has an owner in the view.
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
-        let settled = self.settled(now_ms);
+        let default_voter = self.default_voter(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
         let hosts = self.known.values().filter(|known| !known.sighting.info.client);
         // A host of a release without voter sets counts the settled members, and all hosts must count alike.
-        if hosts.clone().any(|known| known.sighting.vote.is_none() && (known.settled || known.in_view())) {
-            return self.election.install(0, settled);
+        if hosts.clone().any(|known| known.sighting.vote.is_none() && (known.default_voter || known.in_view())) {
+            return self.election.install(0, default_voter);
         }
         let others: Vec<Elector<'_>> = hosts.filter_map(elector).collect();
         // A second node with one id must not vote under it.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then_some(self.me.node_id.as_str());
-        self.election.follow(me, &others, settled);
+        self.election.follow(me, &others, default_voter);
         if let Some(node_id) = me {
             // The caller knows of a death from the next view on.
             let in_force =
@@ -89,7 +89,7 @@ impl Membership {
 
     pub(super) fn voters(&mut self, now_ms: u64) -> Voters {
         if self.vote().number == 0 {
-            self.election.install(0, self.settled(now_ms));
+            self.election.install(0, self.default_voter(now_ms));
         }
         self.election.voters(|node_id| self.is_present(node_id))
     }
@@ -104,11 +104,11 @@ impl Membership {
         node_id == self.me.node_id || self.known.get(node_id).is_some_and(Known::in_view)
     }
 
-    fn settled(&self, now_ms: u64) -> BTreeSet<String> {
+    fn default_voter(&self, now_ms: u64) -> BTreeSet<String> {
         let mine = (self.phase == Phase::Ready && !self.me.client).then_some(&self.me.node_id);
         let remembered =
             |known: &&Known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
-        let others = self.known.values().filter(|known| known.settled).filter(remembered);
+        let others = self.known.values().filter(|known| known.default_voter).filter(remembered);
         others.map(|known| &known.sighting.info.node_id).chain(mine).cloned().collect()
     }
 }
