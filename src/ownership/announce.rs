@@ -83,25 +83,25 @@ impl Ownership {
     /// slots over meanwhile, and two must not speak for one key.
     pub fn may_hold_lease(self: &Arc<Self>, able: bool, held: bool) -> bool {
         let mut inner = self.inner.lock();
-        let voice = &mut inner.voice;
-        if !able || voice.held && !held {
-            voice.lose();
+        let lease = &mut inner.lease;
+        if !able || lease.held && !held {
+            lease.lose();
         }
         // A node without slots has nothing to ask.
-        voice.confirmed = voice.confirmed || able && !voice.asking && !self.holds_any();
-        if able && voice.confirmed {
-            voice.held = true;
-        } else if able && !voice.asking {
-            voice.asking = true;
-            let (ownership, round) = (self.clone(), voice.round);
+        lease.confirmed = lease.confirmed || able && !lease.asking && !self.holds_any();
+        if able && lease.confirmed {
+            lease.held = true;
+        } else if able && !lease.asking {
+            lease.asking = true;
+            let (ownership, round) = (self.clone(), lease.round);
             tokio::spawn(async move {
                 let agreed = ownership.ask_for_confirmation().await;
-                let voice = &mut ownership.inner.lock().voice;
-                voice.asking = false;
-                voice.confirmed = agreed && voice.round == round;
+                let lease = &mut ownership.inner.lock().lease;
+                lease.asking = false;
+                lease.confirmed = agreed && lease.round == round;
             });
         }
-        voice.held
+        lease.held
     }
 
     /// Announces everything to every member; whether all of them have agreed.

@@ -88,14 +88,14 @@ struct Inner {
     leaderless_since: Option<Instant>,
     /// When those who claimed what we own were last told so.
     told_back: BTreeMap<String, Instant>,
-    voice: Voice,
+    lease: LeaseState,
     /// Slots that were taken over without a quorum that answered: others may have changed them with the cluster's word.
     provisional: BTreeSet<u16>,
 }
 
 /// Whether this node may speak for what it owns.
 #[derive(Default)]
-struct Voice {
+struct LeaseState {
     /// It speaks, or did until its lease ran out.
     held: bool,
     /// Every member has agreed to what it owns.
@@ -106,7 +106,7 @@ struct Voice {
     round: u64,
 }
 
-impl Voice {
+impl LeaseState {
     fn lose(&mut self) {
         (self.held, self.confirmed, self.round) = (false, false, self.round + 1);
     }
@@ -148,7 +148,7 @@ impl Ownership {
             in_place: false,
             leaderless_since: None,
             told_back: BTreeMap::new(),
-            voice: Voice::default(),
+            lease: LeaseState::default(),
             provisional: BTreeSet::new(),
         };
         Self {
@@ -335,7 +335,7 @@ impl Ownership {
             if sure { _ = inner.provisional.remove(slot) } else { _ = inner.provisional.insert(*slot) }
         }
         if !sure {
-            inner.voice.lose();
+            inner.lease.lose();
             // For the host's processes from now on, not only when the lease is looked at next.
             self.peers.table().lease_until_ms.store(0, Ordering::Release);
         }
