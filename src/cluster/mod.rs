@@ -5,21 +5,21 @@
 
 mod election;
 pub mod gossip;
+mod handle;
 mod introduction;
 pub mod membership;
 mod quorum;
 mod seeds;
 mod sighting;
 mod transport;
-mod voice;
 mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
+pub use handle::GossipHandle;
 pub use introduction::introduced;
 pub use membership::{Member, Membership, View};
 pub use quorum::Voters;
 pub use seeds::names_others;
 pub use sighting::{NodeInfo, Phase, Sighting, Snapshot};
 pub use transport::{GossipStats, bind, is_message};
-pub use voice::Voice;
 pub use vote::Vote;

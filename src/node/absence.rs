@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::numbers::ISOLATED;
 use super::parts::Node;
 use crate::cluster::membership::remember_ms;
-use crate::cluster::{Member, Phase, View, Voice};
+use crate::cluster::{GossipHandle, Member, Phase, View};
 use crate::config::testing_number;
 use crate::segment::table::{NodeState, Owner, SLOTS, Table};
 use crate::store::{TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS};
@@ -158,7 +158,7 @@ pub(super) fn was_connected(node: &Node) -> bool {
 }
 
 /// A host that is apart and has met `strangers`: asks them, and starts clean if one of them has lived on.
-pub(super) async fn meet(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Absence, strangers: Vec<String>) {
+pub(super) async fn meet(node: &Arc<Node>, gossip: &dyn GossipHandle, absence: &mut Absence, strangers: Vec<String>) {
     if !std::mem::replace(&mut absence.still, true) {
         keep_still(node, gossip).await;
     }
@@ -188,7 +188,7 @@ pub(super) async fn meet(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Abs
 }
 
 /// Becomes a joining node again that owns nothing, and that nobody can pull from.
-async fn keep_still(node: &Arc<Node>, gossip: &dyn Voice) {
+async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     let table = node.segment.table();
     table.lease_until_ms.store(0, Ordering::Release);
     let view = {
@@ -211,7 +211,7 @@ async fn keep_still(node: &Arc<Node>, gossip: &dyn Voice) {
 }
 
 /// Drops what others may have deleted and forgotten, and catches up with them as if this node had just joined.
-async fn start_clean(node: &Arc<Node>, gossip: &dyn Voice, absence: &mut Absence) {
+async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, absence: &mut Absence) {
     let table = node.segment.table();
     tracing::warn!("away for so long that deletes were missed: dropping all copies, catching up anew");
     let mut page = Some(0);

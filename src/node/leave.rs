@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::parts::Node;
-use crate::cluster::{Phase, Voice};
+use crate::cluster::{GossipHandle, Phase};
 use crate::segment::table::NodeState;
 
 /// How long a node that has handed everything over waits for the last answers.
@@ -42,7 +42,7 @@ fn nobody_will_come(node: &Node, isolated: bool) -> bool {
 
 /// Hands slots and shares over, tells the cluster, and waits until it knows. That it has gone it says only if others know
 /// all that it would be asked after: then what they know nothing of was not applied.
-pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
+pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
     let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
     hand_over(node, gossip, deadline).await;
     while vote_is_needed(node) && Instant::now() < deadline {
@@ -57,7 +57,7 @@ fn vote_is_needed(node: &Node) -> bool {
     view.quorum && view.voters.any(|voter| view.is_me(voter)) && has_heirs(node) && !view.voters.is_quorum(stays)
 }
 
-async fn hand_over(node: &Arc<Node>, gossip: &dyn Voice, deadline: Instant) {
+async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
     let table = node.segment.table();
     tracing::info!("leaving the cluster");
     let mut isolated = false;

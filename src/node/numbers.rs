@@ -1,7 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use super::parts::Node;
-use crate::cluster::{Sighting, Snapshot, View, Voice, Vote};
+use crate::cluster::{GossipHandle, Sighting, Snapshot, View, Vote};
 
 /// Time between two positions that this node publishes, in milliseconds.
 const TELL_POSITION_MS: u64 = 1_000;
@@ -38,7 +38,7 @@ pub(super) struct Told {
 
 impl Told {
     /// Publishes what has changed; the position once a second at the most. `minority`: this member has no quorum.
-    pub(super) async fn tell(&mut self, node: &Node, gossip: &dyn Voice, view: &View, minority: bool) {
+    pub(super) async fn tell(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
         let isolated = node.segment.table().is_isolated();
         for (name, is_so, told) in [
             (MINORITY, minority, &mut self.minority),
@@ -58,7 +58,7 @@ impl Told {
     }
 
     /// Publishes this node's vote if it has changed. The view that follows from the vote must be in force.
-    pub(super) fn tell_vote(&mut self, gossip: &dyn Voice, vote: Vote) {
+    pub(super) fn tell_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
         if vote == self.vote {
             return;
         }

@@ -14,7 +14,7 @@ use super::absence::{self, Absence};
 use super::numbers::{Told, hear_numbers, is_in_minority, is_isolated};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
-use crate::cluster::{Phase, Snapshot, View, Voice};
+use crate::cluster::{GossipHandle, Phase, Snapshot, View};
 use crate::config::Config;
 use crate::error::Cause;
 use crate::error::NoReply::Unknown;
@@ -80,7 +80,7 @@ fn every(period: Duration) -> tokio::time::Interval {
 pub(super) fn start(
     node: &Arc<Node>,
     news: mpsc::UnboundedReceiver<(String, PeerEvent)>,
-    gossip: Arc<dyn Voice>,
+    gossip: Arc<dyn GossipHandle>,
 ) -> Vec<JoinHandle<()>> {
     vec![
         tokio::spawn(follow_links(node.clone(), news)),
@@ -223,7 +223,7 @@ async fn ping_members(node: Arc<Node>) {
 }
 
 /// Follows gossip, confirms deaths, publishes views, becomes ready, renews the lease.
-async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn Voice>) {
+async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut snapshots = gossip.watch();
     let tempo = Tempo::of(&node.config);
     let mut tick = every(tempo.membership);

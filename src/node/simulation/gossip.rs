@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::network::{Life, Place};
 use super::random::Random;
-use crate::cluster::{Phase, Sighting, Snapshot, Voice, Vote};
+use crate::cluster::{GossipHandle, Phase, Sighting, Snapshot, Vote};
 
 /// Nodes that one tells in a round.
 const FANOUT: usize = 3;
@@ -32,13 +32,13 @@ struct Said {
 }
 
 /// A node's own part in the gossip.
-pub struct SimulatedVoice {
+pub struct SimulatedHandle {
     said: Arc<Mutex<Said>>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
 }
 
 #[async_trait]
-impl Voice for SimulatedVoice {
+impl GossipHandle for SimulatedHandle {
     fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshots.clone()
     }
@@ -120,7 +120,7 @@ impl Gossips {
     }
 
     /// A node begins to talk.
-    pub fn begin(&mut self, place: Place, life: Life, me: Sighting, now: u64) -> Arc<SimulatedVoice> {
+    pub fn begin(&mut self, place: Place, life: Life, me: Sighting, now: u64) -> Arc<SimulatedHandle> {
         let (publish, snapshots) = watch::channel(Arc::default());
         let said = Said { phase: me.phase, numbers: BTreeMap::new(), vote: Arc::default(), urgent: false };
         let said = Arc::new(Mutex::new(said));
@@ -135,7 +135,7 @@ impl Gossips {
             heard: BTreeMap::new(),
             shown: Arc::default(),
         });
-        Arc::new(SimulatedVoice { said, snapshots })
+        Arc::new(SimulatedHandle { said, snapshots })
     }
 
     /// A node is gone.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::dial::{SimulatedDialer, State, Time, address_of};
 use super::direct::Lines;
-use super::gossip::{Gossips, SimulatedVoice};
+use super::gossip::{Gossips, SimulatedHandle};
 use super::network::{Arrival, At, ConnId, Life, Network, Packet, Place, Way};
 use super::plant::{Plant, Planted};
 use crate::clock::Clock;
@@ -65,7 +65,7 @@ pub struct World {
 pub struct Process {
     pub life: Life,
     pub node: Arc<Node>,
-    voice: Arc<SimulatedVoice>,
+    handle: Arc<SimulatedHandle>,
     handler: Planted,
     time: Time,
     dialled: Arc<Mutex<BTreeMap<ConnId, Arc<State>>>>,
@@ -159,7 +159,7 @@ impl Host {
         };
         let sighting =
             Sighting { info: me.clone(), phase: Phase::Joining, live: true, numbers: BTreeMap::new(), vote: None };
-        let voice = gossips.begin(self.place, life, sighting, now);
+        let handle = gossips.begin(self.place, life, sighting, now);
         let hello = Peer {
             node_id: self.node_id.clone(),
             generation,
@@ -184,7 +184,7 @@ impl Host {
             let (node, news) = Node::over(world.config.clone(), store, me, Arc::new(dialer(hello)), true);
             segment.table().set_state(NodeState::Joining, "looking for the cluster");
             segment.table().node_pid.store(life, Ordering::Release);
-            timers::start(&node, news, voice.clone());
+            timers::start(&node, news, handle.clone());
             (node, time, lines)
         });
         world.network.lock().put(self.place, At::Node(life), now);
@@ -192,7 +192,7 @@ impl Host {
         self.process = Some(Process {
             life,
             node,
-            voice,
+            handle,
             handler,
             time,
             dialled,
@@ -289,11 +289,11 @@ impl Process {
     }
 
     fn leave(&mut self, timeout: Duration) {
-        let (node, voice) = (self.node.clone(), self.voice.clone());
+        let (node, handle) = (self.node.clone(), self.handle.clone());
         self.leaving = Some(self.runtime.spawn(async move {
             let begun = Instant::now();
             find_owners(&node, begun + timeout).await;
-            leave(&node, voice.as_ref(), begun + timeout).await;
+            leave(&node, handle.as_ref(), begun + timeout).await;
             !node.ownership.holds_any() && node.handoff.all_delivered()
         }));
     }

@@ -9,7 +9,7 @@ use super::{Gossip, Phase, Snapshot, Vote};
 
 /// Says how this node is, and shows what is heard of the others.
 #[async_trait]
-pub trait Voice: Send + Sync {
+pub trait GossipHandle: Send + Sync {
     /// What is known, refreshed on every change and now and then.
     fn watch(&self) -> watch::Receiver<Arc<Snapshot>>;
 
@@ -24,7 +24,7 @@ pub trait Voice: Send + Sync {
 }
 
 #[async_trait]
-impl Voice for Gossip {
+impl GossipHandle for Gossip {
     fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         Gossip::watch(self)
     }
