@@ -9,8 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use super::peer::Phase;
 use super::quorum::Voters;
-use super::sighting::Phase;
 use super::vote::{Ballot, Vote};
 
 /// While the dead are remembered, deaths alone leave this many voters. Fewer would survive no further death, and a dead host

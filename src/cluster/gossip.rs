@@ -15,8 +15,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::peer::{Phase, Snapshot};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
-use super::sighting::{Phase, Snapshot};
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
 use crate::config::HostPort;
@@ -248,10 +248,10 @@ impl Supervisor {
             };
             self.stats.restarts.fetch_add(1, Ordering::Relaxed);
             // As long as the failure detector would have taken.
-            self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.sighting.live).collect();
+            self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.peer.live).collect();
             self.carried_until = Instant::now() + self.interval() * 10;
             for seen in &self.carried {
-                life.greet(seen.sighting.info.address);
+                life.greet(seen.peer.info.address);
             }
         }
     }
@@ -349,21 +349,21 @@ impl Supervisor {
     }
 
     fn greet_all(&self, life: &Life) {
-        for seen in self.seen.iter().filter(|seen| seen.sighting.live) {
-            life.greet(seen.sighting.info.address);
+        for seen in self.seen.iter().filter(|seen| seen.peer.live) {
+            life.greet(seen.peer.info.address);
         }
     }
 
     /// Whether a live node has this address.
     fn hears(&self, address: SocketAddr) -> bool {
-        self.seen.iter().any(|seen| seen.sighting.live && seen.sighting.info.address == address)
+        self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
     }
 
     /// Addresses seeds that are not heard: all at each tick while nobody is, or while this node joins (hosts that start
     /// together must not found several clusters), else one. A seed without seeds of its own that has restarted must hear
     /// of its cluster before it founds another.
     fn greet_seeds(&self, life: &Life) {
-        let alone = !self.seen.iter().any(|seen| seen.sighting.live);
+        let alone = !self.seen.iter().any(|seen| seen.peer.live);
         let eager = alone || self.words.phase == Phase::Joining;
 
         let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
@@ -378,10 +378,9 @@ impl Supervisor {
         if Instant::now() < self.carried_until {
             for old in &self.carried {
                 let is_same = |s: &&Seen| {
-                    s.sighting.info.node_id == old.sighting.info.node_id
-                        && s.sighting.info.address == old.sighting.info.address
+                    s.peer.info.node_id == old.peer.info.node_id && s.peer.info.address == old.peer.info.address
                 };
-                if !self.seen.iter().filter(is_same).any(|seen| seen.sighting.live) {
+                if !self.seen.iter().filter(is_same).any(|seen| seen.peer.live) {
                     self.seen.push(old.clone());
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::sighting::{NodeInfo, Phase, Sighting};
+use super::peer::{GossipPeer, NodeInfo, Phase};
 use super::vote::Vote;
 
 /// A [`Phase`].
@@ -31,7 +31,7 @@ pub fn introduced<'a>(
     address: SocketAddr,
     live: bool,
     values: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Option<Sighting> {
+) -> Option<GossipPeer> {
     let (mut generation, mut phase, mut client, mut origin, mut protocol) = (None, None, None, None, None);
     let (mut numbers, mut vote) = (BTreeMap::new(), None);
     for (name, value) in values {
@@ -49,7 +49,7 @@ pub fn introduced<'a>(
             }
         }
     }
-    Some(Sighting {
+    Some(GossipPeer {
         info: NodeInfo {
             node_id: node_id.to_owned(),
             generation: generation?,

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::election::{Election, ON_ITS_WAY_MS};
+use super::peer::{GossipPeer, NodeInfo, Phase, Snapshot};
 use super::quorum::Voters;
-use super::sighting::{NodeInfo, Phase, Sighting, Snapshot};
 use crate::config::testing_number;
 
 mod voters;
@@ -103,7 +103,7 @@ enum Liveness {
 
 #[derive(Debug)]
 struct Known {
-    sighting: Sighting,
+    peer: GossipPeer,
     liveness: Liveness,
     last_heard_ms: u64,
     /// Seen ready, or when this node and it were founding the cluster, and not a client, and not
@@ -119,21 +119,21 @@ impl Known {
     }
 
     /// Takes over what the node says of itself. `founding`: see [`Membership::is_founding`].
-    fn learn(&mut self, sighting: &Sighting, founding: bool) {
-        self.default_voter = match sighting.phase {
-            _ if sighting.info.client => false,
+    fn learn(&mut self, peer: &GossipPeer, founding: bool) {
+        self.default_voter = match peer.phase {
+            _ if peer.info.client => false,
             Phase::Ready => true,
             // A settled member that was started anew is expected back.
             Phase::Joining => self.default_voter || founding,
             Phase::Leaving | Phase::Gone => self.default_voter,
         };
-        self.sighting = sighting.clone();
+        self.peer = peer.clone();
     }
 }
 
 #[derive(Debug)]
 struct Namesake {
-    sighting: Sighting,
+    peer: GossipPeer,
     /// It was there before us. Decided when it is first seen, since both sides' phases change later.
     precedes: bool,
     since_ms: u64,
@@ -184,37 +184,37 @@ impl Membership {
     pub fn observe(&mut self, snapshot: &Snapshot, now_ms: u64) {
         self.joined |= snapshot.seeds_are_me;
         self.observe_namesakes(&snapshot.namesakes, now_ms);
-        let mut by_id: BTreeMap<&str, Vec<&Sighting>> = BTreeMap::new();
-        for sighting in snapshot.sightings.iter().filter(|sighting| sighting.info.node_id != self.me.node_id) {
-            by_id.entry(&sighting.info.node_id).or_default().push(sighting);
+        let mut by_id: BTreeMap<&str, Vec<&GossipPeer>> = BTreeMap::new();
+        for peer in snapshot.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id) {
+            by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
         // Those gossip has forgotten, too, are not live.
         for known in self.known.values_mut() {
-            known.sighting.live = false;
+            known.peer.live = false;
         }
         let founding = self.is_founding(&by_id);
-        for (node_id, sightings) in by_id {
-            let Some(chosen) = choose(self.known.get(node_id), &sightings) else { continue };
+        for (node_id, peers) in by_id {
+            let Some(chosen) = choose(self.known.get(node_id), &peers) else { continue };
             // A client that has not joined may be as lost as this node: scripts come in crowds.
             let knows_more = !chosen.info.client || chosen.phase == Phase::Ready && !self.me.client;
             self.joined |= chosen.live && knows_more;
             let known = self.known.entry(node_id.to_owned()).or_insert_with(|| Known {
-                sighting: chosen.clone(),
+                peer: chosen.clone(),
                 liveness: Liveness::Live,
                 last_heard_ms: now_ms,
                 default_voter: false,
                 left_ms: None,
             });
-            let moved = known.sighting.info.address != chosen.info.address;
+            let moved = known.peer.info.address != chosen.info.address;
             if moved && known.in_view() {
-                tracing::warn!(node_id, from = %known.sighting.info.address, to = %chosen.info.address, "a member has moved");
+                tracing::warn!(node_id, from = %known.peer.info.address, to = %chosen.info.address, "a member has moved");
             }
             known.learn(chosen, founding);
         }
         for known in self.known.values_mut() {
-            let leaves = known.sighting.phase.leaves();
+            let leaves = known.peer.phase.leaves();
             known.left_ms = known.left_ms.filter(|_| leaves).or(leaves.then_some(now_ms));
-            if known.sighting.live {
+            if known.peer.live {
                 known.liveness = Liveness::Live;
                 known.last_heard_ms = now_ms;
             } else if known.liveness == Liveness::Live {
@@ -229,10 +229,10 @@ impl Membership {
     /// Whether this node and those that it sees are about to become a cluster together: all of them count for its
     /// quorum, so that a cut before they are ready does not make several clusters of them. Where there is a cluster,
     /// only its members count: one that starts and fails again and again must not outvote them.
-    fn is_founding(&self, sightings: &BTreeMap<&str, Vec<&Sighting>>) -> bool {
-        let is_ready = |sighting: &Sighting| sighting.phase == Phase::Ready && !sighting.info.client;
-        let seen = sightings.values().flatten().copied();
-        let mut all = seen.chain(self.known.values().map(|known| &known.sighting));
+    fn is_founding(&self, peers: &BTreeMap<&str, Vec<&GossipPeer>>) -> bool {
+        let is_ready = |peer: &GossipPeer| peer.phase == Phase::Ready && !peer.info.client;
+        let seen = peers.values().flatten().copied();
+        let mut all = seen.chain(self.known.values().map(|known| &known.peer));
         self.phase == Phase::Joining && !all.any(is_ready)
     }
 
@@ -240,7 +240,7 @@ impl Membership {
     /// quorums, one with it and one without, may have nobody in common. So as long as another is missing, or has not answered
     /// since, the leaver still counts.
     fn release_those_who_left(&mut self) {
-        let left = |known: &Known| known.sighting.phase.leaves();
+        let left = |known: &Known| known.peer.phase.leaves();
         let missing = |known: &Known| known.default_voter && !known.in_view() && !left(known);
         let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };
         let since = |left_ms: u64| in_sync_ms >= left_ms + ON_ITS_WAY_MS;
@@ -248,26 +248,26 @@ impl Membership {
         self.known.values_mut().filter(released).for_each(|known| known.default_voter = false);
     }
 
-    fn observe_namesakes(&mut self, sightings: &[Sighting], now_ms: u64) {
+    fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
         // At our address, or with our segment, it is this host's previous life, which gossip does not know dead yet.
-        let is_other = |s: &&Sighting| s.live && s.info.address != self.me.address && s.info.origin != self.me.origin;
-        let others: BTreeMap<SocketAddr, &Sighting> =
-            sightings.iter().filter(is_other).map(|sighting| (sighting.info.address, sighting)).collect();
+        let is_other = |s: &&GossipPeer| s.live && s.info.address != self.me.address && s.info.origin != self.me.origin;
+        let others: BTreeMap<SocketAddr, &GossipPeer> =
+            peers.iter().filter(is_other).map(|peer| (peer.info.address, peer)).collect();
         self.namesakes.retain(|address, _| others.contains_key(address));
-        for (address, sighting) in others {
+        for (address, peer) in others {
             if let Some(namesake) = self.namesakes.get_mut(&address) {
-                namesake.sighting = sighting.clone();
+                namesake.peer = peer.clone();
                 continue;
             }
             // Clocks differ by minutes, so boot times decide only between two that are equally far.
-            let precedes = match (sighting.phase == Phase::Ready, self.phase == Phase::Ready) {
+            let precedes = match (peer.phase == Phase::Ready, self.phase == Phase::Ready) {
                 (true, false) => true,
                 (false, true) => false,
-                _ => (sighting.info.generation, sighting.info.address) < (self.me.generation, self.me.address),
+                _ => (peer.info.generation, peer.info.address) < (self.me.generation, self.me.address),
             };
             tracing::error!(node_id = %self.me.node_id, %address, stays = !precedes,
                 "another node has this node's id (ephpm_kv.node_id)");
-            let namesake = Namesake { sighting: sighting.clone(), precedes, since_ms: now_ms, answered: false };
+            let namesake = Namesake { peer: peer.clone(), precedes, since_ms: now_ms, answered: false };
             self.namesakes.insert(address, namesake);
         }
     }
@@ -297,17 +297,13 @@ impl Membership {
     pub fn suspects(&self) -> Vec<NodeInfo> {
         let silent = self.known.values().filter(|known| known.liveness == Liveness::Suspect);
         let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
-        silent
-            .map(|known| &known.sighting)
-            .chain(namesakes.map(|n| &n.sighting))
-            .map(|sighting| sighting.info.clone())
-            .collect()
+        silent.map(|known| &known.peer).chain(namesakes.map(|n| &n.peer)).map(|peer| peer.info.clone()).collect()
     }
 
     /// Members that are gone and remembered. A ping now and then brings one back that TCP reaches and gossip does not.
     pub fn lost(&self) -> Vec<NodeInfo> {
         let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.default_voter);
-        dead.map(|known| known.sighting.info.clone()).collect()
+        dead.map(|known| known.peer.info.clone()).collect()
     }
 
     /// Whether a settled member is away: it may come back with copies of what is deleted meanwhile.
@@ -318,7 +314,7 @@ impl Membership {
 
     /// The segments of this node and of all that it knows, those included that are gone and remembered.
     pub fn origins(&self) -> BTreeSet<u64> {
-        self.known.values().map(|known| known.sighting.info.origin).chain([self.me.origin]).collect()
+        self.known.values().map(|known| known.peer.info.origin).chain([self.me.origin]).collect()
     }
 
     /// Sets this node's own phase.
@@ -350,7 +346,7 @@ impl Membership {
         self.namesakes.values().find(certain).map(|namesake| {
             format!(
                 "node id \"{}\" is already that of the node at {}: ephpm_kv.node_id must differ between hosts",
-                self.me.node_id, namesake.sighting.info.address
+                self.me.node_id, namesake.peer.info.address
             )
         })
     }
@@ -359,24 +355,18 @@ impl Membership {
 /// The sighting that stands for a node id. A node that moved to another address and a second node with the same id
 /// look alike at first; whoever is in the view stays until it is dead, as it would itself (`observe_namesakes`).
 /// `None`: nothing to take in, such as a node that was never seen live.
-fn choose<'a>(known: Option<&Known>, sightings: &[&'a Sighting]) -> Option<&'a Sighting> {
-    let seated = known.and_then(|known| sightings.iter().find(|s| s.info.address == known.sighting.info.address));
-    if known.is_some_and(Known::in_view) || seated.is_some_and(|sighting| sighting.live) {
+fn choose<'a>(known: Option<&Known>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
+    let seated = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
+    if known.is_some_and(Known::in_view) || seated.is_some_and(|peer| peer.live) {
         return seated.copied();
     }
-    let live = sightings.iter().filter(|sighting| sighting.live);
-    let first =
-        live.min_by_key(|sighting| (sighting.phase != Phase::Ready, sighting.info.generation, sighting.info.address));
+    let live = peers.iter().filter(|peer| peer.live);
+    let first = live.min_by_key(|peer| (peer.phase != Phase::Ready, peer.info.generation, peer.info.address));
     first.or(seated).copied()
 }
 
 fn member(known: &Known) -> Member {
-    Member {
-        info: known.sighting.info.clone(),
-        phase: known.sighting.phase,
-        is_me: false,
-        last_heard_ms: known.last_heard_ms,
-    }
+    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false, last_heard_ms: known.last_heard_ms }
 }
 
 fn same(a: &View, b: &View) -> bool {

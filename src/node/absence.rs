@@ -241,16 +241,16 @@ pub(super) async fn confirm(node: &Arc<Node>, absence: &mut Absence) {
 mod tests {
     use super::*;
     use crate::cluster::NodeInfo;
-    use crate::cluster::{Membership, Sighting, Snapshot};
+    use crate::cluster::{GossipPeer, Membership, Snapshot};
     use crate::segment::Segment;
 
     const AWAY: u64 = 600_000 - 60_000;
 
-    fn sighting(node_id: &str, phase: Phase) -> Sighting {
+    fn peer(node_id: &str, phase: Phase) -> GossipPeer {
         let origin = u64::from(node_id.as_bytes()[0]);
         let address = ([127, 0, 0, 1], origin as u16).into();
         let (node_id, numbers) = (node_id.to_string(), Default::default());
-        Sighting {
+        GossipPeer {
             info: NodeInfo { node_id, generation: 1, address, client: false, origin, protocol: 1 },
             phase,
             live: true,
@@ -268,15 +268,15 @@ mod tests {
 
     impl Host {
         fn new() -> Self {
-            let me = sighting("b", Phase::Ready).info;
+            let me = peer("b", Phase::Ready).info;
             let mut membership = Membership::new(me, true);
             membership.set_phase(Phase::Ready);
             Self { segment: Segment::create(4 << 20).unwrap(), membership, absence: Absence::new(false, 0, 0) }
         }
 
         fn view(&mut self, others: &[(&str, Phase)], now: u64) -> Arc<View> {
-            let sightings = others.iter().map(|(node_id, phase)| sighting(node_id, *phase)).collect();
-            self.membership.observe(&Snapshot { sightings, heard_anyone: true, ..Snapshot::default() }, now);
+            let peers = others.iter().map(|(node_id, phase)| peer(node_id, *phase)).collect();
+            self.membership.observe(&Snapshot { peers, heard_anyone: true, ..Snapshot::default() }, now);
             for suspect in self.membership.suspects() {
                 self.membership.ping(&suspect.node_id, false, now);
             }

@@ -1,7 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use super::parts::Node;
-use crate::cluster::{GossipHandle, Sighting, Snapshot, View, Vote};
+use crate::cluster::{GossipHandle, GossipPeer, Snapshot, View, Vote};
 
 /// Time between two positions that this node publishes, in milliseconds.
 const TELL_POSITION_MS: u64 = 1_000;
@@ -21,8 +21,8 @@ const MISSES: &str = "misses";
 /// What gossip says that `node_id`, as the view knows it, publishes under `name`.
 fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Option<u64> {
     let member = view.member(node_id)?;
-    let same = |s: &&Sighting| s.info.node_id == node_id && s.info.generation == member.info.generation;
-    snapshot.sightings.iter().find(same)?.numbers.get(name).copied()
+    let same = |s: &&GossipPeer| s.info.node_id == node_id && s.info.generation == member.info.generation;
+    snapshot.peers.iter().find(same)?.numbers.get(name).copied()
 }
 
 /// The numbers that this node has published.

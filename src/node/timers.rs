@@ -362,7 +362,7 @@ fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u
     let tempo = Tempo::of(&node.config);
     let founding = !view.me().info.client && ready_others(view).next().is_none();
     // Gossip takes some rounds to call a node live that has greeted this one.
-    let is_greeted = snapshot.sightings.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
+    let is_greeted = snapshot.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
     let settle_ms = match founding {
         true if snapshot.seeds_silent || is_greeted => tempo.founding_ms,
         true if snapshot.seeds_are_me => 2 * tempo.settle_ms,

@@ -13,7 +13,7 @@ use super::{GossipConfig, Words};
 use crate::cluster::introduction::{
     CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, introduced,
 };
-use crate::cluster::sighting::{Phase, Sighting, Snapshot};
+use crate::cluster::peer::{GossipPeer, Phase, Snapshot};
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
 
@@ -42,7 +42,7 @@ fn failure_detector(interval: Duration) -> FailureDetectorConfig {
 /// A sighting and the chitchat generation it belongs to.
 #[derive(Clone)]
 pub(super) struct Seen {
-    pub sighting: Sighting,
+    pub peer: GossipPeer,
     life_id: u64,
 }
 
@@ -158,34 +158,29 @@ impl Life {
 }
 
 fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
-    let sighting = introduced(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
-    Some(Seen { sighting, life_id: id.generation_id })
+    let peer = introduced(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
+    Some(Seen { peer, life_id: id.generation_id })
 }
 
 /// The snapshot that follows from what was seen; nothing in it of seeds that are silent.
 pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> Snapshot {
     // A dead newer life does not hide a live older one: a clock that was set back makes a restart look older.
-    let better = |a: &Seen, b: &Seen| (a.sighting.live, a.life_id) > (b.sighting.live, b.life_id);
+    let better = |a: &Seen, b: &Seen| (a.peer.live, a.life_id) > (b.peer.live, b.life_id);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {
-        let known = best.entry((&one.sighting.info.node_id, one.sighting.info.address)).or_insert(one);
+        let known = best.entry((&one.peer.info.node_id, one.peer.info.address)).or_insert(one);
         if better(one, known) {
             *known = one;
         }
     }
     let (own, mut others): (Vec<&Seen>, Vec<&Seen>) =
-        best.into_values().partition(|seen| seen.sighting.info.node_id == cfg.node_id);
-    others.sort_by(|a, b| a.sighting.info.node_id.cmp(&b.sighting.info.node_id).then(b.life_id.cmp(&a.life_id)));
-    let is_me = |s: &Sighting| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
+        best.into_values().partition(|seen| seen.peer.info.node_id == cfg.node_id);
+    others.sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.life_id.cmp(&a.life_id)));
+    let is_me = |s: &GossipPeer| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
     Snapshot {
-        heard_anyone: others.iter().any(|seen| seen.sighting.live),
-        sightings: others.into_iter().map(|seen| seen.sighting.clone()).collect(),
-        namesakes: own
-            .into_iter()
-            .map(|seen| &seen.sighting)
-            .filter(|sighting| sighting.live && !is_me(sighting))
-            .cloned()
-            .collect(),
+        heard_anyone: others.iter().any(|seen| seen.peer.live),
+        peers: others.into_iter().map(|seen| seen.peer.clone()).collect(),
+        namesakes: own.into_iter().map(|seen| &seen.peer).filter(|peer| peer.live && !is_me(peer)).cloned().collect(),
         seeds_are_me,
         seeds_silent: false,
     }
@@ -197,7 +192,7 @@ mod tests {
     use crate::cluster::NodeInfo;
 
     fn seen(node_id: &str, life_id: u64, port: u16, live: bool) -> Seen {
-        let sighting = Sighting {
+        let peer = GossipPeer {
             info: NodeInfo {
                 node_id: node_id.into(),
                 generation: life_id,
@@ -211,7 +206,7 @@ mod tests {
             numbers: BTreeMap::new(),
             vote: None,
         };
-        Seen { sighting, life_id }
+        Seen { peer, life_id }
     }
 
     fn config() -> GossipConfig {
@@ -231,7 +226,7 @@ mod tests {
     }
 
     fn shown(snapshot: &Snapshot) -> Vec<(&str, u64, u16)> {
-        snapshot.sightings.iter().map(|s| (s.info.node_id.as_str(), s.info.generation, s.info.address.port())).collect()
+        snapshot.peers.iter().map(|s| (s.info.node_id.as_str(), s.info.generation, s.info.address.port())).collect()
     }
 
     #[test]
@@ -248,7 +243,7 @@ mod tests {
     fn namesakes_are_live_and_not_this_life() {
         let all = [seen("me", 5, 1, true), seen("me", 4, 2, true), seen("me", 6, 3, false)];
         let snapshot = snapshot(&config(), &all, true);
-        assert!(snapshot.sightings.is_empty());
+        assert!(snapshot.peers.is_empty());
         assert!(!snapshot.heard_anyone);
         assert!(snapshot.seeds_are_me);
         assert_eq!(snapshot.namesakes.iter().map(|s| s.info.address.port()).collect::<Vec<_>>(), [2]);

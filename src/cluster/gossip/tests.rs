@@ -7,7 +7,7 @@ use std::thread;
 
 use super::*;
 use crate::clock::generation;
-use crate::cluster::{Membership, NodeInfo, Sighting};
+use crate::cluster::{GossipPeer, Membership, NodeInfo};
 use crate::config::secret::keys;
 
 const INTERVAL_MS: u64 = 100;
@@ -52,12 +52,12 @@ async fn cluster(size: usize) -> Vec<Gossip> {
     nodes
 }
 
-fn live(snapshot: &Snapshot) -> Vec<&Sighting> {
-    snapshot.sightings.iter().filter(|sighting| sighting.live).collect()
+fn live(snapshot: &Snapshot) -> Vec<&GossipPeer> {
+    snapshot.peers.iter().filter(|peer| peer.live).collect()
 }
 
 fn sees(snapshot: &Snapshot, node_id: &str) -> bool {
-    live(snapshot).iter().any(|sighting| sighting.info.node_id == node_id)
+    live(snapshot).iter().any(|peer| peer.info.node_id == node_id)
 }
 
 /// Waits until a node knows something; the snapshot and how long it took.
@@ -87,10 +87,10 @@ async fn three_nodes_find_each_other_within_a_second() {
     assert!(took < Duration::from_secs(1), "{took:?}");
     let snapshot = first.watch().borrow().clone();
     assert!(snapshot.heard_anyone && snapshot.seeds_are_me && snapshot.namesakes.is_empty());
-    let sighting = &snapshot.sightings[0];
-    assert_eq!((sighting.info.node_id.as_str(), sighting.info.address), ("n1", second.advertise()));
-    assert_eq!((sighting.phase, sighting.info.client, sighting.info.protocol), (Phase::Joining, false, 1));
-    assert_eq!(sighting.info.origin, u64::from(second.advertise().port()));
+    let peer = &snapshot.peers[0];
+    assert_eq!((peer.info.node_id.as_str(), peer.info.address), ("n1", second.advertise()));
+    assert_eq!((peer.phase, peer.info.client, peer.info.protocol), (Phase::Joining, false, 1));
+    assert_eq!(peer.info.origin, u64::from(second.advertise().port()));
     assert!(!second.watch().borrow().seeds_are_me);
 }
 
@@ -116,12 +116,12 @@ async fn what_a_node_publishes_reaches_the_others() {
     nodes[1].set_number("\u{e9}", 1).await;
     for index in [0, 2] {
         let (snapshot, took) = wait(&nodes[index], "ready, 42", |snapshot| {
-            let n1 = snapshot.sightings.iter().find(|s| s.info.node_id == "n1").unwrap();
+            let n1 = snapshot.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
             n1.phase == Phase::Ready && !n1.numbers.is_empty()
         })
         .await;
         println!("published after {took:?}");
-        let n1 = snapshot.sightings.iter().find(|s| s.info.node_id == "n1").unwrap();
+        let n1 = snapshot.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
         assert_eq!(n1.numbers, BTreeMap::from([("position".to_owned(), 42)]));
     }
 }
@@ -162,7 +162,7 @@ async fn a_leaving_node_is_known_to_leave_before_it_is_gone() {
     UdpSocket::bind(address).expect("the port is free");
     for node in &nodes {
         let (snapshot, _) = wait(node, "n2 is dead", |snapshot| !sees(snapshot, "n2")).await;
-        let n2 = snapshot.sightings.iter().find(|s| s.info.node_id == "n2").unwrap();
+        let n2 = snapshot.peers.iter().find(|s| s.info.node_id == "n2").unwrap();
         assert_eq!(n2.phase, Phase::Leaving);
     }
 }
@@ -185,15 +185,14 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_life() {
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
     let newest = cfg.generation;
     let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
-    let (snapshot, took) = wait(&nodes[0], "the new life", |snapshot| {
-        live(snapshot).iter().any(|sighting| sighting.info.generation == newest)
-    })
-    .await;
+    let (snapshot, took) =
+        wait(&nodes[0], "the new life", |snapshot| live(snapshot).iter().any(|peer| peer.info.generation == newest))
+            .await;
     println!("restart seen after {took:?}");
-    assert_eq!(snapshot.sightings.len(), 1, "{snapshot:#?}");
+    assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
     // What the restarted node hears of its own past is nobody else.
     let (snapshot, _) = wait(&restarted, "n0", |snapshot| sees(snapshot, "n0")).await;
-    assert_eq!(snapshot.sightings.len(), 1, "{snapshot:#?}");
+    assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
     assert!(snapshot.namesakes.iter().all(|namesake| namesake.info.address == address));
 }
 
@@ -345,7 +344,7 @@ async fn who_lacks_the_secret_sees_nobody_and_is_seen_by_nobody() {
             }
         };
         tokio::time::timeout(PATIENCE, tried).await.expect("it goes on trying");
-        assert!(node.watch().borrow().sightings.is_empty() && stranger.watch().borrow().sightings.is_empty());
+        assert!(node.watch().borrow().peers.is_empty() && stranger.watch().borrow().peers.is_empty());
     }
 }
 
@@ -355,7 +354,7 @@ async fn the_end_of_its_task_is_a_short_gap_for_nobody() {
     nodes[1].set_phase(Phase::Ready).await;
     nodes[1].set_number("position", 7).await;
     let (before, _) = wait(&nodes[0], "n1 ready", |snapshot| {
-        snapshot.sightings[0].phase == Phase::Ready && snapshot.sightings[0].numbers.contains_key("position")
+        snapshot.peers[0].phase == Phase::Ready && snapshot.peers[0].numbers.contains_key("position")
     })
     .await;
     nodes[1].end_task();
@@ -366,7 +365,7 @@ async fn the_end_of_its_task_is_a_short_gap_for_nobody() {
         tokio::select! {
             _ = snapshots.0.changed() => {
                 let seen = snapshots.0.borrow_and_update();
-                assert_eq!(seen.sightings[0], before.sightings[0], "after {:?}", begin.elapsed());
+                assert_eq!(seen.peers[0], before.peers[0], "after {:?}", begin.elapsed());
             }
             _ = snapshots.1.changed() => {
                 let seen = snapshots.1.borrow_and_update();
@@ -377,7 +376,7 @@ async fn the_end_of_its_task_is_a_short_gap_for_nobody() {
     }
     assert_eq!(nodes[1].stats().restarts.load(Ordering::Relaxed), 1);
     nodes[1].set_phase(Phase::Leaving).await;
-    wait(&nodes[0], "n1 leaves", |snapshot| snapshot.sightings[0].phase == Phase::Leaving).await;
+    wait(&nodes[0], "n1 leaves", |snapshot| snapshot.peers[0].phase == Phase::Leaving).await;
 }
 
 #[tokio::test]

@@ -18,8 +18,8 @@ fn me(node_id: &str) -> NodeInfo {
 }
 
 /// A live, ready node at a port of its own; its origin is its port.
-fn node(node_id: &str, port: u16) -> Sighting {
-    Sighting {
+fn node(node_id: &str, port: u16) -> GossipPeer {
+    GossipPeer {
         info: NodeInfo {
             node_id: node_id.into(),
             generation: GENERATION,
@@ -35,38 +35,38 @@ fn node(node_id: &str, port: u16) -> Sighting {
     }
 }
 
-fn as_client(mut sighting: Sighting) -> Sighting {
-    sighting.info.client = true;
-    sighting
+fn as_client(mut peer: GossipPeer) -> GossipPeer {
+    peer.info.client = true;
+    peer
 }
 
-fn with_generation(generation: u64, mut sighting: Sighting) -> Sighting {
-    sighting.info.generation = generation;
-    sighting
+fn with_generation(generation: u64, mut peer: GossipPeer) -> GossipPeer {
+    peer.info.generation = generation;
+    peer
 }
 
-fn with_origin(origin: u64, mut sighting: Sighting) -> Sighting {
-    sighting.info.origin = origin;
-    sighting
+fn with_origin(origin: u64, mut peer: GossipPeer) -> GossipPeer {
+    peer.info.origin = origin;
+    peer
 }
 
-fn dead(sighting: Sighting) -> Sighting {
-    Sighting { live: false, ..sighting }
+fn dead(peer: GossipPeer) -> GossipPeer {
+    GossipPeer { live: false, ..peer }
 }
 
-fn seen(sightings: impl Into<Vec<Sighting>>) -> Snapshot {
-    let sightings = sightings.into();
+fn seen(peers: impl Into<Vec<GossipPeer>>) -> Snapshot {
+    let peers = peers.into();
     Snapshot {
-        heard_anyone: sightings.iter().any(|s| s.live),
-        sightings,
+        heard_anyone: peers.iter().any(|s| s.live),
+        peers,
         namesakes: vec![],
         seeds_are_me: false,
         seeds_silent: false,
     }
 }
 
-fn namesakes(sightings: impl Into<Vec<Sighting>>) -> Snapshot {
-    Snapshot { namesakes: sightings.into(), ..Snapshot::default() }
+fn namesakes(peers: impl Into<Vec<GossipPeer>>) -> Snapshot {
+    Snapshot { namesakes: peers.into(), ..Snapshot::default() }
 }
 
 fn ids(view: &View) -> Vec<&str> {
@@ -130,7 +130,7 @@ fn clients_that_know_of_each_other_only_have_joined_nothing() {
 #[test]
 fn a_member_has_joined_when_a_client_has_that_it_knows_of() {
     let mut membership = Membership::new(me("b"), true);
-    let script = |phase| as_client(Sighting { phase, ..node("c", 3) });
+    let script = |phase| as_client(GossipPeer { phase, ..node("c", 3) });
     membership.observe(&seen([script(Phase::Joining)]), 0);
     assert!(!membership.view(0).joined);
     membership.observe(&seen([script(Phase::Ready)]), 1);
@@ -197,7 +197,7 @@ fn the_epoch_is_new_only_when_the_view_changed() {
     let after = membership.view(600);
     assert_eq!(after.epoch, before.epoch);
     assert_eq!(after.member("a").unwrap().last_heard_ms, 500);
-    let leaving = Sighting { phase: Phase::Leaving, ..node("a", 2) };
+    let leaving = GossipPeer { phase: Phase::Leaving, ..node("a", 2) };
     membership.observe(&seen([leaving, node("c", 3)]), 700);
     assert_eq!(membership.view(700).epoch, before.epoch + 1);
     membership.set_phase(Phase::Leaving);
@@ -208,7 +208,7 @@ fn the_epoch_is_new_only_when_the_view_changed() {
 #[test]
 fn a_restart_at_the_same_address_replaces_the_old_life_at_once() {
     let mut membership = three();
-    let restarted = with_generation(200, Sighting { phase: Phase::Joining, ..node("a", 2) });
+    let restarted = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted, node("c", 3)]), 1);
     let view = membership.view(1);
     assert_eq!(ids(&view), ["a", "b", "c"]);
@@ -242,21 +242,21 @@ fn a_second_address_waits_until_the_first_is_dead() {
 fn of_two_unknown_addresses_the_ready_and_then_the_older_one_is_taken() {
     let older = node("a", 2);
     let newer = with_generation(200, node("a", 9));
-    let chosen = |sightings: Vec<Sighting>| {
+    let chosen = |peers: Vec<GossipPeer>| {
         let mut membership = Membership::new(me("b"), true);
-        membership.observe(&seen(sightings), 0);
+        membership.observe(&seen(peers), 0);
         membership.view(0).member("a").unwrap().info.address
     };
     assert_eq!(chosen(vec![newer.clone(), older.clone()]), address(2));
-    assert_eq!(chosen(vec![newer, Sighting { phase: Phase::Joining, ..older }]), address(9));
+    assert_eq!(chosen(vec![newer, GossipPeer { phase: Phase::Joining, ..older }]), address(9));
 }
 
 #[test]
 fn only_ready_members_own_and_clients_never_do() {
     let mut membership = three();
-    let joining = Sighting { phase: Phase::Joining, ..node("a", 2) };
+    let joining = GossipPeer { phase: Phase::Joining, ..node("a", 2) };
     let client = as_client(node("d", 4));
-    let leaving = Sighting { phase: Phase::Leaving, ..node("e", 5) };
+    let leaving = GossipPeer { phase: Phase::Leaving, ..node("e", 5) };
     membership.observe(&seen([joining, node("c", 3), client, leaving]), 1);
     let view = membership.view(1);
     assert_eq!(ids(&view), ["a", "b", "c", "d", "e"]);
@@ -287,9 +287,9 @@ fn at_exactly_half_the_lowest_node_id_decides() {
 fn of_two_sides_exactly_one_has_the_quorum() {
     for size in 1..=7_u16 {
         for mask in 0..1_u16 << size {
-            let others = |of: u16, alive: &dyn Fn(u16) -> bool| -> Vec<Sighting> {
+            let others = |of: u16, alive: &dyn Fn(u16) -> bool| -> Vec<GossipPeer> {
                 let ids = (0..size).filter(|other| *other != of);
-                ids.map(|id| Sighting { live: alive(id), ..node(&format!("n{id}"), id + 10) }).collect()
+                ids.map(|id| GossipPeer { live: alive(id), ..node(&format!("n{id}"), id + 10) }).collect()
             };
             let side = |id: u16| mask >> id & 1;
             let mut quorate = [0, 0];
@@ -314,7 +314,7 @@ fn of_two_sides_exactly_one_has_the_quorum() {
 #[test]
 fn who_left_in_order_is_not_missed() {
     let mut membership = three();
-    let leaving = |id, port| Sighting { phase: Phase::Leaving, ..node(id, port) };
+    let leaving = |id, port| GossipPeer { phase: Phase::Leaving, ..node(id, port) };
     membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 1);
     membership.set_in_sync(Some(1 + ON_ITS_WAY_MS));
     bury(&mut membership, &seen([dead(leaving("a", 2)), dead(leaving("c", 3))]), &["a", "c"], 2 + ON_ITS_WAY_MS);
@@ -326,7 +326,7 @@ fn who_left_in_order_is_not_missed() {
 /// a is the leaver, c has agreed on things with it that b may lack.
 #[test]
 fn who_leaves_counts_until_all_others_have_answered_since() {
-    let leaving = || Sighting { phase: Phase::Leaving, ..node("a", 2) };
+    let leaving = || GossipPeer { phase: Phase::Leaving, ..node("a", 2) };
     let voters = |membership: &mut Membership, now_ms| membership.view(now_ms).voters.clone();
     let all = ["a", "b", "c"].map(String::from).into_iter().collect();
     let rest = ["b", "c"].map(String::from).into_iter().collect();
@@ -352,7 +352,7 @@ fn who_leaves_counts_until_all_others_have_answered_since() {
 #[test]
 fn that_a_node_was_leaving_may_be_learnt_after_its_death() {
     let mut membership = three();
-    let leaving = |id, port| dead(Sighting { phase: Phase::Leaving, ..node(id, port) });
+    let leaving = |id, port| dead(GossipPeer { phase: Phase::Leaving, ..node(id, port) });
     bury(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
     assert!(!membership.view(1).quorum);
     membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 2);
@@ -364,7 +364,7 @@ fn that_a_node_was_leaving_may_be_learnt_after_its_death() {
 #[test]
 fn who_leaves_the_other_side_of_a_split_does_not_make_this_one_the_larger() {
     let mut membership = three();
-    let leaving = Sighting { phase: Phase::Leaving, ..node("c", 3) };
+    let leaving = GossipPeer { phase: Phase::Leaving, ..node("c", 3) };
     bury(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
     assert!(!membership.view(1).quorum);
     // The line is whole again: first news of c, which is about to leave.
@@ -393,7 +393,7 @@ fn the_missing_are_remembered_for_ten_minutes() {
 fn clients_and_the_joining_count_neither_way() {
     let mut membership = three();
     let client = |port| as_client(node(&format!("x{port}"), port));
-    let joining = Sighting { phase: Phase::Joining, ..node("y", 8) };
+    let joining = GossipPeer { phase: Phase::Joining, ..node("y", 8) };
     membership.observe(&seen([node("a", 2), node("c", 3), client(4), client(5), client(6), joining.clone()]), 1);
     bury(&mut membership, &seen([client(4), client(5), client(6), joining]), &["a", "c"], 2);
     assert!(!membership.view(2).quorum, "1 of 3");
@@ -402,7 +402,7 @@ fn clients_and_the_joining_count_neither_way() {
 #[test]
 fn a_settled_member_that_restarts_still_counts() {
     let mut membership = three();
-    let restarted = with_generation(200, Sighting { phase: Phase::Joining, ..node("a", 2) });
+    let restarted = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted.clone(), node("c", 3)]), 1);
     bury(&mut membership, &seen([restarted]), &["c"], 2);
     assert!(membership.view(2).quorum, "a and b of a, b, c");
@@ -414,7 +414,7 @@ fn a_settled_member_that_restarts_still_counts() {
 fn a_client_judges_by_the_members_it_sees() {
     let mut membership = Membership::new(NodeInfo { client: true, ..me("b") }, true);
     membership.set_phase(Phase::Ready);
-    membership.observe(&seen([Sighting { phase: Phase::Joining, ..node("a", 2) }]), 0);
+    membership.observe(&seen([GossipPeer { phase: Phase::Joining, ..node("a", 2) }]), 0);
     assert!(!membership.view(0).quorum, "nobody is settled");
     membership.observe(&seen([node("a", 2), node("c", 3), node("d", 4)]), 1);
     assert!(membership.view(1).quorum);
@@ -434,7 +434,7 @@ fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
     let why = view.refused.as_deref().unwrap();
     assert!(why.contains("\"b\"") && why.contains("10.0.0.1:7"), "{why}");
     membership.set_phase(Phase::Ready);
-    membership.observe(&Snapshot { sightings: vec![node("a", 2)], ..namesakes([elder]) }, 5_000);
+    membership.observe(&Snapshot { peers: vec![node("a", 2)], ..namesakes([elder]) }, 5_000);
     let view = membership.view(5_000);
     assert!(!view.quorum);
     assert_eq!(owners(&view), ["a"]);
@@ -456,14 +456,14 @@ fn an_answered_ping_refuses_at_once_and_a_failed_one_does_not() {
 #[test]
 fn who_was_there_first_ignores_the_newcomer() {
     let mut membership = three();
-    let newcomer = with_generation(200, Sighting { phase: Phase::Joining, ..node("b", 7) });
+    let newcomer = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("b", 7) });
     membership.observe(&namesakes([newcomer.clone()]), 0);
     membership.ping("b", true, 1);
     assert_eq!(membership.view(60_000).refused, None);
     // Its clock is behind: still a newcomer, also when it becomes ready.
     let mut membership = three();
     membership.observe(&namesakes([with_generation(50, newcomer.clone())]), 0);
-    membership.observe(&namesakes([with_generation(50, Sighting { phase: Phase::Ready, ..newcomer })]), 1);
+    membership.observe(&namesakes([with_generation(50, GossipPeer { phase: Phase::Ready, ..newcomer })]), 1);
     assert_eq!(membership.view(60_000).refused, None);
     assert!(membership.suspects().iter().all(|suspect| suspect.node_id != "b"));
 }
@@ -473,7 +473,7 @@ fn of_two_that_are_equally_far_the_older_stays() {
     let refused = |mine: Phase, theirs: Phase, generation: u64| {
         let mut membership = Membership::new(me("b"), true);
         membership.set_phase(mine);
-        membership.observe(&namesakes([with_generation(generation, Sighting { phase: theirs, ..node("b", 7) })]), 0);
+        membership.observe(&namesakes([with_generation(generation, GossipPeer { phase: theirs, ..node("b", 7) })]), 0);
         membership.view(NAMESAKE_PATIENCE_MS + 1).refused.is_some()
     };
     for phase in [Phase::Joining, Phase::Ready] {

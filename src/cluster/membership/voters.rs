@@ -26,9 +26,9 @@ impl Membership {
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
         let default_voter = self.default_voter(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
-        let hosts = self.known.values().filter(|known| !known.sighting.info.client);
+        let hosts = self.known.values().filter(|known| !known.peer.info.client);
         // A host of a release without voter sets counts the settled members, and all hosts must count alike.
-        if hosts.clone().any(|known| known.sighting.vote.is_none() && (known.default_voter || known.in_view())) {
+        if hosts.clone().any(|known| known.peer.vote.is_none() && (known.default_voter || known.in_view())) {
             return self.election.install(0, default_voter);
         }
         let others: Vec<Elector<'_>> = hosts.filter_map(elector).collect();
@@ -95,7 +95,7 @@ impl Membership {
     }
 
     pub(super) fn outdated(&self) -> BTreeSet<String> {
-        let members = self.known.values().filter(|known| known.in_view() && !known.sighting.info.client);
+        let members = self.known.values().filter(|known| known.in_view() && !known.peer.info.client);
         let outdated = members.filter_map(elector).filter(|member| self.election.is_outdated(member.vote));
         outdated.map(|member| member.node_id.to_owned()).collect()
     }
@@ -109,16 +109,16 @@ impl Membership {
         let remembered =
             |known: &&Known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         let others = self.known.values().filter(|known| known.default_voter).filter(remembered);
-        others.map(|known| &known.sighting.info.node_id).chain(mine).cloned().collect()
+        others.map(|known| &known.peer.info.node_id).chain(mine).cloned().collect()
     }
 }
 
 fn elector(known: &Known) -> Option<Elector<'_>> {
-    let sighting = &known.sighting;
+    let peer = &known.peer;
     Some(Elector {
-        node_id: &sighting.info.node_id,
-        phase: sighting.phase,
+        node_id: &peer.info.node_id,
+        phase: peer.phase,
         present: known.in_view(),
-        vote: sighting.vote.as_ref()?,
+        vote: peer.vote.as_ref()?,
     })
 }

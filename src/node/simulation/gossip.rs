@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::network::{Life, Place};
 use super::random::Random;
-use crate::cluster::{GossipHandle, Phase, Sighting, Snapshot, Vote};
+use crate::cluster::{GossipHandle, GossipPeer, Phase, Snapshot, Vote};
 
 /// Nodes that one tells in a round.
 const FANOUT: usize = 3;
@@ -60,14 +60,14 @@ impl GossipHandle for SimulatedHandle {
 
 #[derive(Clone)]
 struct Heard {
-    sighting: Sighting,
+    peer: GossipPeer,
     heartbeat: u64,
     advanced_at: u64,
 }
 
 struct Talker {
     life: Life,
-    me: Sighting,
+    me: GossipPeer,
     said: Arc<Mutex<Said>>,
     publish: watch::Sender<Arc<Snapshot>>,
     heartbeat: u64,
@@ -120,7 +120,7 @@ impl Gossips {
     }
 
     /// A node begins to talk.
-    pub fn begin(&mut self, place: Place, life: Life, me: Sighting, now: u64) -> Arc<SimulatedHandle> {
+    pub fn begin(&mut self, place: Place, life: Life, me: GossipPeer, now: u64) -> Arc<SimulatedHandle> {
         let (publish, snapshots) = watch::channel(Arc::default());
         let said = Said { phase: me.phase, numbers: BTreeMap::new(), vote: Arc::default(), urgent: false };
         let said = Arc::new(Mutex::new(said));
@@ -216,19 +216,19 @@ impl Gossips {
             return;
         }
         let passed_on = |heard: &Heard| {
-            let sighting = Sighting { live: talker.hears(heard, now), ..heard.sighting.clone() };
-            Heard { sighting, ..*heard }
+            let peer = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
+            Heard { peer, ..*heard }
         };
         let mut news: Vec<(Place, Heard)> =
             talker.heard.iter().map(|((place, _), heard)| (*place, passed_on(heard))).collect();
         let said = talker.said.lock();
-        let me = Sighting {
+        let me = GossipPeer {
             phase: said.phase,
             numbers: said.numbers.clone(),
             vote: Some(said.vote.clone()),
             ..talker.me.clone()
         };
-        news.push((from, Heard { sighting: me, heartbeat: talker.heartbeat, advanced_at: now }));
+        news.push((from, Heard { peer: me, heartbeat: talker.heartbeat, advanced_at: now }));
         drop(said);
         self.letters.push(Letter { due, from, to, news, is_answer });
     }
@@ -237,16 +237,16 @@ impl Gossips {
         let Some(talker) = &mut self.talkers[letter.to] else { return };
         let dead_since = now.saturating_sub(talker.dead_after);
         for (place, news) in letter.news.iter().filter(|(place, _)| *place != letter.to) {
-            let known = talker.heard.entry((*place, news.sighting.info.generation)).or_insert_with(|| {
+            let known = talker.heard.entry((*place, news.peer.info.generation)).or_insert_with(|| {
                 let heartbeat = news.heartbeat.wrapping_sub(1);
                 Heard { heartbeat, advanced_at: dead_since, ..news.clone() }
             });
             if known.heartbeat.wrapping_add(1) <= news.heartbeat {
                 // What one that is dead has said travels, too, but revives nobody.
-                let advanced_at = if news.sighting.live { now } else { known.advanced_at };
+                let advanced_at = if news.peer.live { now } else { known.advanced_at };
                 *known = Heard { advanced_at, ..news.clone() };
             } else if known.heartbeat == news.heartbeat {
-                known.sighting = news.sighting.clone();
+                known.peer = news.peer.clone();
             }
         }
         talker.heard.retain(|_, heard| now - heard.advanced_at < FORGET_AFTER_MS);
@@ -256,22 +256,22 @@ impl Gossips {
     fn show(&mut self, place: Place, now: u64) -> bool {
         let seeds_are_me = self.seeds == 1 && place == 0;
         let Some(talker) = &mut self.talkers[place] else { return false };
-        let mut best: BTreeMap<Place, Sighting> = BTreeMap::new();
+        let mut best: BTreeMap<Place, GossipPeer> = BTreeMap::new();
         for ((place, _), heard) in &talker.heard {
-            let seen = Sighting { live: talker.hears(heard, now), ..heard.sighting.clone() };
-            let better = |known: &Sighting| (seen.live, seen.info.generation) > (known.live, known.info.generation);
+            let seen = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
+            let better = |known: &GossipPeer| (seen.live, seen.info.generation) > (known.live, known.info.generation);
             if best.get(place).is_none_or(better) {
                 best.insert(*place, seen);
             }
         }
-        let mut sightings: Vec<Sighting> = best.into_values().collect();
-        sightings.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
-        let heard_anyone = sightings.iter().any(|sighting| sighting.live);
+        let mut peers: Vec<GossipPeer> = best.into_values().collect();
+        peers.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
+        let heard_anyone = peers.iter().any(|peer| peer.live);
         let is_lease_status_held = |seed: Place| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
         let seeds_silent = !(0..self.seeds).all(is_lease_status_held);
-        let snapshot = Snapshot { sightings, heard_anyone, namesakes: Vec::new(), seeds_are_me, seeds_silent };
+        let snapshot = Snapshot { peers, heard_anyone, namesakes: Vec::new(), seeds_are_me, seeds_silent };
         if snapshot == *talker.shown {
             return false;
         }

@@ -17,7 +17,7 @@ use super::gossip::{Gossips, SimulatedHandle};
 use super::network::{Arrival, At, ConnId, Life, Network, Packet, Place, Way};
 use super::plant::{Plant, Planted};
 use crate::clock::Clock;
-use crate::cluster::{NodeInfo, Phase, Sighting};
+use crate::cluster::{GossipPeer, NodeInfo, Phase};
 use crate::config::Config;
 use crate::dataplane::age::{Ages, Stamper, aged};
 use crate::dataplane::{Answer, Limits, Peer};
@@ -157,9 +157,9 @@ impl Host {
             origin,
             protocol: PROTOCOL,
         };
-        let sighting =
-            Sighting { info: me.clone(), phase: Phase::Joining, live: true, numbers: BTreeMap::new(), vote: None };
-        let handle = gossips.begin(self.place, life, sighting, now);
+        let peer =
+            GossipPeer { info: me.clone(), phase: Phase::Joining, live: true, numbers: BTreeMap::new(), vote: None };
+        let handle = gossips.begin(self.place, life, peer, now);
         let hello = Peer {
             node_id: self.node_id.clone(),
             generation,

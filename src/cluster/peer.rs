@@ -60,7 +60,7 @@ pub struct NodeInfo {
 
 /// What gossip knows of one other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighting {
+pub struct GossipPeer {
     /// Its identity.
     pub info: NodeInfo,
     /// Its phase.
@@ -78,11 +78,11 @@ pub struct Sighting {
 pub struct Snapshot {
     /// The other nodes, sorted by node id and then newest generation first. One node id appears once per address:
     /// of several generations at one address the newest live one is shown, or the newest when none lives.
-    pub sightings: Vec<Sighting>,
+    pub peers: Vec<GossipPeer>,
     /// Whether any other node is live.
     pub heard_anyone: bool,
     /// Live nodes with this node's own id but another address or another generation.
-    pub namesakes: Vec<Sighting>,
+    pub namesakes: Vec<GossipPeer>,
     /// Whether every seed is known to be this node itself (also: there is no seed).
     pub seeds_are_me: bool,
     /// Whether some seed is not heard: its name is not known (yet), or nobody lives at its address.
