@@ -6,20 +6,20 @@
 mod election;
 pub mod gossip;
 mod handle;
-mod introduction;
 pub mod membership;
 mod peer;
 mod quorum;
+mod schema;
 mod seeds;
 mod transport;
 mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
 pub use handle::GossipHandle;
-pub use introduction::introduced;
 pub use membership::{Member, Membership, View};
 pub use peer::{GossipPeer, NodeInfo, Phase, Snapshot};
 pub use quorum::Voters;
+pub use schema::parse_peer;
 pub use seeds::names_others;
 pub use transport::{GossipStats, bind, is_message};
 pub use vote::Vote;

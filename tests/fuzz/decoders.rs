@@ -176,7 +176,7 @@ pub fn gossip(data: &[u8]) {
     ephpm_kv::cluster::is_message(data);
     let Ok(text) = std::str::from_utf8(data) else { return };
     let values = || text.lines().filter_map(|line| line.split_once('='));
-    if let Some(peer) = ephpm_kv::cluster::introduced("node", ([10, 0, 0, 1], 7).into(), true, values()) {
+    if let Some(peer) = ephpm_kv::cluster::parse_peer("node", ([10, 0, 0, 1], 7).into(), true, values()) {
         assert!(peer.numbers.len() <= values().count());
     }
 }

@@ -10,10 +10,8 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use tokio::sync::{Notify, watch};
 
 use super::{GossipConfig, Words};
-use crate::cluster::introduction::{
-    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, introduced,
-};
 use crate::cluster::peer::{GossipPeer, Phase, Snapshot};
+use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, parse_peer};
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
 
@@ -158,7 +156,7 @@ impl Life {
 }
 
 fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
-    let peer = introduced(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
+    let peer = parse_peer(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
     Some(Seen { peer, life_id: id.generation_id })
 }
 

@@ -26,7 +26,7 @@ pub(super) const MEMBER: &str = "member";
 
 /// The node that published `values` (names and texts). `None` while its introduction is incomplete, or when it is not one
 /// of ours.
-pub fn introduced<'a>(
+pub fn parse_peer<'a>(
     node_id: &str,
     address: SocketAddr,
     live: bool,
