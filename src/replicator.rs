@@ -9,8 +9,8 @@ mod commit;
 mod digest;
 mod pages;
 mod receivers;
+mod schedule;
 pub mod scope;
-mod turns;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -274,7 +274,7 @@ impl Replicator {
         if let Some(applied_ids) = applied_ids.filter(|_| all_drained) {
             self.send_applied_ids(applied_ids);
         }
-        self.take_turns();
+        self.send_scheduled();
         self.nudge();
         self.publish_lag();
         self.let_go();

@@ -48,7 +48,7 @@ impl Replicator {
                 inner.position += 1;
                 let (position, after) = (inner.position, receiver.last);
                 let batch = Batch { position, after, copies: Vec::new(), applied };
-                self.put_off(&inner.scope, receiver, node_id, batch);
+                self.schedule(&inner.scope, receiver, node_id, batch);
                 self.post_waiting(&inner.scope, receiver, node_id);
             }
         }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::schedule::Waiting;
 use super::scope::{Scope, Wanted};
-use super::turns::Waiting;
 use super::{Inner, Replicator, weight};
 use crate::placement;
 use crate::record::{Body, KeyBuf, KeyState};
@@ -169,7 +169,7 @@ impl Replicator {
                 continue;
             }
             let batch = Batch { position, after: receiver.last, copies: part, applied: ids };
-            self.put_off(&scope, receiver, &member.info.node_id, batch);
+            self.schedule(&scope, receiver, &member.info.node_id, batch);
         }
     }
 

@@ -88,7 +88,7 @@ fn groups(peers: usize) -> usize {
 
 impl Replicator {
     /// Keeps a batch for the receiver's turn, if it may wait.
-    pub(super) fn put_off(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
+    pub(super) fn schedule(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
         let bytes = batch.copies.iter().map(weight).sum();
         let at_once = !scope.copies_all() || batch.copies.iter().any(|copy| is_large(scope, copy));
         if receiver.waiting.bytes + bytes > BATCH_BYTES_MAX {
@@ -109,7 +109,7 @@ impl Replicator {
     }
 
     /// Sends what waits for those whose turn it is.
-    pub(super) fn take_turns(self: &Arc<Self>) {
+    pub(super) fn send_scheduled(self: &Arc<Self>) {
         let view = self.peers.view();
         let mut inner = self.inner.lock();
         inner.tick = inner.tick.wrapping_add(1);
