@@ -18,35 +18,35 @@ use crate::wire::message::{Call, Reply, Request, Response};
 use crate::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
 
 /// How often a thread lets others run before it sleeps, at most.
-const TURNS: u32 = 100;
+const YIELDS_MAX: u32 = 100;
 
 /// Those who let it wait for so long compute.
-const COMPUTES: Duration = Duration::from_millis(2);
+const CPU_BOUND: Duration = Duration::from_millis(2);
 
 /// How a call waits among many that are made at the same moment: it lets others run, which costs less than to fall asleep and to be
 /// woken, and has their requests travel together.
-struct Crowd {
-    awake: bool,
-    turns: u32,
+struct Spinner {
+    spinning: bool,
+    yields: u32,
     /// Somebody computes.
     late: bool,
     /// When the clock was last looked at.
     now: Instant,
 }
 
-impl Crowd {
+impl Spinner {
     fn let_others_run(&mut self) {
         std::thread::yield_now();
         let before = std::mem::replace(&mut self.now, Instant::now());
-        self.turns += 1;
-        self.late = self.now.saturating_duration_since(before) >= COMPUTES;
-        self.awake = self.turns < TURNS && !self.late;
+        self.yields += 1;
+        self.late = self.now.saturating_duration_since(before) >= CPU_BOUND;
+        self.spinning = self.yields < YIELDS_MAX && !self.late;
     }
 
     /// Waits until no more requests come.
     fn gather(&mut self, calls: &Calls, caller: &Caller<'_>) {
         let mut before = 0;
-        while self.awake && caller.progress() == CellState::Waiting {
+        while self.spinning && caller.progress() == CellState::Waiting {
             self.let_others_run();
             if calls.waiting() <= before {
                 return;
@@ -64,7 +64,7 @@ impl Crowd {
             }
             match until.saturating_duration_since(self.now) {
                 Duration::ZERO => return caller.give_up(),
-                _ if self.awake => self.let_others_run(),
+                _ if self.spinning => self.let_others_run(),
                 left => {
                     caller.sleep(left);
                     self.now = Instant::now();
@@ -99,27 +99,27 @@ impl Open {
         connection.cell = caller.cell();
         let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
         let many = calls.asking() as usize > processors();
-        let mut crowd = Crowd { awake: many && calls.are_awake(now_ms), turns: 0, late: false, now: begun };
-        connection.blocking.begin(many.then_some(crowd.awake));
+        let mut spinner = Spinner { spinning: many && calls.may_spin(now_ms), yields: 0, late: false, now: begun };
+        connection.blocking.begin(many.then_some(spinner.spinning));
         let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.of.1, now_ms + left_ms, &request);
-        crowd.gather(calls, &caller);
+        spinner.gather(calls, &caller);
         // Who has little time left does not ask for others, who may have more.
-        let in_time = until.saturating_duration_since(crowd.now) > until.saturating_duration_since(begun) / 2;
+        let in_time = until.saturating_duration_since(spinner.now) > until.saturating_duration_since(begun) / 2;
         let progress = match caller.progress() {
             CellState::Waiting if !in_time => caller.give_up(),
             CellState::Waiting => {
                 self.combine(connection, &caller, until);
-                let progress = crowd.wait(&caller, until);
+                let progress = spinner.wait(&caller, until);
                 if progress == CellState::Answered && !many {
                     connection.blocking.learn(begun.elapsed());
                 }
                 progress
             }
-            _ => crowd.wait(&caller, until),
+            _ => spinner.wait(&caller, until),
         };
-        if crowd.late {
-            calls.fall_asleep(self.store.clock().now_ms());
+        if spinner.late {
+            calls.suspend_spinning(self.store.clock().now_ms());
         }
         let response = if progress == CellState::Answered { caller.response() } else { None };
         match (progress, response) {

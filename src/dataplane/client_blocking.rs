@@ -15,8 +15,8 @@ use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
 
 use super::age::{Ages, Stamper};
-use super::awake::Waits;
 use super::io::tune;
+use super::spin::SpinPolicy;
 use super::{UnixAddr, stream_of_process};
 use crate::clock::Clock;
 use crate::config::secret::SecretKey;
@@ -64,10 +64,10 @@ const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// How often a caller that waits awake looks for its answer before it sleeps, and lets others run in between: some 50 us where
 /// nobody else wants to run.
-const TURNS: u32 = 100;
+const YIELDS_MAX: u32 = 100;
 
 /// Others who let it wait for so long compute: then it sleeps, too.
-const AWAKE_MAX: Duration = Duration::from_millis(1);
+const SPINNING_MAX: Duration = Duration::from_millis(1);
 
 /// A connection to a node.
 pub struct Blocking {
@@ -80,8 +80,8 @@ pub struct Blocking {
     used: Instant,
     looked: Instant,
     /// This call waits awake.
-    awake: bool,
-    waits: Waits,
+    spinning: bool,
+    spin_policy: SpinPolicy,
     read: BytesMut,
     write: BytesMut,
     scratch: Box<[u8]>,
@@ -165,8 +165,8 @@ impl Blocking {
             lost: false,
             used: Instant::now(),
             looked: Instant::now(),
-            awake: false,
-            waits: Waits::default(),
+            spinning: false,
+            spin_policy: SpinPolicy::default(),
             read: BytesMut::new(),
             write: BytesMut::new(),
             scratch: vec![0; 16 << 10].into(),
@@ -220,13 +220,13 @@ impl Blocking {
     }
 
     /// Decides whether the next call waits awake; `None`: as has been quicker here.
-    pub fn begin(&mut self, awake: Option<bool>) {
-        self.awake = awake.unwrap_or_else(|| self.waits.next_is_awake());
+    pub fn begin(&mut self, spinning: Option<bool>) {
+        self.spinning = spinning.unwrap_or_else(|| self.spin_policy.next_spins());
     }
 
     /// The call has been answered after `took`.
     pub fn learn(&mut self, took: Duration) {
-        self.waits.learn(self.awake, took);
+        self.spin_policy.learn(self.spinning, took);
     }
 
     /// As [`Blocking::call`], for several requests that are sent at once with the ids that follow the last one's. `answered` gets
@@ -437,12 +437,12 @@ impl Blocking {
     }
 
     /// Reads what comes before it is time to sleep.
-    fn read_awake(&mut self) -> Result<usize, Errno> {
+    fn read_spinning(&mut self) -> Result<usize, Errno> {
         let begun = Instant::now();
-        for _ in 0..TURNS {
+        for _ in 0..YIELDS_MAX {
             std::thread::yield_now();
             match self.read_now() {
-                Err(Errno::AGAIN) if begun.elapsed() < AWAKE_MAX => {}
+                Err(Errno::AGAIN) if begun.elapsed() < SPINNING_MAX => {}
                 other => return other,
             }
         }
@@ -452,9 +452,9 @@ impl Blocking {
     /// Waits for bytes and reads them. Error: none came in time, or the connection is lost.
     fn read_more(&mut self, deadline: Instant) -> io::Result<()> {
         let mut came = Err(Errno::AGAIN);
-        if self.awake {
+        if self.spinning {
             left(deadline)?;
-            came = self.read_awake();
+            came = self.read_spinning();
         }
         if came == Err(Errno::AGAIN) {
             if let Err(error) = self.wait(libc::POLLIN, deadline) {

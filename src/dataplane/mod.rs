@@ -11,7 +11,6 @@
 
 pub mod age;
 pub mod attach;
-mod awake;
 pub mod client_blocking;
 mod connection;
 mod gate;
@@ -19,6 +18,7 @@ mod io;
 pub mod link;
 mod sealed;
 pub mod server;
+mod spin;
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -25,7 +25,7 @@ pub const REQUEST_MAX: usize = 384;
 pub const RESPONSE_MAX: usize = 1_024;
 
 /// How long many who ask wait asleep where others compute, doubling from the first to the second: milliseconds.
-const ASLEEP_MS: (u64, u64) = (16, 1_000);
+const NO_SPIN_MS: (u64, u64) = (16, 1_000);
 
 /// What a cell's state says, below the call's number.
 const PHASE: u32 = 0b111;
@@ -119,8 +119,8 @@ pub struct Calls {
     /// Cells whose lock is held: a hint, too.
     asking: AtomicU64,
     /// Until then many who ask wait asleep, and for how long this time: coarse monotonic milliseconds.
-    asleep_until_ms: AtomicU64,
-    asleep_for_ms: AtomicU64,
+    no_spin_until_ms: AtomicU64,
+    no_spin_for_ms: AtomicU64,
     /// A thread's, while it asks.
     locks: [RobustMutex; CELLS],
     cells: [CallCell; CELLS],
@@ -170,20 +170,20 @@ impl Calls {
     }
 
     /// Whether many who ask are to wait awake at `now_ms`.
-    pub fn are_awake(&self, now_ms: u64) -> bool {
-        self.asleep_until_ms.load(Ordering::Relaxed) <= now_ms
+    pub fn may_spin(&self, now_ms: u64) -> bool {
+        self.no_spin_until_ms.load(Ordering::Relaxed) <= now_ms
     }
 
     /// Somebody who has let others run had to wait for long: they compute. Then all who ask wait asleep for a while, at the same
     /// time, since who waits awake has his turn after those who sleep.
-    pub fn fall_asleep(&self, now_ms: u64) {
-        let until_ms = self.asleep_until_ms.load(Ordering::Relaxed);
+    pub fn suspend_spinning(&self, now_ms: u64) {
+        let until_ms = self.no_spin_until_ms.load(Ordering::Relaxed);
         if until_ms <= now_ms {
-            let last_ms = self.asleep_for_ms.load(Ordering::Relaxed);
+            let last_ms = self.no_spin_for_ms.load(Ordering::Relaxed);
             let again = now_ms - until_ms <= 2 * last_ms;
-            let for_ms = if again { 2 * last_ms } else { 0 }.clamp(ASLEEP_MS.0, ASLEEP_MS.1);
-            self.asleep_for_ms.store(for_ms, Ordering::Relaxed);
-            self.asleep_until_ms.store(now_ms + for_ms, Ordering::Relaxed);
+            let for_ms = if again { 2 * last_ms } else { 0 }.clamp(NO_SPIN_MS.0, NO_SPIN_MS.1);
+            self.no_spin_for_ms.store(for_ms, Ordering::Relaxed);
+            self.no_spin_until_ms.store(now_ms + for_ms, Ordering::Relaxed);
         }
     }
 
@@ -211,11 +211,11 @@ impl Calls {
     /// Gives the response to a call that was sent; `false`: its caller has given it up.
     pub fn answer(&self, ticket: Ticket, response: &[u8]) -> bool {
         let cell = &self.cells[ticket.cell];
-        let waits = cell.state.load(Ordering::Acquire) & !SLEEPS == ticket.number | SENT;
-        if waits {
+        let spin_policy = cell.state.load(Ordering::Acquire) & !SLEEPS == ticket.number | SENT;
+        if spin_policy {
             cell.response.set(ticket.number, response);
         }
-        waits && self.end(ticket, ANSWERED)
+        spin_policy && self.end(ticket, ANSWERED)
     }
 
     /// Says that a call was sent and no answer will come.
