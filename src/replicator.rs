@@ -22,9 +22,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::dataplane::Peer;
+use crate::log_throttle::LogThrottle;
 use crate::peers::Peers;
 use crate::placement;
-use crate::quiet::Quiet;
 use crate::record::{Body, KeyState};
 use crate::segment::table::Owner;
 use crate::store::{Applied, Drained, Joined, Store};
@@ -107,8 +107,8 @@ struct Inner {
     senders: BTreeMap<String, Sender>,
     /// Bytes that their owners do not count on any more.
     unneeded: pages::Unneeded,
-    full_told: Quiet,
-    no_room_told: Quiet,
+    full_told: LogThrottle,
+    no_room_told: LogThrottle,
 }
 
 /// A peer whose batches we take.
@@ -183,8 +183,8 @@ impl Replicator {
             receivers: BTreeMap::new(),
             senders: BTreeMap::new(),
             unneeded: pages::Unneeded::default(),
-            full_told: Quiet::default(),
-            no_room_told: Quiet::default(),
+            full_told: LogThrottle::default(),
+            no_room_told: LogThrottle::default(),
         };
         Self {
             store,

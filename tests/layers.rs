@@ -9,7 +9,7 @@ use sources::{files, root};
 
 /// Top-level modules by layer, lowest first. A module may import what stands in a lower layer.
 const LAYERS: [&[&str]; 10] = [
-    &["record", "error", "clock", "quiet", "config", "metrics", "ratelimit"],
+    &["record", "error", "clock", "log_throttle", "config", "metrics", "ratelimit"],
     &["segment", "store", "placement", "wire", "seal", "requests"],
     &["cluster", "dataplane", "caller"],
     &["peers"],
@@ -30,7 +30,7 @@ const SIDEWAYS: &[(&str, &str)] = &[
     ("record", "error"),
     ("record", "ratelimit"),
     ("metrics", "ratelimit"),
-    ("quiet", "clock"),
+    ("log_throttle", "clock"),
 ];
 
 /// A source line that counts: not in a comment.

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::transport::is_local;
 use crate::config::HostPort;
-use crate::quiet::Quiet;
+use crate::log_throttle::LogThrottle;
 
 /// Between two attempts for a name that is not known yet.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
@@ -134,7 +134,7 @@ async fn keep_looking_up(
     lookup: Lookup,
     retry: Duration,
 ) {
-    let mut quiet = Quiet::default();
+    let mut throttle = LogThrottle::default();
     loop {
         let usable = lookup(seed.clone()).await.and_then(|found| {
             let usable: Vec<_> = found.into_iter().filter(|address| own.can_reach(*address)).collect();
@@ -151,7 +151,7 @@ async fn keep_looking_up(
             }
             Err(error) => {
                 // Addresses known from before stay: a name server that fails must not cost the cluster.
-                if quiet.due() {
+                if throttle.due() {
                     tracing::warn!(name = %seed.host, port = seed.port, %error,
                         "a seed in ephpm_kv.join does not resolve; trying again");
                 }

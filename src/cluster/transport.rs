@@ -14,7 +14,7 @@ use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 
 use crate::error::SetupError;
-use crate::quiet::{Quiet, QuietPer};
+use crate::log_throttle::{KeyedLogThrottle, LogThrottle};
 use crate::seal::Seals;
 use crate::seal::datagram::{Exchange, Opened};
 
@@ -112,9 +112,9 @@ impl Transport for UdpTransport {
             stats: self.stats.clone(),
             incoming: vec![0; DATAGRAM_MAX + 1].into(),
             outgoing: Vec::with_capacity(4096),
-            foreign: Quiet::default(),
-            unopened: QuietPer::default(),
-            oversized: Quiet::default(),
+            foreign: LogThrottle::default(),
+            unopened: KeyedLogThrottle::default(),
+            oversized: LogThrottle::default(),
         }))
     }
 }
@@ -135,9 +135,9 @@ struct GossipSocket {
     /// One byte longer than a datagram may be, so that a longer one is seen to be.
     incoming: Box<[u8]>,
     outgoing: Vec<u8>,
-    foreign: Quiet,
-    unopened: QuietPer<IpAddr>,
-    oversized: Quiet,
+    foreign: LogThrottle,
+    unopened: KeyedLogThrottle<IpAddr>,
+    oversized: LogThrottle,
 }
 
 #[async_trait]

@@ -19,7 +19,7 @@ use super::gate::{Caller, Gate, Pass};
 use super::io::{Broken, Stream, read_hello, tune};
 use super::sealed::{Channel, Unsealed};
 use super::{Handler, Limits, Peer, UnixAddr};
-use crate::quiet::QuietPer;
+use crate::log_throttle::KeyedLogThrottle;
 use crate::seal::Seals;
 use crate::seal::channel::MAGIC;
 use crate::wire::encode_response;
@@ -143,7 +143,7 @@ struct Shared {
     limits: Limits,
     handler: Arc<dyn Handler>,
     gate: Arc<Gate>,
-    complaints: Mutex<QuietPer<Caller>>,
+    complaints: Mutex<KeyedLogThrottle<Caller>>,
 }
 
 impl Shared {

@@ -17,7 +17,7 @@ use super::text::Shown;
 use crate::config::secret::Keyring;
 use crate::config::settings::{self, Setting};
 use crate::config::{Config, address, parse};
-use crate::quiet::Quiet;
+use crate::log_throttle::LogThrottle;
 use crate::record::LIMIT_PREFIX;
 use crate::requests::settings::{self as limits, Settings};
 
@@ -194,7 +194,7 @@ unsafe extern "C" fn on_modify_limits(
         ffi::INI_STAGE_STARTUP => {}
         ffi::INI_STAGE_ACTIVATE if !in_request() => {}
         _ => {
-            static TOLD: Mutex<Quiet> = Mutex::new(Quiet::new());
+            static TOLD: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
             super::log_rarely(&TOLD, format_args!("{}: no request can change it, see EPHPM_RATELIMIT", setting.name));
             return ffi::FAILURE;
         }

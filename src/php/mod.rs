@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 use text::Text;
 
 use crate::bridge::{Host, Sapi};
-use crate::quiet::Quiet;
+use crate::log_throttle::LogThrottle;
 
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
 static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
@@ -144,7 +144,7 @@ fn log(level: c_int, text: std::fmt::Arguments<'_>) {
 }
 
 /// A warning there, at most once a minute: what a request is the reason for.
-fn log_rarely(told: &Mutex<Quiet>, text: std::fmt::Arguments<'_>) {
+fn log_rarely(told: &Mutex<LogThrottle>, text: std::fmt::Arguments<'_>) {
     if told.lock().due() {
         log(libc::LOG_WARNING, text);
     }

@@ -24,7 +24,7 @@ use super::limit::{of_limits, undecided};
 use super::text::{Shown, Text};
 use super::{ffi, host, ini, log_rarely};
 use crate::error::Refusal;
-use crate::quiet::Quiet;
+use crate::log_throttle::LogThrottle;
 use crate::requests::fields::{RateLimit, RateLimitPolicy, RetryAfter};
 use crate::requests::location::Location;
 use crate::requests::settings::{Degraded, Part};
@@ -125,7 +125,7 @@ fn decide() -> Option<Answer> {
         if refusal == Refusal::Disabled {
             return None;
         }
-        static TOLD: Mutex<Quiet> = Mutex::new(Quiet::new());
+        static TOLD: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
         log_rarely(&TOLD, format_args!("requests are not limited: {refusal}"));
     }
     let (mut decision, degraded) = decided.unwrap_or_else(|_| (undecided(&limited.rule), true));
@@ -154,7 +154,7 @@ fn location() -> Option<Location> {
     let text = Location::VARIABLES.into_iter().find_map(sapi_variable).filter(|text| !text.is_empty())?;
     let location = std::str::from_utf8(&text).ok().and_then(Location::parse);
     if location.is_none() {
-        static TOLD: Mutex<Quiet> = Mutex::new(Quiet::new());
+        static TOLD: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
         log_rarely(&TOLD, format_args!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED));
     }
     location

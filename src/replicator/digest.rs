@@ -22,8 +22,8 @@ use crate::cluster::membership::remember_ms;
 use crate::config::testing_number;
 use crate::dataplane::Peer;
 use crate::dataplane::age::CHANGE_AGE_MAX;
+use crate::log_throttle::LogThrottle;
 use crate::placement;
-use crate::quiet::Quiet;
 use crate::record::{Body, Key, KeyBuf, KeyState};
 use crate::segment::table::{NodeState, SLOTS};
 use crate::store::{Applied, Digests};
@@ -67,7 +67,7 @@ pub(super) struct Comparing {
     /// By owner and slot: the owner's digest and this host's when they differed, and when the pass that showed so had
     /// ended.
     differed: BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>,
-    repaired_told: Quiet,
+    repaired_told: LogThrottle,
     /// Segments that a member has, or had and may bring back.
     remembered: BTreeSet<u64>,
     /// Segments with shares here that nobody remembers, and since when.

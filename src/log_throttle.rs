@@ -12,11 +12,11 @@ const SOURCES_MAX: usize = 64;
 
 /// Remembers when its line was last logged.
 #[derive(Debug, Default)]
-pub struct Quiet {
+pub struct LogThrottle {
     last_ms: Option<u64>,
 }
 
-impl Quiet {
+impl LogThrottle {
     /// Of a line that has never been logged.
     pub const fn new() -> Self {
         Self { last_ms: None }
@@ -35,15 +35,15 @@ impl Quiet {
 
 /// The same for a line about somebody: at most one a minute about each.
 #[derive(Debug)]
-pub struct QuietPer<S>(HashMap<S, u64>);
+pub struct KeyedLogThrottle<S>(HashMap<S, u64>);
 
-impl<S> Default for QuietPer<S> {
+impl<S> Default for KeyedLogThrottle<S> {
     fn default() -> Self {
         Self(HashMap::new())
     }
 }
 
-impl<S: Eq + Hash> QuietPer<S> {
+impl<S: Eq + Hash> KeyedLogThrottle<S> {
     /// Whether the line about this source is due; then it counts as logged.
     pub fn due(&mut self, source: S) -> bool {
         let now_ms = Clock::System.now_ms();
@@ -62,15 +62,15 @@ mod tests {
 
     #[test]
     fn a_line_about_each_is_due_once_and_never_too_many() {
-        let mut quiet = QuietPer::default();
-        assert!(quiet.due(1) && !quiet.due(1));
-        assert_eq!((2..1_000).filter(|source| quiet.due(*source)).count(), SOURCES_MAX - 1);
+        let mut throttle = KeyedLogThrottle::default();
+        assert!(throttle.due(1) && !throttle.due(1));
+        assert_eq!((2..1_000).filter(|source| throttle.due(*source)).count(), SOURCES_MAX - 1);
     }
 
     #[test]
     fn a_line_is_due_once_and_then_not_for_a_while() {
-        let mut quiet = Quiet::default();
-        assert!(quiet.due());
-        assert!(!quiet.due());
+        let mut throttle = LogThrottle::default();
+        assert!(throttle.due());
+        assert!(!throttle.due());
     }
 }
