@@ -83,9 +83,9 @@ pub type Metrics = BTreeMap<String, f64>;
 
 impl Fleet {
     /// The hosts of a plan, none started yet; `guest` is one more.
-    pub fn new(plan: &Plan, net: Net, dir: &Path, kinds: &str, plant: Option<&str>) -> Self {
+    pub fn new(plan: &Plan, net: Net, dir: &Path, kinds: &str, injection: Option<&str>) -> Self {
         let count = plan.hosts + 1;
-        let slots = (0..count).map(|number| Mutex::new(Slot::new(plan, number, dir, plant))).collect();
+        let slots = (0..count).map(|number| Mutex::new(Slot::new(plan, number, dir, injection))).collect();
         Self {
             net,
             dir: dir.to_owned(),
@@ -306,7 +306,7 @@ impl Fleet {
 }
 
 impl Slot {
-    fn new(plan: &Plan, number: usize, dir: &Path, plant: Option<&str>) -> Self {
+    fn new(plan: &Plan, number: usize, dir: &Path, injection: Option<&str>) -> Self {
         let name = format!("host{number}");
         let bind = format!("{}:{}", net::address(number), net::PORT);
         let join: Vec<String> = (0..plan.hosts).map(|host| format!("{}:{}", net::address(host), net::PORT)).collect();
@@ -327,8 +327,8 @@ impl Slot {
         ];
         let ini = ini.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let mut env = BTreeMap::new();
-        if let Some(plant) = plant {
-            env.insert("EPHPM_KV_INJECT".to_owned(), plant.to_owned());
+        if let Some(injection) = injection {
+            env.insert("EPHPM_KV_INJECT".to_owned(), injection.to_owned());
         }
         if number == plan.clock_host && Path::new(FAKETIME).exists() {
             let file = write_offset(dir, number, 0);

@@ -40,11 +40,11 @@ fn target() -> PathBuf {
 }
 
 /// Runs a plan and judges it; the error says why nothing can be run here.
-fn judged(plan: &Plan, plant: Option<&str>, name: &str) -> Result<Verdict, String> {
+fn judged(plan: &Plan, injection: Option<&str>, name: &str) -> Result<Verdict, String> {
     let dir = tempfile::TempDir::new().expect("a directory");
     let planned = report::plan(plan);
     print!("{planned}");
-    let run = run::run(plan, dir.path(), KINDS, plant)?;
+    let run = run::run(plan, dir.path(), KINDS, injection)?;
     let verdict = checker::judge(&run);
     let told = report::whole(&run, &verdict);
     print!("{told}");
@@ -68,58 +68,59 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
     }
 }
 
-/// A run with a planted fault, which must break one of these rules.
-fn caught(plant: &str, menu: Menu, rules: &[&str]) {
+/// A run with an injected fault, which must break one of these rules.
+fn caught(injection: &str, menu: Menu, rules: &[&str]) {
     let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
     let mut plan = Plan::draw(seed, 3, 12, menu);
     if menu == Menu::Rolling {
         // A slot is frozen for some milliseconds only: calls must be on their way.
         (plan.processes, plan.pause_us) = (4, 800);
     }
-    let verdict = judged(&plan, Some(plant), &format!("{seed}-{}", plant.replace(':', "-"))).expect("namespaces");
-    assert!(verdict.broke(rules), "seed {seed}: {plant} was not found");
-    println!("seed {seed}: {plant} was found");
+    let verdict =
+        judged(&plan, Some(injection), &format!("{seed}-{}", injection.replace(':', "-"))).expect("namespaces");
+    assert!(verdict.broke(rules), "seed {seed}: {injection} was not found");
+    println!("seed {seed}: {injection} was found");
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_planted_dropped_share_is_found() {
+fn a_injected_dropped_share_is_found() {
     caught("share-dropped:2", Menu::CutOff, &["sums", "hosts"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_planted_share_counted_twice_is_found() {
+fn a_injected_share_counted_twice_is_found() {
     caught("share-twice:2", Menu::CutOff, &["sums", "hosts", "at most once"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_planted_stale_copy_is_found() {
+fn a_injected_stale_copy_is_found() {
     caught("stale:10", Menu::Nothing, &["hosts", "own values"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_planted_resurrected_delete_is_found() {
+fn a_injected_resurrected_delete_is_found() {
     caught("resurrect:3", Menu::Nothing, &["own values", "deleted windows"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_planted_increment_that_slips_past_a_freeze_is_found() {
+fn a_injected_increment_that_slips_past_a_freeze_is_found() {
     caught("slip:1", Menu::Rolling, &["sums", "one order"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_planted_session_lock_that_stays_is_found() {
+fn a_injected_session_lock_that_stays_is_found() {
     caught("lock-kept:100", Menu::Nothing, &["session waits"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn the_runs_without_a_plant_keep_all_promises() {
+fn the_runs_without_a_injection_keep_all_promises() {
     let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
     for menu in [Menu::CutOff, Menu::Nothing, Menu::Rolling] {
         let verdict = judged(&Plan::draw(seed, 3, 12, menu), None, &format!("{seed}-{menu:?}")).expect("namespaces");

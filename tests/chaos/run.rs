@@ -96,10 +96,10 @@ pub fn sleep(time: Duration) {
 }
 
 /// Runs a plan; logs go to `dir`. The error says why there can be no run here.
-pub fn run(plan: &Plan, dir: &Path, kinds: &str, plant: Option<&str>) -> Result<Run, String> {
+pub fn run(plan: &Plan, dir: &Path, kinds: &str, injection: Option<&str>) -> Result<Run, String> {
     catch_interrupts();
     let net = Net::new(plan.hosts + 1, plan.seed)?;
-    let fleet = Fleet::new(plan, net, dir, kinds, plant);
+    let fleet = Fleet::new(plan, net, dir, kinds, injection);
     let stage = Stage { fleet: &fleet, plan, moving: Mutex::default(), problems: Mutex::default() };
     // All at once: the first call of each waits for the others.
     std::thread::scope(|scope| {

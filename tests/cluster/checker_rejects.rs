@@ -1,4 +1,4 @@
-//! The checker itself: right histories pass, each planted fault is found. No process is started here.
+//! The checker itself: right histories pass, each injected fault is found. No process is started here.
 
 use std::collections::BTreeMap;
 

@@ -38,8 +38,8 @@ pub struct Verdict {
     pub degraded: u64,
     /// Increments lost and accounted for.
     pub lost: u64,
-    /// Planted faults that were played.
-    pub planted: u64,
+    /// Injected faults that were played.
+    pub injected: u64,
     /// Requests of visitors.
     pub visits: u64,
     /// Those that had to see what the one before had written.
@@ -244,7 +244,7 @@ pub fn sums(run: &Run) -> Verdict {
     if lossless && verdict.lost != 0 {
         verdict.violations.push(format!("nothing was killed, but {} are said to be lost", verdict.lost));
     }
-    verdict.planted = run.log().lock().planted;
+    verdict.injected = run.log().lock().injected;
     verdict
 }
 

@@ -113,6 +113,6 @@ pub struct OwnerLog {
     pub counted: Vec<Counted>,
     /// The simulation's time.
     pub now: u64,
-    /// Planted faults that were played.
-    pub planted: u64,
+    /// Injected faults that were played.
+    pub injected: u64,
 }

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::dial::{SimulatedDialer, State, Time, address_of};
 use super::direct::Lines;
 use super::gossip::{Gossips, SimulatedHandle};
+use super::injection::{FaultyHandler, Injection};
 use super::network::{Arrival, At, ConnId, Life, Network, Packet, Place, Way};
-use super::plant::{Plant, Planted};
 use crate::clock::Clock;
 use crate::cluster::{GossipPeer, NodeInfo, Phase};
 use crate::config::Config;
@@ -57,7 +57,7 @@ pub type Answers = Arc<Mutex<Vec<(u64, Option<Reply>)>>>;
 pub struct World {
     pub network: Arc<Mutex<Network>>,
     pub config: Config,
-    pub plant: Plant,
+    pub injection: Injection,
     pub log: Arc<Mutex<super::history::OwnerLog>>,
 }
 
@@ -66,7 +66,7 @@ pub struct Process {
     pub life: Life,
     pub node: Arc<Node>,
     handle: Arc<SimulatedHandle>,
-    handler: Planted,
+    handler: FaultyHandler,
     time: Time,
     dialled: Arc<Mutex<BTreeMap<ConnId, Arc<State>>>>,
     served: BTreeMap<ConnId, Served>,
@@ -188,7 +188,7 @@ impl Host {
             (node, time, lines)
         });
         world.network.lock().put(self.place, At::Node(life), now);
-        let handler = Planted::new(PeerHandler(node.clone()), self.place, world.plant, world.log.clone());
+        let handler = FaultyHandler::new(PeerHandler(node.clone()), self.place, world.injection, world.log.clone());
         self.process = Some(Process {
             life,
             node,
@@ -331,7 +331,7 @@ fn receive(
     Arrival { conn, way, packet }: Arrival,
     dialled: &Arc<Mutex<BTreeMap<ConnId, Arc<State>>>>,
     served: &mut BTreeMap<ConnId, Served>,
-    handler: &Planted,
+    handler: &FaultyHandler,
     world: &World,
     time: Time,
 ) {
@@ -382,7 +382,15 @@ fn receive(
     }
 }
 
-fn serve(conn: ConnId, served: &mut Served, id: u64, request: Request, handler: &Planted, world: &World, time: Time) {
+fn serve(
+    conn: ConnId,
+    served: &mut Served,
+    id: u64,
+    request: Request,
+    handler: &FaultyHandler,
+    world: &World,
+    time: Time,
+) {
     let (network, stamper) = (world.network.clone(), served.stamper.clone());
     let respond = move |response: &Response| {
         let mut bytes = BytesMut::new();

@@ -17,9 +17,9 @@ mod faults;
 mod gossip;
 mod history;
 mod host;
+mod injection;
 mod network;
 mod php;
-mod plant;
 mod random;
 mod run;
 mod trace;
@@ -30,8 +30,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use check::Verdict;
 use faults::Plan;
+use injection::Injection;
 use parking_lot::Mutex;
-use plant::Plant;
 use run::Run;
 
 /// Seeds that every test run tries.
@@ -44,8 +44,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn run(seed: u64, plant: Plant) -> Verdict {
-    Run::new(seed, plant, false).go().1
+fn run(seed: u64, injection: Injection) -> Verdict {
+    Run::new(seed, injection, false).go().1
 }
 
 /// Has `play` play `seeds` seeds from `first` on, on every processor; the verdicts that `pick` picks, by seed.
@@ -114,13 +114,13 @@ fn tell(run: Run) {
 #[test]
 fn whatever_breaks_the_sums_are_exact() {
     if let Some(seed) = number("EPHPM_KV_SEED") {
-        return tell(Run::new(seed, Plant::Nothing, true));
+        return tell(Run::new(seed, Injection::Nothing, true));
     }
     let first = number("EPHPM_KV_SIM_FIRST").unwrap_or(1);
     let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS);
     let begun = std::time::Instant::now();
     let (failed, sums) =
-        run_all(first, seeds, |seed| run(seed, Plant::Nothing), |verdict| !verdict.violations.is_empty());
+        run_all(first, seeds, |seed| run(seed, Injection::Nothing), |verdict| !verdict.violations.is_empty());
     println!("{sums:?} in {:?}", begun.elapsed());
     for (seed, verdict) in &failed {
         println!("EPHPM_KV_SEED={seed}: {}", verdict.violations.join("\n    "));
@@ -132,10 +132,10 @@ fn whatever_breaks_the_sums_are_exact() {
 
 fn all_hold(plan: fn(&mut random::Random) -> Plan) {
     if let Some(seed) = number("EPHPM_KV_SEED") {
-        return tell(Run::with(seed, plan, Plant::Nothing, true));
+        return tell(Run::with(seed, plan, Injection::Nothing, true));
     }
     let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS);
-    let play = |seed| Run::with(seed, plan, Plant::Nothing, false).go().1;
+    let play = |seed| Run::with(seed, plan, Injection::Nothing, false).go().1;
     let (failed, sums) = run_all(1, seeds, play, |verdict| !verdict.violations.is_empty());
     println!("{sums:?}");
     assert!(failed.is_empty(), "{failed:#?}");
@@ -166,7 +166,7 @@ fn a_lock_has_one_winner_while_splits_change_the_voters() {
 #[test]
 fn seeds_that_have_found_faults_hold() {
     for seed in [452, 994, 1_557, 2_489, 3_333, 4_948] {
-        assert_eq!(run(seed, Plant::Nothing).violations, [""; 0], "seed {seed}");
+        assert_eq!(run(seed, Injection::Nothing).violations, [""; 0], "seed {seed}");
     }
 }
 
@@ -179,61 +179,61 @@ fn without_logs(story: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn a_seed_repeats_its_run() {
     for seed in [3, 11, 12] {
-        let (one, first) = Run::new(seed, Plant::Nothing, true).go();
-        let (other, second) = Run::new(seed, Plant::Nothing, true).go();
+        let (one, first) = Run::new(seed, Injection::Nothing, true).go();
+        let (other, second) = Run::new(seed, Injection::Nothing, true).go();
         let (story, again) = (one.story(), other.story());
         assert!(without_logs(&story).eq(without_logs(&again)), "seed {seed}:\n{story}\n\n{again}");
         assert_eq!((one.fingerprint(), first.calls), (other.fingerprint(), second.calls), "seed {seed}");
     }
 }
 
-/// Within so many seeds the checker must find a fault that is planted.
+/// Within so many seeds the checker must find a fault that is injected.
 const SEEDS_TO_FIND: u64 = 300;
 
-fn is_found(plant: Plant) {
+fn is_found(injection: Injection) {
     let mut played = 0;
     for seed in 1..=SEEDS_TO_FIND {
-        let verdict = run(seed, plant);
-        if !verdict.violations.is_empty() && run(seed, Plant::Nothing).violations.is_empty() {
-            println!("{plant:?} is found with seed {seed}: {}", verdict.violations[0]);
+        let verdict = run(seed, injection);
+        if !verdict.violations.is_empty() && run(seed, Injection::Nothing).violations.is_empty() {
+            println!("{injection:?} is found with seed {seed}: {}", verdict.violations[0]);
             return;
         }
-        played += verdict.planted;
+        played += verdict.injected;
     }
-    panic!("{plant:?} was played {played} times in {SEEDS_TO_FIND} seeds, and nobody noticed");
+    panic!("{injection:?} was played {played} times in {SEEDS_TO_FIND} seeds, and nobody noticed");
 }
 
 #[test]
 fn a_dropped_share_is_found() {
-    is_found(Plant::DropShare);
+    is_found(Injection::DropShare);
 }
 
 #[test]
 fn a_share_counted_twice_is_found() {
-    is_found(Plant::RepeatShare);
+    is_found(Injection::RepeatShare);
 }
 
 #[test]
 fn a_stale_copy_that_is_accepted_is_found() {
-    is_found(Plant::StaleCopy);
+    is_found(Injection::StaleCopy);
 }
 
 #[test]
 fn a_delete_that_is_undone_is_found() {
-    is_found(Plant::Resurrect);
+    is_found(Injection::Resurrect);
 }
 
 #[test]
 fn an_increment_that_slips_past_a_freeze_is_found() {
-    is_found(Plant::SlipPastFreeze);
+    is_found(Injection::SlipPastFreeze);
 }
 
 #[test]
 fn a_session_lock_that_never_ends_is_found() {
-    is_found(Plant::KeepLock);
+    is_found(Injection::KeepLock);
 }
 
 #[test]
 fn a_refused_change_that_stays_is_found() {
-    is_found(Plant::DropUndo);
+    is_found(Injection::DropUndo);
 }

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use super::history::{Counted, How, KeyUse, OwnerLog, Record, Ret, Use};
 use super::host::{Host, Machine, ticket};
+use super::injection::Injection;
 use super::network::Place;
-use super::plant::Plant;
 use super::random::Random;
 use crate::caller::{
     Place as Where, abandon, amount, count_here, estimate, has_moved, place, role_of_write, still_holds_lease,
@@ -57,7 +57,7 @@ pub struct Workload {
     pub keys: Vec<KeyUse>,
     pub records: Vec<Record>,
     pub log: Arc<Mutex<OwnerLog>>,
-    pub plant: Plant,
+    pub injection: Injection,
     /// Retired keys, and when each was deleted for good.
     pub retired: Vec<Option<u64>>,
     /// From when on keys are used.
@@ -204,8 +204,8 @@ impl Thread {
         let slot = workload.keys[workload.records[record].key].slot;
         let table = machine.segment.table();
         let moved = has_moved(table, slot, role);
-        if workload.plant == Plant::SlipPastFreeze && late && moved && matches!(call.op, Op::Incr { .. }) {
-            workload.log.lock().planted += 1;
+        if workload.injection == Injection::SlipPastFreeze && late && moved && matches!(call.op, Op::Incr { .. }) {
+            workload.log.lock().injected += 1;
             // As if nothing had to be noticed: no mark is left.
             let options = StoreOptions { clustered: false, ..machine.store.options() };
             let unseen = Store::open(machine.segment.clone(), machine.store.clock().clone(), options);

@@ -11,9 +11,9 @@ use super::faults::{DELAY_MS, Fault, Plan, Weather};
 use super::gossip::Gossips;
 use super::history::{How, KeyUse, OwnerLog, Use};
 use super::host::{Host, Machine, World};
+use super::injection::Injection;
 use super::network::{Arrival, Life, Network, Place};
 use super::php::{Thread, Workload, key_of};
-use super::plant::Plant;
 use super::random::Random;
 use super::trace::Trace;
 use super::visitors::Visitor;
@@ -82,12 +82,12 @@ pub struct Run {
 
 impl Run {
     /// The run of a seed.
-    pub fn new(seed: u64, plant: Plant, traced: bool) -> Self {
-        Self::with(seed, Plan::new, plant, traced)
+    pub fn new(seed: u64, injection: Injection, traced: bool) -> Self {
+        Self::with(seed, Plan::new, injection, traced)
     }
 
     /// The run of a seed with another plan than usual.
-    pub fn with(seed: u64, plan: fn(&mut Random) -> Plan, plant: Plant, traced: bool) -> Self {
+    pub fn with(seed: u64, plan: fn(&mut Random) -> Plan, injection: Injection, traced: bool) -> Self {
         let mut random = Random::new(seed);
         let plan = plan(&mut random);
         let seeds: Vec<HostPort> =
@@ -123,10 +123,10 @@ impl Run {
             keys,
             records: Vec::new(),
             log: log.clone(),
-            plant,
+            injection,
             retire_at,
             numbers: 0,
-            stopped_permille: if plant == Plant::SlipPastFreeze { 200 } else { 10 },
+            stopped_permille: if injection == Injection::SlipPastFreeze { 200 } else { 10 },
             until: plan.heal + 300,
         };
         let watched = std::env::var("EPHPM_KV_SIM_KEY")
@@ -143,7 +143,7 @@ impl Run {
             met: BTreeMap::new(),
             views: vec![(0, 0); plan.places],
             threads,
-            world: World { network, config, plant, log },
+            world: World { network, config, injection, log },
             gossips,
             now: 0,
             lives: 0,
@@ -207,7 +207,7 @@ impl Run {
         let is_due = |visitor: &Visitor| visitor.visits.last().is_none_or(|visit| visit.at < since);
         while self.visitors.iter().any(is_due) {
             for visitor in self.visitors.iter_mut().filter(|visitor| is_due(visitor)) {
-                visitor.begin(self.now, &self.hosts, &self.world.config, self.world.plant);
+                visitor.begin(self.now, &self.hosts, &self.world.config, self.world.injection);
             }
             self.step();
         }
@@ -276,7 +276,7 @@ impl Run {
         }
         for visitor in &mut self.visitors {
             if now < self.workload.until {
-                visitor.begin(now, &self.hosts, &self.world.config, self.world.plant);
+                visitor.begin(now, &self.hosts, &self.world.config, self.world.injection);
             }
             visitor.step(now, &mut self.hosts, &self.stopped_hosts, &mut self.workload);
         }

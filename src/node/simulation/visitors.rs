@@ -10,9 +10,9 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 
 use super::host::{Host, ticket};
+use super::injection::Injection;
 use super::network::{Life, Place};
 use super::php::Workload;
-use super::plant::Plant;
 use super::random::Random;
 use crate::caller::{self, Look, count_here, estimate, role_of_write};
 use crate::config::Config;
@@ -88,7 +88,7 @@ impl Visitor {
     }
 
     /// Begins a request on a host that serves, unless one is under way.
-    pub fn begin(&mut self, now: u64, hosts: &[Host], config: &Config, plant: Plant) {
+    pub fn begin(&mut self, now: u64, hosts: &[Host], config: &Config, injection: Injection) {
         if self.is_busy() || now < self.next_at {
             return;
         }
@@ -118,7 +118,7 @@ impl Visitor {
             answer: Cell::default(),
         });
         let (request, work_ms) = (self.visits.len() as u64, *self.random.pick(&[0, 0, 0, 10, 10, 40, 250]));
-        let closes = plant != Plant::KeepLock || request != 3;
+        let closes = injection != Injection::KeepLock || request != 3;
         let steps = Box::pin(thread.clone().run(self.id.clone(), request, self.padding, work_ms, closes));
         self.running = Some(Running { thread, steps, asked: None });
     }

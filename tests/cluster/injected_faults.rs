@@ -7,11 +7,11 @@ use crate::support::load::{Load, history, wait};
 use crate::support::seed;
 
 /// The verdict on a run of which one in so many increments from other hosts is treated wrongly.
-fn verdict(plant: &str) -> Result<(), String> {
+fn verdict(injection: &str) -> Result<(), String> {
     let seed = seed();
     let mut cluster = Cluster::with(3, |spec| {
-        if !plant.is_empty() {
-            spec.env.insert("EPHPM_KV_INJECT".into(), plant.into());
+        if !injection.is_empty() {
+            spec.env.insert("EPHPM_KV_INJECT".into(), injection.into());
         }
     });
     let dir = cluster.path().to_owned();
@@ -41,6 +41,6 @@ fn an_owner_that_answers_twice_with_one_value_is_found() {
 }
 
 #[test]
-fn the_same_run_without_a_plant_passes() {
+fn the_same_run_without_a_injection_passes() {
     verdict("").expect("one count");
 }

@@ -1,4 +1,4 @@
-//! What a node answers to peers, as the simulation sees it: owners' changes are noted, and faults can be planted.
+//! What a node answers to peers, as the simulation sees it: owners' changes are noted, and faults can be injected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::record::{Body, KeyBuf, KeyState};
 use crate::store::{Op, Outcome, WriteRole};
 use crate::wire::message::{Batch, HandoffResult, Reply, Request, Response};
 
-/// A fault planted on purpose, for the checker to find.
+/// A fault injected on purpose, for the checker to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plant {
+pub enum Injection {
     /// None.
     Nothing,
     /// A share that came home is acknowledged and forgotten.
@@ -37,18 +37,18 @@ pub enum Plant {
 }
 
 /// The real handler behind the notes and the fault.
-pub struct Planted {
+pub struct FaultyHandler {
     inner: PeerHandler,
     place: Place,
-    plant: Plant,
+    injection: Injection,
     log: Arc<Mutex<OwnerLog>>,
     /// What a plant keeps: a former copy of each key.
     former: Mutex<BTreeMap<KeyBuf, KeyState>>,
 }
 
-impl Planted {
-    pub fn new(inner: PeerHandler, place: Place, plant: Plant, log: Arc<Mutex<OwnerLog>>) -> Self {
-        Self { inner, place, plant, log, former: Mutex::default() }
+impl FaultyHandler {
+    pub fn new(inner: PeerHandler, place: Place, injection: Injection, log: Arc<Mutex<OwnerLog>>) -> Self {
+        Self { inner, place, injection, log, former: Mutex::default() }
     }
 
     pub fn node(&self) -> &Arc<Node> {
@@ -91,22 +91,22 @@ impl Planted {
         }
     }
 
-    /// Plays the planted fault, if this request gives an occasion. `Err`: the answer.
+    /// Plays the injected fault, if this request gives an occasion. `Err`: the answer.
     fn tamper(&self, request: Request) -> Result<Request, Box<Response>> {
-        match (self.plant, request) {
-            (Plant::DropShare, Request::Share(copies)) => {
+        match (self.injection, request) {
+            (Injection::DropShare, Request::Share(copies)) => {
                 self.played();
                 let merged = copies.into_iter().map(|copy| HandoffResult::Merged(copy.state)).collect();
                 Err(Box::new(Response::Shares(merged)))
             }
-            (Plant::RepeatShare, Request::Share(copies)) => {
+            (Injection::RepeatShare, Request::Share(copies)) => {
                 copies.iter().for_each(|copy| self.repeat(copy));
                 Ok(Request::Share(copies))
             }
-            (Plant::StaleCopy | Plant::Resurrect, Request::Replicate(batch)) => {
+            (Injection::StaleCopy | Injection::Resurrect, Request::Replicate(batch)) => {
                 Ok(Request::Replicate(self.exchange(batch)))
             }
-            (Plant::DropUndo, Request::Undo(..)) => {
+            (Injection::DropUndo, Request::Undo(..)) => {
                 self.played();
                 Err(Box::new(Response::Done))
             }
@@ -134,12 +134,12 @@ impl Planted {
             let before = former.insert(copy.key.clone(), now);
             let Some(before) = before else { continue };
             let deleted = matches!(copy.state.body, Body::Tombstone(_));
-            let fits = match self.plant {
-                Plant::Resurrect => deleted && !matches!(before.state.body, Body::Tombstone(_)),
+            let fits = match self.injection {
+                Injection::Resurrect => deleted && !matches!(before.state.body, Body::Tombstone(_)),
                 _ => !deleted && matches!(before.state.body, Body::Bytes(_)) && before.state != copy.state,
             };
             if fits {
-                self.log.lock().planted += 1;
+                self.log.lock().injected += 1;
                 let (term, stamp) = (copy.state.term, copy.state.stamp);
                 copy.state = before.state;
                 (copy.state.term, copy.state.stamp) = (term, stamp + 1);
@@ -149,6 +149,6 @@ impl Planted {
     }
 
     fn played(&self) {
-        self.log.lock().planted += 1;
+        self.log.lock().injected += 1;
     }
 }
