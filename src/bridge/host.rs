@@ -8,7 +8,7 @@ use super::family::Family;
 use super::find::{Attempt, Source, attach_to_node, find};
 use super::fork::CHILD_HOOK;
 use super::sapi::Sapi;
-use super::socket::HostSocket;
+use super::socket::NodeSocket;
 use super::starter::Starter;
 use super::tally;
 use crate::clock::Clock;
@@ -41,7 +41,7 @@ pub(super) struct Open {
     pub(super) store: Store,
     /// Absent without a cluster.
     pub(super) starter: Option<Starter>,
-    pub(super) socket: HostSocket,
+    pub(super) socket: NodeSocket,
     /// A cluster is configured, whether or not it may start.
     pub(super) clustered: bool,
     sapi: Sapi,
@@ -248,7 +248,7 @@ impl Open {
         let options = StoreOptions { clustered, value_max: config.value_max };
         let store = Store::try_open(segment.clone(), Clock::System, options)?;
         let starter = log.clone().map(|log| Starter::new(config.clone(), &sapi, segment.clone(), log));
-        let socket = HostSocket::new(&config, &segment);
+        let socket = NodeSocket::new(&config, &segment);
         let (settled, successor) = (AtomicBool::new(starter.is_none()), OnceLock::new());
         Ok(Self { config, segment, store, starter, socket, clustered, sapi, log, settled, successor })
     }

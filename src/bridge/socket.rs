@@ -29,14 +29,14 @@ struct Connection {
 }
 
 /// The way to the node of a segment.
-pub(super) struct HostSocket {
+pub(super) struct NodeSocket {
     segment: Arc<Segment>,
     address: UnixAddr,
     hello: LocalHello,
     frame_max: usize,
 }
 
-impl HostSocket {
+impl NodeSocket {
     /// Connects to nothing yet.
     pub(super) fn new(config: &Config, segment: &Arc<Segment>) -> Self {
         Self {

@@ -158,7 +158,12 @@ pub(super) fn was_connected(node: &Node) -> bool {
 }
 
 /// A host that is apart and has met `strangers`: asks them, and starts clean if one of them has lived on.
-pub(super) async fn meet(node: &Arc<Node>, gossip: &dyn GossipHandle, absence: &mut Absence, strangers: Vec<String>) {
+pub(super) async fn host_socket(
+    node: &Arc<Node>,
+    gossip: &dyn GossipHandle,
+    absence: &mut Absence,
+    strangers: Vec<String>,
+) {
     if !std::mem::replace(&mut absence.still, true) {
         keep_still(node, gossip).await;
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::host_socket::{HostSockets, calls_address, host_address};
 use super::leave::{find_owners, leave};
-use super::meet::{Meeting, calls_address, host_address};
 use super::orders::Orders;
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
@@ -59,12 +59,12 @@ pub(super) async fn live(start: Start) {
         Ok(orders) => orders,
         Err(error) => return tracing::error!(%error, "no way to be told to stop"),
     };
-    let mut meeting = None;
+    let mut host_sockets = None;
     if let Some(address) = host_address(&config) {
         if place == Place::Host {
-            match after_predecessor(&segment, || Meeting::listen(&address)).await {
+            match after_predecessor(&segment, || HostSockets::listen(&address)).await {
                 Ok(listener) => {
-                    meeting = Some(Meeting::begin(listener, &address, segment.clone(), own_process));
+                    host_sockets = Some(HostSockets::begin(listener, &address, segment.clone(), own_process));
                 }
                 // Somebody was faster: this segment's processes move there.
                 Err(_) if !segment.table().has_had_node() && is_served(&address) => return,
@@ -156,7 +156,7 @@ pub(super) async fn live(start: Start) {
     tasks.push(tokio::spawn(look_after(gossip.clone(), seals, segment.clone(), secrets)));
     let timeout = work(&node, &mut orders).await;
     // Whoever comes now is not part of what leaves.
-    drop(meeting);
+    drop(host_sockets);
     let deadline = Instant::now() + timeout;
     find_owners(&node, begun + timeout).await;
     leave(&node, gossip.as_ref(), deadline).await;

@@ -3,10 +3,10 @@
 mod absence;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
+mod host_socket;
 mod leave;
 mod life;
 mod log;
-mod meet;
 mod numbers;
 mod orders;
 mod parts;
@@ -33,9 +33,9 @@ use crate::segment::descriptors::Descriptors;
 use crate::segment::table::NodeState;
 use crate::wire::message::Call;
 
+pub use host_socket::{calls_address, host_address};
 pub use life::{seals_of, settings_of};
 pub use log::LogSink;
-pub use meet::{calls_address, host_address};
 pub use orders::stop_signals;
 
 /// How long another process may hold the claim that runs no node, in milliseconds.

@@ -267,7 +267,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         let since_boot_ms = node.store.clock().since_boot_ms();
         let strangers = absence.look(table, &view, since_boot_ms);
         if !*node.leaving.borrow() && (!strangers.is_empty() || absence.keeps_still()) {
-            absence::meet(&node, gossip.as_ref(), &mut absence, strangers).await;
+            absence::host_socket(&node, gossip.as_ref(), &mut absence, strangers).await;
             view = node.membership.lock().view(now);
             (before, settled_since) = (node.peers.view(), now);
         }

@@ -28,12 +28,12 @@ pub fn calls_address(segment: &Segment) -> UnixAddr {
 }
 
 /// The host's socket, while the node hands its segment out there.
-pub(super) struct Meeting {
+pub(super) struct HostSockets {
     task: tokio::task::JoinHandle<()>,
     path: Option<PathBuf>,
 }
 
-impl Meeting {
+impl HostSockets {
     /// Listens at `address`. Errors: as [`server::bind_unix`].
     pub(super) fn listen(address: &UnixAddr) -> std::io::Result<HostListener> {
         server::bind_unix(address)
@@ -53,7 +53,7 @@ impl Meeting {
     }
 }
 
-impl Drop for Meeting {
+impl Drop for HostSockets {
     fn drop(&mut self) {
         self.task.abort();
         if let Some(path) = &self.path {
