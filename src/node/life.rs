@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::host_socket::{HostSockets, calls_address, host_address};
 use super::leave::{find_owners, leave};
-use super::orders::Orders;
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
+use super::shutdown::Shutdown;
 use super::{Job, Place, RunsAs, Start, timers};
 use crate::cluster::{self, Gossip, GossipConfig, NodeInfo, names_others};
 use crate::config::secret::SecretKey;
@@ -55,8 +55,8 @@ pub(super) async fn live(start: Start) {
     let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, runs_as, stamp, .. } = start;
     let own_process = matches!(runs_as, RunsAs::Process);
     let begun = Instant::now();
-    let mut orders = match Orders::new(runs_as, &segment, &config, stamp) {
-        Ok(orders) => orders,
+    let mut shutdown = match Shutdown::new(runs_as, &segment, &config, stamp) {
+        Ok(shutdown) => shutdown,
         Err(error) => return tracing::error!(%error, "no way to be told to stop"),
     };
     let mut host_sockets = None;
@@ -77,7 +77,7 @@ pub(super) async fn live(start: Start) {
                 }
             }
         }
-        orders.end_without(address, place);
+        shutdown.end_without(address, place);
     }
     let options = StoreOptions { clustered: true, value_max: config.value_max };
     let store = match Store::try_open(segment.clone(), crate::clock::Clock::System, options) {
@@ -95,7 +95,7 @@ pub(super) async fn live(start: Start) {
                 }
                 segment.table().set_state(NodeState::Alone, &reason);
                 segment.annex().end_join_wait();
-                if wait_alone(&mut orders, BIND_RETRY).await {
+                if wait_alone(&mut shutdown, BIND_RETRY).await {
                     return;
                 }
             }
@@ -137,7 +137,7 @@ pub(super) async fn live(start: Start) {
             tracing::error!("{error}");
             segment.table().set_state(NodeState::Alone, &error.to_string());
             segment.annex().end_join_wait();
-            while !wait_alone(&mut orders, Duration::from_secs(3_600)).await {}
+            while !wait_alone(&mut shutdown, Duration::from_secs(3_600)).await {}
             return;
         }
     };
@@ -154,7 +154,7 @@ pub(super) async fn live(start: Start) {
     }
     let mut tasks = timers::start(&node, news, gossip.clone());
     tasks.push(tokio::spawn(look_after(gossip.clone(), seals, segment.clone(), secrets)));
-    let timeout = work(&node, &mut orders).await;
+    let timeout = work(&node, &mut shutdown).await;
     // Whoever comes now is not part of what leaves.
     drop(host_sockets);
     let deadline = Instant::now() + timeout;
@@ -178,7 +178,7 @@ fn host_seed(config: &Config) -> Option<HostPort> {
 }
 
 /// Takes jobs until told to stop; returns the time to leave in.
-async fn work(node: &Arc<Node>, orders: &mut Orders) -> Duration {
+async fn work(node: &Arc<Node>, shutdown: &mut Shutdown) -> Duration {
     let take = &mut |job| match job {
         Job::Call { ticket, call, deadline, done } => node.submit(ticket, call, deadline.into(), done),
         Job::Flush { namespace, deadline, done } => {
@@ -188,13 +188,13 @@ async fn work(node: &Arc<Node>, orders: &mut Orders) -> Duration {
         // The orders' own.
         Job::Stop { .. } => {}
     };
-    orders.obey(take).await
+    shutdown.obey(take).await
 }
 
 /// Waits for `time` while no cluster can be had; calls are counted in this host's share. `true`: told to stop.
-async fn wait_alone(orders: &mut Orders, time: Duration) -> bool {
+async fn wait_alone(shutdown: &mut Shutdown, time: Duration) -> bool {
     // A dropped `done` tells the caller that nothing was decided: it counts for itself.
-    tokio::time::timeout(time, orders.obey(&mut drop)).await.is_ok()
+    tokio::time::timeout(time, shutdown.obey(&mut drop)).await.is_ok()
 }
 
 /// What traffic is sealed with; `None`: there is no secret. The segment knows better than a process that attached to it

@@ -8,9 +8,9 @@ mod leave;
 mod life;
 mod log;
 mod numbers;
-mod orders;
 mod parts;
 mod serve;
+mod shutdown;
 #[cfg(test)]
 mod simulation;
 mod status;
@@ -36,7 +36,7 @@ use crate::wire::message::Call;
 pub use host_socket::{calls_address, host_address};
 pub use life::{seals_of, settings_of};
 pub use log::LogSink;
-pub use orders::stop_signals;
+pub use shutdown::stop_signals;
 
 /// How long another process may hold the claim that runs no node, in milliseconds.
 const CLAIM_PATIENCE_MS: u64 = 10;

@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const GUEST_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The source of a node's orders.
-pub(super) struct Orders {
+pub(super) struct Shutdown {
     of: Source,
     leave_timeout: Duration,
     /// A guest's: where the host's node serves.
@@ -59,7 +59,7 @@ fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register(own) }?)
 }
 
-impl Orders {
+impl Shutdown {
     /// Of a node that runs at `runs_as`. Must run on the node's runtime.
     pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, stamp: u64) -> io::Result<Self> {
         let of = match runs_as {
