@@ -12,7 +12,7 @@ use rustix::mm::{MapFlags, ProtFlags};
 
 use super::find::HANDED_ON;
 use super::fork::pid;
-use super::starter::LEAVE_SLACK;
+use super::launcher::LEAVE_SLACK;
 use crate::clock::Clock;
 use crate::segment::Segment;
 use crate::segment::table::NodeState;

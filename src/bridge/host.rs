@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::family::Family;
 use super::find::{Attempt, Source, attach_to_node, find};
 use super::fork::CHILD_HOOK;
+use super::launcher::NodeLauncher;
 use super::sapi::Sapi;
 use super::socket::NodeSocket;
-use super::starter::Starter;
 use super::tally;
 use crate::clock::Clock;
 use crate::config::secret::Keyring;
@@ -40,7 +40,7 @@ pub(super) struct Open {
     pub(super) segment: Arc<Segment>,
     pub(super) store: Store,
     /// Absent without a cluster.
-    pub(super) starter: Option<Starter>,
+    pub(super) launcher: Option<NodeLauncher>,
     pub(super) socket: NodeSocket,
     /// A cluster is configured, whether or not it may start.
     pub(super) clustered: bool,
@@ -76,14 +76,14 @@ impl Host {
         let family = Family::found(segment.clone(), forks, sapi.executes_itself(), leave_timeout)
             .map_err(|error| SetupError::new("ephpm_kv process family", error))?;
         let open = Open::over(config, sapi, segment, log)?;
-        if source == Source::Former && open.starter.is_none() {
+        if source == Source::Former && open.launcher.is_none() {
             // The cluster is gone from the settings.
             open.segment.table().retire();
         }
-        if source == Source::Fresh || open.starter.is_none() {
+        if source == Source::Fresh || open.launcher.is_none() {
             open.describe();
-        } else if let (Source::Former, Some(starter)) = (source, &open.starter) {
-            starter.renew();
+        } else if let (Source::Former, Some(launcher)) = (source, &open.launcher) {
+            launcher.renew();
         }
         Ok(Self { inner: Ok(Inner { open, family }) })
     }
@@ -126,12 +126,12 @@ impl Host {
     /// As long as this process's segment has never had a node, the host's node may be another segment's (two servers
     /// that start at once, say): then that one is the host's, and this process moves there.
     pub(super) fn settle<'a>(&'a self, open: &'a Open) -> &'a Open {
-        let Some(starter) = open.starter.as_ref().filter(|_| !open.segment.table().has_had_node()) else {
+        let Some(launcher) = open.launcher.as_ref().filter(|_| !open.segment.table().has_had_node()) else {
             return open;
         };
         let now = open.store.clock().now_ms();
-        starter.begin_join_wait(now);
-        if !starter.is_missing(now) {
+        launcher.begin_join_wait(now);
+        if !launcher.is_missing(now) {
             return open;
         }
         match attach_to_node(&open.config) {
@@ -145,10 +145,10 @@ impl Host {
                 }
             }
             Attempt::Refused(why) => {
-                starter.be_guest(&why);
-                starter.start(now);
+                launcher.be_guest(&why);
+                launcher.start(now);
             }
-            Attempt::Nobody => starter.start(now),
+            Attempt::Nobody => launcher.start(now),
         }
         open
     }
@@ -201,8 +201,8 @@ impl Host {
 
     /// At the end of the process (or before the module starts anew in it): the node leaves in order.
     pub fn shutdown(&self) {
-        if let Ok(Open { starter: Some(starter), .. }) = self.current() {
-            starter.stop();
+        if let Ok(Open { launcher: Some(launcher), .. }) = self.current() {
+            launcher.stop();
         }
     }
 }
@@ -247,23 +247,23 @@ impl Open {
         let clustered = config.bind.is_some() || config.refusal.is_some();
         let options = StoreOptions { clustered, value_max: config.value_max };
         let store = Store::try_open(segment.clone(), Clock::System, options)?;
-        let starter = log.clone().map(|log| Starter::new(config.clone(), &sapi, segment.clone(), log));
+        let launcher = log.clone().map(|log| NodeLauncher::new(config.clone(), &sapi, segment.clone(), log));
         let socket = NodeSocket::new(&config, &segment);
-        let (settled, successor) = (AtomicBool::new(starter.is_none()), OnceLock::new());
-        Ok(Self { config, segment, store, starter, socket, clustered, sapi, log, settled, successor })
+        let (settled, successor) = (AtomicBool::new(launcher.is_none()), OnceLock::new());
+        Ok(Self { config, segment, store, launcher, socket, clustered, sapi, log, settled, successor })
     }
 
     /// A request has begun in this process: it may start the node, and its user's processes may attach.
     fn enter(&self) {
         self.segment.table().add_user(rustix::process::geteuid().as_raw());
-        if let Some(starter) = &self.starter {
-            starter.arm();
+        if let Some(launcher) = &self.launcher {
+            launcher.arm();
         }
     }
 
     /// Publishes what a segment without a node has to say of itself.
     fn describe(&self) {
-        let (state, reason) = match (&self.config.refusal, &self.starter) {
+        let (state, reason) = match (&self.config.refusal, &self.launcher) {
             (Some(refusal), _) => (NodeState::Alone, refusal.as_str()),
             (None, Some(_)) => (NodeState::Joining, "not started yet: it starts at the first use"),
             (None, None) => (NodeState::Alone, "no cluster is configured"),
@@ -272,15 +272,15 @@ impl Open {
     }
 
     pub(super) fn ensure_node(&self, now_ms: u64) {
-        if let Some(starter) = &self.starter {
-            starter.ensure(now_ms);
+        if let Some(launcher) = &self.launcher {
+            launcher.ensure(now_ms);
         }
     }
 
     /// A segment with a node is swept by it; one without by whoever passes: at the ends of requests, and where keys are made,
     /// since a request may last for days.
     pub(super) fn sweep(&self) {
-        if self.starter.is_none() {
+        if self.launcher.is_none() {
             self.store.sweep_if_due(self.config.sweep_interval_s * 1_000);
         }
     }

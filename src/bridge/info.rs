@@ -72,8 +72,8 @@ impl Host {
         if let Some(index) = table.self_index() {
             return table.member(index).node_id.get();
         }
-        match &open.starter {
-            Some(starter) => starter.node_id(),
+        match &open.launcher {
+            Some(launcher) => launcher.node_id(),
             None => rustix::system::uname().nodename().to_string_lossy().into_owned(),
         }
     }

@@ -13,13 +13,13 @@ mod forget;
 mod fork;
 mod host;
 mod info;
+mod launcher;
 mod limit;
 mod ops;
 mod process;
 mod sapi;
 mod session;
 mod socket;
-mod starter;
 mod tally;
 
 pub use host::Host;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::host::{Host, Open};
-use super::starter::Starter;
+use super::launcher::NodeLauncher;
 use super::tally;
 use crate::caller::{
     Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, role_of_write,
@@ -195,7 +195,7 @@ impl Host {
             open.ensure_node(now);
         }
         let deadline = Instant::now() + FLUSH_PATIENCE * Duration::from_millis(open.config.timeout_ms);
-        let flushed = match open.starter.as_ref().map(Starter::channel) {
+        let flushed = match open.launcher.as_ref().map(NodeLauncher::channel) {
             Some(Some(channel)) => {
                 let namespace = namespace.to_vec();
                 matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
@@ -338,7 +338,7 @@ impl Open {
 
     /// Asks the node, and answers for it when it cannot.
     fn ask_node(&self, call: &Call, deadline: Instant) -> Reply {
-        let asked = match self.starter.as_ref().and_then(Starter::channel) {
+        let asked = match self.launcher.as_ref().and_then(NodeLauncher::channel) {
             Some(channel) => {
                 let (job, node_deadline) = (call.clone(), node_deadline(deadline, self.config.timeout_ms));
                 let ticket = channel.ticket();

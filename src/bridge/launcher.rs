@@ -29,7 +29,7 @@ const START_PAUSE_MS: u64 = 500;
 pub(super) const LEAVE_SLACK: Duration = Duration::from_millis(500);
 
 /// The node, where this process runs it.
-pub(super) struct Starter {
+pub(super) struct NodeLauncher {
     config: Config,
     runtime: Runtime,
     cli: bool,
@@ -50,7 +50,7 @@ struct Running {
     thread: JoinHandle<()>,
 }
 
-impl Starter {
+impl NodeLauncher {
     /// Starts nothing.
     pub(super) fn new(config: Config, sapi: &Sapi, segment: Arc<Segment>, log: LogSink) -> Self {
         Self {
