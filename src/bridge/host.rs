@@ -10,7 +10,7 @@ use super::fork::CHILD_HOOK;
 use super::launcher::NodeLauncher;
 use super::sapi::Sapi;
 use super::socket::NodeSocket;
-use super::tally;
+use super::thread_stats;
 use crate::clock::Clock;
 use crate::config::secret::Keyring;
 use crate::config::{Config, LogTarget, Runtime};
@@ -61,7 +61,7 @@ impl Host {
         sapi: Sapi,
         warn: &mut dyn FnMut(&str),
     ) -> Result<Self, SetupError> {
-        CHILD_HOOK.get_or_init(|| tally::forget);
+        CHILD_HOOK.get_or_init(|| thread_stats::discard);
         let (segment, source) = find(&config, &sapi, warn)?;
         settle_secret(&mut config, keyring, &segment, source, !sapi.is_cli(), warn);
         if let Some(refusal) = &config.refusal {
@@ -105,7 +105,7 @@ impl Host {
     /// The segment for a call. The first calls of a host wait here until its node has joined.
     pub(super) fn open_host(&self) -> Result<&Open, Refusal> {
         let Ok(open) = self.current() else {
-            tally::set_degraded(false);
+            thread_stats::set_degraded(false);
             return Err(Refusal::Disabled);
         };
         if open.settled.load(Ordering::Relaxed) { Ok(open) } else { Ok(self.wait_for_join(open)) }
@@ -194,7 +194,7 @@ impl Host {
     /// At the end of a request.
     pub fn request_end(&self) {
         if let Ok(open) = self.current() {
-            tally::tell(open.segment.metrics());
+            thread_stats::flush(open.segment.metrics());
             open.sweep();
         }
     }

@@ -138,7 +138,7 @@ impl Host {
     /// Prometheus text of this host.
     pub fn metrics(&self) -> String {
         let Ok(open) = self.current() else { return String::new() };
-        super::tally::tell(open.segment.metrics());
+        super::thread_stats::flush(open.segment.metrics());
         let table = open.segment.table();
         let stats = open.store.stats();
         open.segment.metrics().render(Gauges {

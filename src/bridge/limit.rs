@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::host::{Host, Open};
-use super::tally;
+use super::thread_stats;
 use crate::caller::{Place, role_of_hit};
 use crate::error::Refusal;
 use crate::metrics::OpKind;
@@ -33,7 +33,7 @@ impl Host {
     /// script's business.
     pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
         let decision = self.limit(key, rule, Hit { cost: 1, counts: true });
-        let degraded = tally::set_degraded(false);
+        let degraded = thread_stats::set_degraded(false);
         Ok((decision?, degraded))
     }
 

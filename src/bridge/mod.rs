@@ -20,7 +20,7 @@ mod process;
 mod sapi;
 mod session;
 mod socket;
-mod tally;
+mod thread_stats;
 
 pub use host::Host;
 pub use info::{Info, MemberInfo};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::host::{Host, Open};
 use super::launcher::NodeLauncher;
-use super::tally;
+use super::thread_stats;
 use crate::caller::{
     Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, role_of_write,
     still_holds_lease,
@@ -207,13 +207,13 @@ impl Host {
             None => false,
         };
         let path = if flushed { Path::Remote } else { Path::Degraded };
-        tally::record(open.segment.metrics(), OpKind::Del, path);
+        thread_stats::record(open.segment.metrics(), OpKind::Del, path);
         Ok(flushed)
     }
 
     /// Whether this thread's last operation was answered without the owner.
     pub fn degraded(&self) -> bool {
-        tally::degraded()
+        thread_stats::degraded()
     }
 
     /// Incarnation of this thread's last increment: stamp and origin.
@@ -320,7 +320,7 @@ impl Open {
     }
 
     pub(super) fn record(&self, op: OpKind, holds_lease: bool) {
-        tally::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
+        thread_stats::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
     }
 
     /// Asks the owner, or the node.
@@ -328,7 +328,7 @@ impl Open {
         let call = Call { key: KeyBuf::new(key), op };
         let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
         let reply = self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline));
-        tally::record(
+        thread_stats::record(
             self.segment.metrics(),
             call.op.kind(),
             if reply.degraded { Path::Degraded } else { Path::Remote },

@@ -9,7 +9,7 @@ use crate::metrics::{Metrics, OP_KINDS, OpKind, Path};
 /// Calls of one kind that the segment is told of at once, if nobody asks before.
 const MANY: u64 = 256;
 
-struct Tally {
+struct ThreadStats {
     /// Whether the last call was answered without the owner.
     degraded: Cell<bool>,
     /// By kind: calls that were answered here, and that the segment knows nothing of.
@@ -17,18 +17,18 @@ struct Tally {
 }
 
 thread_local! {
-    static TALLY: Tally = const { Tally { degraded: Cell::new(false), local: [const { Cell::new(0) }; OP_KINDS] } };
+    static STATS: ThreadStats = const { ThreadStats { degraded: Cell::new(false), local: [const { Cell::new(0) }; OP_KINDS] } };
 }
 
 /// A call that was answered like this.
 #[inline]
 pub(super) fn record(metrics: &Metrics, op: OpKind, path: Path) {
-    TALLY.with(|tally| {
-        tally.degraded.set(path == Path::Degraded);
+    STATS.with(|stats| {
+        stats.degraded.set(path == Path::Degraded);
         if path != Path::Local {
             return metrics.count(pid() as usize, op, path, 1);
         }
-        let local = &tally.local[op as usize];
+        let local = &stats.local[op as usize];
         local.set(local.get() + 1);
         if local.get() == MANY {
             metrics.count(pid() as usize, op, path, local.take());
@@ -37,25 +37,25 @@ pub(super) fn record(metrics: &Metrics, op: OpKind, path: Path) {
 }
 
 /// Tells the segment everything.
-pub(super) fn tell(metrics: &Metrics) {
-    TALLY.with(|tally| {
-        for (op, local) in OpKind::ALL.into_iter().zip(&tally.local).filter(|(_, local)| local.get() > 0) {
+pub(super) fn flush(metrics: &Metrics) {
+    STATS.with(|stats| {
+        for (op, local) in OpKind::ALL.into_iter().zip(&stats.local).filter(|(_, local)| local.get() > 0) {
             metrics.count(pid() as usize, op, Path::Local, local.take());
         }
     });
 }
 
 /// In a child, which must not tell what its parent will.
-pub(super) fn forget() {
-    TALLY.with(|tally| tally.local.iter().for_each(|local| local.set(0)));
+pub(super) fn discard() {
+    STATS.with(|stats| stats.local.iter().for_each(|local| local.set(0)));
 }
 
 /// Whether this thread's last call was answered without the owner.
 pub(super) fn degraded() -> bool {
-    TALLY.with(|tally| tally.degraded.get())
+    STATS.with(|stats| stats.degraded.get())
 }
 
 /// Overrules what [`degraded`] says; gives what it said.
 pub(super) fn set_degraded(degraded: bool) -> bool {
-    TALLY.with(|tally| tally.degraded.replace(degraded))
+    STATS.with(|stats| stats.degraded.replace(degraded))
 }
