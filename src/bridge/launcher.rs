@@ -36,7 +36,7 @@ pub(super) struct NodeLauncher {
     segment: Arc<Segment>,
     log: LogSink,
     /// Hash of what the node is started with.
-    stamp: u64,
+    config_hash: u64,
     /// A request has begun: not before that.
     armed: AtomicBool,
     /// The host's place is another segment's: a node of this one is a guest.
@@ -56,7 +56,7 @@ impl NodeLauncher {
         Self {
             runtime: sapi.runtime(config.runtime),
             cli: sapi.is_cli(),
-            stamp: stamp(&config),
+            config_hash: config_hash(&config),
             config,
             segment,
             log,
@@ -74,7 +74,7 @@ impl NodeLauncher {
 
     /// The settings or the module may have changed: a node that was started with others makes room.
     pub(super) fn renew(&self) {
-        self.segment.table().wanted_stamp.store(self.stamp, Ordering::Release);
+        self.segment.table().wanted_config_hash.store(self.config_hash, Ordering::Release);
     }
 
     /// Another segment has the host's place and is not for this process, because `why`.
@@ -191,7 +191,7 @@ impl NodeLauncher {
             config: self.config.clone(),
             segment: self.segment.clone(),
             runs_as,
-            stamp: self.stamp,
+            config_hash: self.config_hash,
             log: if script { self.log.clone().errors_only() } else { self.log.clone() },
         }
     }
@@ -250,12 +250,12 @@ impl NodeLauncher {
 }
 
 /// Hash of everything that a node is started with: its settings, and which file the module is.
-fn stamp(config: &Config) -> u64 {
+fn config_hash(config: &Config) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let mut info = std::mem::MaybeUninit::<libc::Dl_info>::zeroed();
     // SAFETY: the address is one of this module's functions, `info` is valid to write to (and was zeroed).
     let info = unsafe {
-        libc::dladdr(stamp as *const libc::c_void, info.as_mut_ptr());
+        libc::dladdr(config_hash as *const libc::c_void, info.as_mut_ptr());
         info.assume_init()
     };
     let file = (!info.dli_fname.is_null()).then(|| {

@@ -52,10 +52,10 @@ struct Ports {
 
 /// Lives until its orders are to stop.
 pub(super) async fn live(start: Start) {
-    let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, runs_as, stamp, .. } = start;
+    let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, runs_as, config_hash, .. } = start;
     let own_process = matches!(runs_as, RunsAs::Process);
     let begun = Instant::now();
-    let mut shutdown = match Shutdown::new(runs_as, &segment, &config, stamp) {
+    let mut shutdown = match Shutdown::new(runs_as, &segment, &config, config_hash) {
         Ok(shutdown) => shutdown,
         Err(error) => return tracing::error!(%error, "no way to be told to stop"),
     };

@@ -115,7 +115,7 @@ pub struct Start {
     /// Where it runs.
     pub runs_as: RunsAs,
     /// Hash of what it is started with.
-    pub stamp: u64,
+    pub config_hash: u64,
     /// Where to log.
     pub log: LogSink,
 }

@@ -41,7 +41,7 @@ enum Source {
 
 struct Process {
     segment: Arc<Segment>,
-    stamp: u64,
+    config_hash: u64,
     /// Hangs up when no PHP process of the segment is left.
     hangup: AsyncFd<OwnedFd>,
     /// SIGTERM, SIGQUIT and SIGINT.
@@ -61,12 +61,12 @@ fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
 
 impl Shutdown {
     /// Of a node that runs at `runs_as`. Must run on the node's runtime.
-    pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, stamp: u64) -> io::Result<Self> {
+    pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, config_hash: u64) -> io::Result<Self> {
         let of = match runs_as {
             RunsAs::Thread { jobs, bell } => Source::Thread { jobs, bell: watch(bell)? },
             RunsAs::Process => Source::Process(Box::new(Process {
                 segment: segment.clone(),
-                stamp,
+                config_hash,
                 hangup: watch(segment.descriptors().hangup.as_raw_fd())?,
                 signals: signals()?,
                 stop_at: None,
@@ -132,7 +132,7 @@ async fn work(jobs: &Receiver<Job>, bell: &AsyncFd<OwnedFd>, take: &mut dyn FnMu
 impl Process {
     async fn wait(&mut self) {
         loop {
-            let Self { segment, stamp, hangup, signals, stop_at, looks } = self;
+            let Self { segment, config_hash, hangup, signals, stop_at, looks } = self;
             let patience_ends = async {
                 match stop_at {
                     Some(at) => tokio::time::sleep_until(*at).await,
@@ -150,8 +150,8 @@ impl Process {
                     *stop_at = Some(Instant::now() + SIGNAL_PATIENCE);
                 },
                 _ = looks.tick() => {
-                    let wanted = segment.table().wanted_stamp.load(Ordering::Acquire);
-                    if wanted != 0 && wanted != *stamp {
+                    let wanted = segment.table().wanted_config_hash.load(Ordering::Acquire);
+                    if wanted != 0 && wanted != *config_hash {
                         tracing::info!("the settings or the module have changed: making room for another node");
                         return;
                     }

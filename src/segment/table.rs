@@ -131,7 +131,7 @@ pub struct Table {
     self_index: AtomicU32,
     /// Hash of the settings and the module's file that the last process family to be started (anew) has: a node that
     /// was started with another makes room.
-    pub wanted_stamp: AtomicU64,
+    pub wanted_config_hash: AtomicU64,
     /// Coarse monotonic milliseconds before which no process starts a node again.
     next_start_ms: AtomicU64,
     /// Users (plus one) of the segment's PHP processes; 0: free.
@@ -248,12 +248,12 @@ impl Table {
 
     /// The segment gets no node any more, unless a later family wants one; its node leaves.
     pub fn retire(&self) {
-        self.wanted_stamp.store(RETIRED, Ordering::Release);
+        self.wanted_config_hash.store(RETIRED, Ordering::Release);
     }
 
     /// Whether the segment is to have no node.
     pub fn is_retired(&self) -> bool {
-        self.wanted_stamp.load(Ordering::Acquire) == RETIRED
+        self.wanted_config_hash.load(Ordering::Acquire) == RETIRED
     }
 
     /// Whether the caller is the one to start a node now: then nobody else is for `pause_ms`.
