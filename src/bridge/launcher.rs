@@ -16,7 +16,7 @@ use super::process;
 use super::sapi::Sapi;
 use crate::config::{Config, Role, Runtime};
 use crate::dataplane::is_served;
-use crate::node::{self, Job, LogSink, Place, RunsAs, Start, host_address};
+use crate::node::{self, Job, LogSink, NodeRole, RunsAs, Start, host_address};
 use crate::segment::Segment;
 
 /// Time between two looks at whether the segment's node is gone.
@@ -183,10 +183,10 @@ impl NodeLauncher {
             node_id: if guest { self.guest_id() } else { self.host_id() },
             guest_id: self.guest_id(),
             client: guest || self.config.role == Role::Client,
-            place: match (script, guest) {
-                (true, _) => Place::Script,
-                (false, true) => Place::Guest,
-                (false, false) => Place::Host,
+            node_role: match (script, guest) {
+                (true, _) => NodeRole::Script,
+                (false, true) => NodeRole::Guest,
+                (false, false) => NodeRole::Host,
             },
             config: self.config.clone(),
             segment: self.segment.clone(),

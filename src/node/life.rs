@@ -14,7 +14,7 @@ use super::leave::{find_owners, leave};
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
 use super::shutdown::Shutdown;
-use super::{Job, Place, RunsAs, Start, timers};
+use super::{Job, NodeRole, RunsAs, Start, timers};
 use crate::cluster::{self, Gossip, GossipConfig, NodeInfo, names_others};
 use crate::config::secret::SecretKey;
 use crate::config::{Config, HostPort};
@@ -52,7 +52,8 @@ struct Ports {
 
 /// Lives until its orders are to stop.
 pub(super) async fn live(start: Start) {
-    let Start { mut config, mut place, mut client, mut node_id, guest_id, segment, runs_as, config_hash, .. } = start;
+    let Start { mut config, mut node_role, mut client, mut node_id, guest_id, segment, runs_as, config_hash, .. } =
+        start;
     let own_process = matches!(runs_as, RunsAs::Process);
     let begun = Instant::now();
     let mut shutdown = match Shutdown::new(runs_as, &segment, &config, config_hash) {
@@ -61,7 +62,7 @@ pub(super) async fn live(start: Start) {
     };
     let mut host_sockets = None;
     if let Some(address) = host_address(&config) {
-        if place == Place::Host {
+        if node_role == NodeRole::Host {
             match after_predecessor(&segment, || HostSockets::listen(&address)).await {
                 Ok(listener) => {
                     host_sockets = Some(HostSockets::begin(listener, &address, segment.clone(), own_process));
@@ -70,14 +71,14 @@ pub(super) async fn live(start: Start) {
                 Err(_) if !segment.table().has_had_node() && is_served(&address) => return,
                 Err(error) if is_served(&address) => {
                     tracing::warn!(%address, %error, "another segment of this host has its place: taking part as a client");
-                    (place, client, node_id) = (Place::Guest, true, guest_id);
+                    (node_role, client, node_id) = (NodeRole::Guest, true, guest_id);
                 }
                 Err(error) => {
                     tracing::error!(%address, %error, "no socket (ephpm_kv.socket) for the host's other processes: they are not attached");
                 }
             }
         }
-        shutdown.end_without(address, place);
+        shutdown.end_without(address, node_role);
     }
     let options = StoreOptions { clustered: true, value_max: config.value_max };
     let store = match Store::try_open(segment.clone(), crate::clock::Clock::System, options) {
@@ -86,7 +87,7 @@ pub(super) async fn live(start: Start) {
     };
     store.rescan_dirty();
     let ports = loop {
-        match bind(&config, place).await {
+        match bind(&config, node_role).await {
             Ok(ports) => break ports,
             Err(error) => {
                 let reason = format!("{error}; counting alone, trying again");
@@ -104,7 +105,7 @@ pub(super) async fn live(start: Start) {
     let generation = crate::clock::generation();
     segment.table().generation.store(generation, Ordering::Release);
     let mut address = config.advertise.unwrap_or(ports.listen);
-    if place != Place::Host {
+    if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
     let origin = segment.origin();
@@ -123,7 +124,7 @@ pub(super) async fn live(start: Start) {
     let secrets = segment.table().keyring_version();
     let seals = seals_of(&segment, config.secret);
     let dialer = Arc::new(TcpDialer { hello: hello.clone(), seals: seals.clone(), limits });
-    if place != Place::Host {
+    if node_role != NodeRole::Host {
         config.join.extend(host_seed(&config));
     }
     let others = names_others(&config.join, ports.listen, address);
@@ -248,12 +249,12 @@ async fn start_gossip(
     Gossip::start(config, Some(udp)).await
 }
 
-async fn bind(config: &Config, place: Place) -> Result<Ports, SetupError> {
+async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError> {
     let Some(address) = config.bind else {
         return Err(SetupError::new("ephpm_kv.bind", "not set"));
     };
     let in_use = |error: std::io::Error| SetupError::new(format!("ephpm_kv.bind={address}"), error);
-    if place == Place::Host {
+    if node_role == NodeRole::Host {
         let tcp = server::bind(address).await.map_err(in_use)?;
         let udp = cluster::bind(address)?;
         return Ok(Ports { listen: address, tcp, udp });

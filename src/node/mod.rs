@@ -88,7 +88,7 @@ pub enum RunsAs {
 
 /// What the node is to its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum NodeRole {
     /// The host's node: on the host's port, and the one to attach to.
     Host,
     /// The host's node serves another segment: this one is a client on a port that the system gives, until that one
@@ -103,7 +103,7 @@ pub struct Start {
     /// The settings.
     pub config: Config,
     /// What it is to its host.
-    pub place: Place,
+    pub node_role: NodeRole,
     /// Owns nothing. Always so for guests and scripts.
     pub client: bool,
     /// The identity.

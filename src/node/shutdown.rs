@@ -10,7 +10,7 @@ use crossbeam_channel::Receiver;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-use super::{Job, Place, RunsAs};
+use super::{Job, NodeRole, RunsAs};
 use crate::config::Config;
 use crate::dataplane::{UnixAddr, is_served};
 use crate::segment::Segment;
@@ -77,8 +77,8 @@ impl Shutdown {
     }
 
     /// The node is a guest while somebody serves at `host`.
-    pub(super) fn end_without(&mut self, host: UnixAddr, place: Place) {
-        if place == Place::Guest {
+    pub(super) fn end_without(&mut self, host: UnixAddr, node_role: NodeRole) {
+        if node_role == NodeRole::Guest {
             self.host = Some((host, tokio::time::interval(GUEST_LOOK_EVERY)));
         }
     }
