@@ -11,7 +11,7 @@ use crate::record::Key;
 
 /// A place. Zero is an empty one.
 #[repr(C, align(64))]
-pub(super) struct Place {
+pub(super) struct DeniedCell {
     /// Odd while somebody writes. Every change and all news make it another number.
     version: AtomicU64,
     /// The key's hash; limit and what remained of it; window and policy; cost; until when this is believed, when the hit would
@@ -32,11 +32,11 @@ impl Store {
     #[inline]
     pub fn denied(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Ask> {
         let hash = self.inner.area.hash(key);
-        let place = self.inner.area.denied(hash);
-        let version = place.version.load(Ordering::Acquire);
-        let words = place.words.each_ref().map(|word| word.load(Ordering::Relaxed));
+        let denied_cell = self.inner.area.denied(hash);
+        let version = denied_cell.version.load(Ordering::Acquire);
+        let words = denied_cell.words.each_ref().map(|word| word.load(Ordering::Relaxed));
         fence(Ordering::Acquire);
-        let whole = version & 1 == 0 && place.version.load(Ordering::Relaxed) == version;
+        let whole = version & 1 == 0 && denied_cell.version.load(Ordering::Relaxed) == version;
         let [of, limit, window, cost, until_ms, retry_at_ms, reset_at_ms] = words;
         let remaining = limit & 0xffff_ffff;
         if !whole || of != hash || [limit, window] != rule_words(rule, remaining) || hit.cost != cost as i64 {
@@ -53,9 +53,9 @@ impl Store {
     /// Remembers that the owner, when it was asked, did not allow the hit; `most_ms`: for that long at the most.
     pub fn remember_denied(&self, ask: Ask, key: Key<'_>, rule: &Rule, hit: Hit, decision: &Decision, most_ms: u64) {
         let hash = self.inner.area.hash(key);
-        let place = self.inner.area.denied(hash);
+        let denied_cell = self.inner.area.denied(hash);
         let (version, writing) = (ask.0, ask.0 | 1);
-        let mine = place.version.compare_exchange(version, writing, Ordering::Acquire, Ordering::Relaxed);
+        let mine = denied_cell.version.compare_exchange(version, writing, Ordering::Acquire, Ordering::Relaxed);
         if version == writing || mine.is_err() {
             return;
         }
@@ -65,11 +65,11 @@ impl Store {
         let [until_ms, retry_at_ms, reset_at_ms] =
             [decision.retry_ms.min(most_ms), decision.retry_ms, decision.reset_ms].map(|ms| now_ms.saturating_add(ms));
         let words = [hash, limit, window, hit.cost as u64, until_ms, retry_at_ms, reset_at_ms];
-        place.words.iter().zip(words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
-        if place.version.compare_exchange(writing, writing + 1, Ordering::Release, Ordering::Relaxed).is_err() {
+        denied_cell.words.iter().zip(words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
+        if denied_cell.version.compare_exchange(writing, writing + 1, Ordering::Release, Ordering::Relaxed).is_err() {
             // There has been news meanwhile.
-            place.words[0].store(0, Ordering::Relaxed);
-            place.version.fetch_add(1, Ordering::Release);
+            denied_cell.words[0].store(0, Ordering::Relaxed);
+            denied_cell.version.fetch_add(1, Ordering::Release);
         }
     }
 
@@ -80,10 +80,10 @@ impl Store {
 
     pub(super) fn forget_denied_at(&self, key: Key<'_>, hash: u64) {
         if key.is_limit() {
-            let place = self.inner.area.denied(hash);
+            let denied_cell = self.inner.area.denied(hash);
             // In this order: who is writing there notices, or has finished before.
-            place.version.fetch_add(2, Ordering::AcqRel);
-            place.words[0].store(0, Ordering::Release);
+            denied_cell.version.fetch_add(2, Ordering::AcqRel);
+            denied_cell.words[0].store(0, Ordering::Release);
         }
     }
 }

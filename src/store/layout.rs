@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use portable_atomic::AtomicU128;
 
-use super::denied::Place as Denied;
+use super::denied::DeniedCell as Denied;
 pub(super) use super::words::{Meta, PageState, Shape, pair, unpair};
 use crate::error::SetupError;
 use crate::record::{Incarnation, Key};
