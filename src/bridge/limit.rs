@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::host::{Host, Open};
 use super::thread_stats;
-use crate::caller::{Place, role_of_hit};
+use crate::caller::{Route, role_of_hit};
 use crate::error::Refusal;
 use crate::metrics::OpKind;
 use crate::placement;
@@ -79,15 +79,15 @@ impl Host {
 impl Open {
     /// Decides a hit here, if this host can, or has the owner do it.
     fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
-        match self.place(key) {
-            Place::Here(role, holds_lease) => {
+        match self.route(key) {
+            Route::Here(role, holds_lease) => {
                 let role = role_of_hit(rule, role, holds_lease);
                 self.sweep();
                 let decision = self.store.limit(key, rule, hit, role);
                 self.record(OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decision
             }
-            Place::Node => match self.store.denied(key, rule, hit) {
+            Route::Node => match self.store.denied(key, rule, hit) {
                 Ok(decision) => {
                     self.record(OpKind::Limit, true);
                     self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
@@ -101,13 +101,13 @@ impl Open {
     /// Decides hits on keys of one slot.
     fn limit_slot(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
         let key = calls[0].key.as_key();
-        match self.place(key) {
-            Place::Here(role, holds_lease) => {
+        match self.route(key) {
+            Route::Here(role, holds_lease) => {
                 let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
                 self.record(OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decisions
             }
-            Place::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {
+            Route::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {
                 Outcome::DecidedAll(decisions) if decisions.len() == calls.len() => Ok(decisions),
                 Outcome::Refused(refusal) => Err(refusal),
                 _ => Err(Refusal::NoOwner),

@@ -9,7 +9,7 @@ use super::host::{Host, Open};
 use super::launcher::NodeLauncher;
 use super::thread_stats;
 use crate::caller::{
-    Look, Place, abandon, amount, as_owner, count_here, estimate, has_moved, place, place_read, role_of_write,
+    ReadRoute, Route, abandon, amount, as_owner, count_here, estimate, has_moved, role_of_write, route, route_read,
     still_holds_lease,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -73,13 +73,13 @@ impl Host {
                 return counted(done);
             }
         }
-        match open.place(key) {
-            Place::Here(role, holds_lease) => {
+        match open.route(key) {
+            Route::Here(role, holds_lease) => {
                 let done = open.store.incr(key, by, ttl_ms, role);
                 open.record(OpKind::Incr, holds_lease && open.still_holds_lease(key, role));
                 counted(done)
             }
-            Place::Node => {
+            Route::Node => {
                 let reply = open.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
                 remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
                 reply.outcome.into_int()
@@ -139,7 +139,7 @@ impl Host {
             Value::Placeholder(_) => None,
             value => f.take().map(|f| f(value)),
         };
-        if let Look::Here { holds_lease } = open.look(key) {
+        if let ReadRoute::Here { holds_lease } = open.route_read(key) {
             match open.store.read(key, &mut whole)? {
                 Some(None) if open.can_ask() => {}
                 Some(None) => {
@@ -169,7 +169,7 @@ impl Host {
     /// The remaining time to live.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
         let open = self.open_host()?;
-        if let Look::Here { holds_lease } = open.look(key) {
+        if let ReadRoute::Here { holds_lease } = open.route_read(key) {
             open.record(OpKind::Get, holds_lease);
             return open.store.ttl(key);
         }
@@ -240,16 +240,16 @@ impl Open {
 
     /// Where a read of `key` runs.
     #[inline]
-    fn look(&self, key: Key<'_>) -> Look {
+    fn route_read(&self, key: Key<'_>) -> ReadRoute {
         if !self.clustered {
-            return Look::Here { holds_lease: true };
+            return ReadRoute::Here { holds_lease: true };
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
         if !table.holds_lease(now) {
             self.ensure_node(now);
         }
-        place_read(table, placement::slot(key.name), now)
+        route_read(table, placement::slot(key.name), now)
     }
 
     /// Whether there is a node that may find what is not here.
@@ -259,16 +259,16 @@ impl Open {
     }
 
     #[inline]
-    pub(super) fn place(&self, key: Key<'_>) -> Place {
+    pub(super) fn route(&self, key: Key<'_>) -> Route {
         if !self.clustered {
-            return Place::Here(WriteRole::Owner { term: 0 }, true);
+            return Route::Here(WriteRole::Owner { term: 0 }, true);
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
         if !table.holds_lease(now) {
             self.ensure_node(now);
         }
-        place(table, placement::slot(key.name), now)
+        route(table, placement::slot(key.name), now)
     }
 
     /// Whether the slot changed hands while this thread changed the key as its owner: then the change, which can be
@@ -279,16 +279,16 @@ impl Open {
 
     /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
     fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
-        match self.place(key) {
-            Place::Here(role, holds_lease) if !self.clustered => {
+        match self.route(key) {
+            Route::Here(role, holds_lease) if !self.clustered => {
                 self.record(op.kind(), holds_lease);
                 self.store.execute(key, &op, role)
             }
-            Place::Here(_, false) => {
+            Route::Here(_, false) => {
                 self.record(op.kind(), false);
                 Outcome::Refused(Refusal::NoOwner)
             }
-            Place::Here(_, true) | Place::Node => self.ask(key, op).outcome,
+            Route::Here(_, true) | Route::Node => self.ask(key, op).outcome,
         }
     }
 
@@ -302,7 +302,7 @@ impl Open {
         op: impl FnOnce() -> Op,
         asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let Place::Here(role, holds_lease) = self.place(key) else { return asked(self.ask(key, op()), None) };
+        let Route::Here(role, holds_lease) = self.route(key) else { return asked(self.ask(key, op()), None) };
         self.sweep();
         let role = role_of_write(role, holds_lease);
         let done = inline(&self.store, role);

@@ -6,13 +6,13 @@
 //!
 //! | cause | decided in |
 //! |---|---|
-//! | the host has not joined, and the slot has no owner | [`place`] |
-//! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`place`] |
-//! | this host's node is dead or paused | [`place`] |
+//! | the host has not joined, and the slot has no owner | [`route`] |
+//! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`route`] |
+//! | this host's node is dead or paused | [`route`] |
 //! | the owner holds no lease (`node::status`), or the slot moved during the call | [`still_holds_lease`], on the owner's host |
 //! | the call got no reply: see [`NoReply`](crate::error::NoReply) | `Router::decide_as`, `Open::ask_node`, `Open::ask_on` |
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
-//! | a read used a copy, or found no bytes | [`place_read`], `Router::read` |
+//! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
 //!
 //! With `ephpm_kv.log_level=debug` the router logs the cause of each write that it degrades.
 
@@ -28,7 +28,8 @@ use crate::wire::message::{Call, Reply, Request};
 pub use degraded::{amount, count_here, estimate, incarnation_state};
 pub use group::{Group, part_of};
 pub use route::{
-    Look, Place, as_owner, direct_owner, has_moved, place, place_read, role_of_hit, role_of_write, still_holds_lease,
+    ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_read,
+    still_holds_lease,
 };
 
 /// Read your writes of a thread that has asked the owner itself: where every host has every key, this host's copy is up to date

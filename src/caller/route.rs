@@ -6,7 +6,7 @@ use crate::store::WriteRole;
 
 /// Where an operation runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Route {
     /// In this thread; the flag says whether the answer is the cluster's.
     Here(WriteRole, bool),
     /// Wherever the node finds the owner.
@@ -15,20 +15,20 @@ pub enum Place {
 
 /// Where an operation on a key of `slot` runs at `now_ms`, on a host with a cluster.
 #[inline]
-pub fn place(table: &Table, slot: u16, now_ms: u64) -> Place {
+pub fn route(table: &Table, slot: u16, now_ms: u64) -> Route {
     let (owner, term) = table.ownership(slot);
     match owner {
-        owner if table.is_self(owner) => Place::Here(WriteRole::Owner { term }, table.holds_lease(now_ms)),
+        owner if table.is_self(owner) => Route::Here(WriteRole::Owner { term }, table.holds_lease(now_ms)),
         Owner::Member(index) => {
             if table.member(index).takes_calls() && !table.node_is_silent(now_ms) {
-                Place::Node
+                Route::Node
             } else {
-                Place::Here(WriteRole::Degraded, false)
+                Route::Here(WriteRole::Degraded, false)
             }
         }
         // An owner is being established: the node waits for it. Before the cluster is joined there is none.
-        Owner::Nobody | Owner::Frozen if table.state() == NodeState::Ready => Place::Node,
-        Owner::Nobody | Owner::Frozen => Place::Here(WriteRole::Degraded, false),
+        Owner::Nobody | Owner::Frozen if table.state() == NodeState::Ready => Route::Node,
+        Owner::Nobody | Owner::Frozen => Route::Here(WriteRole::Degraded, false),
     }
 }
 
@@ -41,7 +41,7 @@ pub fn direct_owner(table: &Table, slot: u16) -> Option<u16> {
 
 /// Where a read runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum ReadRoute {
     /// In this thread: what is not here is not there. A placeholder's bytes are the node's to find.
     Here {
         /// Whether the answer is the cluster's.
@@ -53,17 +53,17 @@ pub enum Look {
 
 /// Where a read of a key of `slot` runs at `now_ms`, on a host with a cluster.
 #[inline]
-pub fn place_read(table: &Table, slot: u16, now_ms: u64) -> Look {
+pub fn route_read(table: &Table, slot: u16, now_ms: u64) -> ReadRoute {
     let (lease, silent) = (table.holds_lease(now_ms), table.node_is_silent(now_ms));
     let local = table.is_complete() || silent;
     match table.owner(slot) {
-        owner if table.is_self(owner) => Look::Here { holds_lease: lease },
-        Owner::Member(index) if local => Look::Here { holds_lease: lease && table.member(index).takes_calls() },
-        Owner::Member(_) => Look::Node,
+        owner if table.is_self(owner) => ReadRoute::Here { holds_lease: lease },
+        Owner::Member(index) if local => ReadRoute::Here { holds_lease: lease && table.member(index).takes_calls() },
+        Owner::Member(_) => ReadRoute::Node,
         Owner::Nobody | Owner::Frozen if local || table.state() != NodeState::Ready => {
-            Look::Here { holds_lease: lease }
+            ReadRoute::Here { holds_lease: lease }
         }
-        Owner::Nobody | Owner::Frozen => Look::Node,
+        Owner::Nobody | Owner::Frozen => ReadRoute::Node,
     }
 }
 

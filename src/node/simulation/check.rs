@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::history::{Counted, How, Record, Ret, Use};
 use super::host::Machine;
-use super::network::Place;
+use super::network::HostIndex;
 use super::run::{Run, is_lossless};
 use crate::metrics::Lost;
 use crate::record::{Body, State};
@@ -78,10 +78,10 @@ fn read(machine: &Machine, run: &Run, key: usize) -> (Seen, Option<u64>) {
 }
 
 /// What a key is on a host that has all of it; if there is none, on any.
-fn whole(run: &Run, key: usize) -> Option<(Place, (Seen, Option<u64>))> {
+fn whole(run: &Run, key: usize) -> Option<(HostIndex, (Seen, Option<u64>))> {
     let mut copies = run.running().map(|(host, machine, _)| (host.place, read(machine, run, key)));
     let first = copies.next()?;
-    let is_whole = |(_, (seen, _)): &(Place, (Seen, _))| !matches!(seen, Seen::Placeholder(_));
+    let is_whole = |(_, (seen, _)): &(HostIndex, (Seen, _))| !matches!(seen, Seen::Placeholder(_));
     Some(if is_whole(&first) { first } else { copies.find(is_whole).unwrap_or(first) })
 }
 

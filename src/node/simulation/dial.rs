@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::network::{ConnId, Life, Network, Packet, Place, Way};
+use super::network::{ConnId, HostIndex, Life, Network, Packet, Way};
 use crate::dataplane::Peer;
 use crate::dataplane::age::{Ages, Stamper};
 use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
@@ -28,11 +28,11 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 const PORT: u16 = 7_000;
 
 /// The address of a place.
-pub fn address_of(place: Place) -> std::net::SocketAddr {
+pub fn address_of(place: HostIndex) -> std::net::SocketAddr {
     ([10, 0, 0, 1], PORT + place as u16).into()
 }
 
-fn place_of(address: std::net::SocketAddr) -> Place {
+fn place_of(address: std::net::SocketAddr) -> HostIndex {
     usize::from(address.port() - PORT)
 }
 
@@ -67,7 +67,7 @@ impl Time {
 /// Makes the links of one life of a node.
 pub struct SimulatedDialer {
     /// Who dials.
-    pub me: (Place, Life),
+    pub me: (HostIndex, Life),
     /// Its introduction; the stream is drawn for each connection.
     pub hello: Peer,
     pub network: Arc<Mutex<Network>>,
@@ -208,7 +208,7 @@ impl State {
 struct Run {
     shared: Arc<Shared>,
     target: LinkTarget,
-    me: (Place, Life),
+    me: (HostIndex, Life),
     hello: Peer,
     dialled: Arc<Mutex<BTreeMap<ConnId, Arc<State>>>>,
     events: mpsc::UnboundedSender<LinkEvent>,

@@ -1,31 +1,31 @@
 //! What goes wrong in a run, and when: all of it follows from the seed.
 
-use super::network::Place;
+use super::network::HostIndex;
 use super::random::Random;
 
 /// One thing that happens to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// These directed lines pass nothing.
-    Cut { lines: Vec<(Place, Place)>, data: bool, gossip: bool },
+    Cut { lines: Vec<(HostIndex, HostIndex)>, data: bool, gossip: bool },
     /// They pass again.
-    Mend { lines: Vec<(Place, Place)> },
+    Mend { lines: Vec<(HostIndex, HostIndex)> },
     /// What stands between two hosts breaks.
-    Break(Place, Place),
+    Break(HostIndex, HostIndex),
     /// Lines from and to a host are slow (again).
-    Slow { place: Place, delay_ms: (u64, u64) },
+    Slow { place: HostIndex, delay_ms: (u64, u64) },
     /// The node does not run for a while.
-    StopNode { place: Place, until: u64 },
+    StopNode { place: HostIndex, until: u64 },
     /// Nor does anything else of its host.
-    StopHost { place: Place, until: u64 },
+    StopHost { place: HostIndex, until: u64 },
     /// The node's process is killed; the segment lives on.
-    KillNode(Place),
+    KillNode(HostIndex),
     /// The machine is gone, and the segment with it.
-    KillHost(Place),
+    KillHost(HostIndex),
     /// A node starts: on the machine that is there, or on a new one.
-    Start(Place),
+    Start(HostIndex),
     /// A host leaves in order.
-    Leave(Place),
+    Leave(HostIndex),
 }
 
 /// What kinds of faults a run has.
@@ -51,7 +51,7 @@ pub struct Plan {
     pub hosts: usize,
     pub places: usize,
     /// The place of a client, if there is one.
-    pub client: Option<Place>,
+    pub client: Option<HostIndex>,
     /// When faults begin.
     pub begin: u64,
     /// When everything is whole again.
@@ -59,7 +59,7 @@ pub struct Plan {
     /// In order of time.
     pub faults: Vec<(u64, Fault)>,
     /// When something is wrong with what a host exchanges with others, from and until.
-    pub troubles: Vec<(Place, u64, u64)>,
+    pub troubles: Vec<(HostIndex, u64, u64)>,
 }
 
 /// What was held up has arrived this long after the end of a trouble.
@@ -217,7 +217,7 @@ impl Plan {
         let mut cuts: Vec<u64> = self.faults.iter().filter_map(cuts).collect();
         cuts.sort_unstable();
         let killed = self.faults.clone();
-        let knows_nobody = |at: u64, place: Place| {
+        let knows_nobody = |at: u64, place: HostIndex| {
             let lost = |(by, fault): &(u64, Fault)| *by < at && matches!(fault, Fault::KillHost(it) if *it == place);
             place >= self.hosts || killed.iter().any(lost)
         };
@@ -272,7 +272,7 @@ impl Plan {
         }
     }
 
-    fn kill(&mut self, at: u64, kill: Fault, place: Place, pause: u64) {
+    fn kill(&mut self, at: u64, kill: Fault, place: HostIndex, pause: u64) {
         let again = (at + pause).min(self.heal);
         // Until then scripts go on with the segment, and nobody hears of it.
         self.troubles.push((place, at, again));
@@ -294,7 +294,7 @@ impl Plan {
         let other = random.below(self.hosts);
         let kind = random.below(6);
         let planes = *random.pick(&[(true, true), (true, true), (true, true), (true, false), (false, true)]);
-        let is_cut = |a: Place, b: Place| match kind {
+        let is_cut = |a: HostIndex, b: HostIndex| match kind {
             0..3 => sides[a] != sides[b],
             3 => a == place || b == place,
             4 => a == place,
@@ -303,23 +303,29 @@ impl Plan {
         self.cut_between(is_cut, planes, from, to);
     }
 
-    fn cut_between(&mut self, is_cut: impl Fn(Place, Place) -> bool, (data, gossip): (bool, bool), from: u64, to: u64) {
+    fn cut_between(
+        &mut self,
+        is_cut: impl Fn(HostIndex, HostIndex) -> bool,
+        (data, gossip): (bool, bool),
+        from: u64,
+        to: u64,
+    ) {
         let all = (0..self.places).flat_map(|a| (0..self.places).map(move |b| (a, b)));
-        let lines: Vec<(Place, Place)> = all.filter(|(a, b)| a != b && is_cut(*a, *b)).collect();
+        let lines: Vec<(HostIndex, HostIndex)> = all.filter(|(a, b)| a != b && is_cut(*a, *b)).collect();
         self.troubles.extend(lines.iter().flat_map(|(a, b)| [(*a, from, to), (*b, from, to)]));
         self.faults.push((from, Fault::Cut { lines: lines.clone(), data, gossip }));
         self.faults.push((to, Fault::Mend { lines }));
     }
 
     /// Since when what `place` did until `at` may not have reached the others, of whom those that have left are no help.
-    pub fn isolated_since(&self, place: Place, at: u64) -> u64 {
-        let troubled = |of: Place, now: u64| {
+    pub fn isolated_since(&self, place: HostIndex, at: u64) -> u64 {
+        let troubled = |of: HostIndex, now: u64| {
             let over = |until: u64| until + TROUBLE_OVER_MS;
             self.troubles.iter().any(|(at, from, until)| *at == of && (*from..=over(*until)).contains(&now))
         };
-        let left = |by: &u64, fault: &Fault, of: Place| *by <= at && matches!(fault, Fault::Leave(it) if *it == of);
-        let has_left = |of: Place| self.faults.iter().any(|(by, fault)| left(by, fault, of));
-        let others: Vec<Place> = (0..self.hosts).filter(|other| *other != place && !has_left(*other)).collect();
+        let left = |by: &u64, fault: &Fault, of: HostIndex| *by <= at && matches!(fault, Fault::Leave(it) if *it == of);
+        let has_left = |of: HostIndex| self.faults.iter().any(|(by, fault)| left(by, fault, of));
+        let others: Vec<HostIndex> = (0..self.hosts).filter(|other| *other != place && !has_left(*other)).collect();
         let apart = |now: &u64| troubled(place, *now) || others.iter().all(|other| troubled(*other, *now));
         (0..=at).rev().take_while(apart).last().unwrap_or(at)
     }
@@ -331,7 +337,7 @@ impl Plan {
     }
 
     /// Whether something was wrong with this host between two times, or had been a moment before.
-    pub fn is_host_troubled(&self, place: Place, begin: u64, end: u64) -> bool {
+    pub fn is_host_troubled(&self, place: HostIndex, begin: u64, end: u64) -> bool {
         self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
     }
 

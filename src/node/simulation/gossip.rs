@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::network::{Life, Place};
+use super::network::{HostIndex, Life};
 use super::random::Random;
 use crate::cluster::{GossipHandle, GossipPeer, Phase, Snapshot, Vote};
 
@@ -73,7 +73,7 @@ struct Talker {
     heartbeat: u64,
     next_at: u64,
     dead_after: u64,
-    heard: BTreeMap<(Place, u64), Heard>,
+    heard: BTreeMap<(HostIndex, u64), Heard>,
     shown: Arc<Snapshot>,
 }
 
@@ -86,9 +86,9 @@ impl Talker {
 
 struct Letter {
     due: u64,
-    from: Place,
-    to: Place,
-    news: Vec<(Place, Heard)>,
+    from: HostIndex,
+    to: HostIndex,
+    news: Vec<(HostIndex, Heard)>,
     is_answer: bool,
 }
 
@@ -120,7 +120,7 @@ impl Gossips {
     }
 
     /// A node begins to talk.
-    pub fn begin(&mut self, place: Place, life: Life, me: GossipPeer, now: u64) -> Arc<SimulatedHandle> {
+    pub fn begin(&mut self, place: HostIndex, life: Life, me: GossipPeer, now: u64) -> Arc<SimulatedHandle> {
         let (publish, snapshots) = watch::channel(Arc::default());
         let said = Said { phase: me.phase, numbers: BTreeMap::new(), vote: Arc::default(), urgent: false };
         let said = Arc::new(Mutex::new(said));
@@ -139,17 +139,17 @@ impl Gossips {
     }
 
     /// A node is gone.
-    pub fn end(&mut self, place: Place, life: Life) {
+    pub fn end(&mut self, place: HostIndex, life: Life) {
         self.talkers[place].take_if(|talker| talker.life == life);
     }
 
     /// Cuts or mends a directed line.
-    pub fn set_cut(&mut self, from: Place, to: Place, cut: bool) {
+    pub fn set_cut(&mut self, from: HostIndex, to: HostIndex, cut: bool) {
         self.cut[from][to] = cut;
     }
 
     /// One step, of the places that are `awake`. Those whose node has something new to see are named.
-    pub fn step(&mut self, now: u64, awake: &[bool]) -> Vec<Place> {
+    pub fn step(&mut self, now: u64, awake: &[bool]) -> Vec<HostIndex> {
         let mut news = vec![false; self.talkers.len()];
         let due: Vec<Letter> = {
             let (due, later) = std::mem::take(&mut self.letters).into_iter().partition(|letter| letter.due <= now);
@@ -185,14 +185,14 @@ impl Gossips {
         places.filter(|place| self.show(*place, now)).collect()
     }
 
-    fn targets(&mut self, place: Place, all: bool, now: u64) -> Vec<Place> {
+    fn targets(&mut self, place: HostIndex, all: bool, now: u64) -> Vec<HostIndex> {
         let Some(talker) = &self.talkers[place] else { return Vec::new() };
-        let mut live: Vec<Place> =
+        let mut live: Vec<HostIndex> =
             talker.heard.iter().filter(|(_, heard)| talker.hears(heard, now)).map(|((place, _), _)| *place).collect();
         live.dedup();
-        let silent: Vec<Place> =
+        let silent: Vec<HostIndex> =
             talker.heard.keys().map(|(place, _)| *place).chain(0..self.seeds).filter(|other| *other != place).collect();
-        let silent: Vec<Place> = silent.into_iter().filter(|other| !live.contains(other)).collect();
+        let silent: Vec<HostIndex> = silent.into_iter().filter(|other| !live.contains(other)).collect();
         // As the product greets its seeds.
         let eager = live.is_empty() || talker.said.lock().phase == Phase::Joining;
         let greeted = (0..self.seeds).filter(|seed| eager && silent.contains(seed));
@@ -203,12 +203,12 @@ impl Gossips {
             let at = self.random.below(live.len());
             live.remove(at);
         }
-        let greeted: Vec<Place> = greeted.filter(|seed| !live.contains(seed)).collect();
+        let greeted: Vec<HostIndex> = greeted.filter(|seed| !live.contains(seed)).collect();
         live.extend(greeted);
         live
     }
 
-    fn tell(&mut self, from: Place, to: Place, is_answer: bool, now: u64) {
+    fn tell(&mut self, from: HostIndex, to: HostIndex, is_answer: bool, now: u64) {
         let lost = self.random.chance(self.lost_percent);
         let due = now + self.random.between(1, 6);
         let Some(talker) = &self.talkers[from] else { return };
@@ -219,7 +219,7 @@ impl Gossips {
             let peer = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
             Heard { peer, ..*heard }
         };
-        let mut news: Vec<(Place, Heard)> =
+        let mut news: Vec<(HostIndex, Heard)> =
             talker.heard.iter().map(|((place, _), heard)| (*place, passed_on(heard))).collect();
         let said = talker.said.lock();
         let me = GossipPeer {
@@ -253,10 +253,10 @@ impl Gossips {
     }
 
     /// Publishes what a node sees, if that is new.
-    fn show(&mut self, place: Place, now: u64) -> bool {
+    fn show(&mut self, place: HostIndex, now: u64) -> bool {
         let seeds_are_me = self.seeds == 1 && place == 0;
         let Some(talker) = &mut self.talkers[place] else { return false };
-        let mut best: BTreeMap<Place, GossipPeer> = BTreeMap::new();
+        let mut best: BTreeMap<HostIndex, GossipPeer> = BTreeMap::new();
         for ((place, _), heard) in &talker.heard {
             let seen = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
             let better = |known: &GossipPeer| (seen.live, seen.info.generation) > (known.live, known.info.generation);
@@ -267,7 +267,7 @@ impl Gossips {
         let mut peers: Vec<GossipPeer> = best.into_values().collect();
         peers.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let heard_anyone = peers.iter().any(|peer| peer.live);
-        let is_lease_status_held = |seed: Place| {
+        let is_lease_status_held = |seed: HostIndex| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
         let seeds_silent = !(0..self.seeds).all(is_lease_status_held);

@@ -4,7 +4,7 @@ use crate::error::Refusal;
 use crate::record::{Incarnation, KeyBuf};
 use crate::store::Op;
 
-use super::network::Place;
+use super::network::HostIndex;
 
 /// What a key is used for: decides the calls made on it, and what must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub enum Ret {
 /// One call of a PHP thread.
 #[derive(Clone, Debug)]
 pub struct Record {
-    pub place: Place,
+    pub place: HostIndex,
     /// The segment it was made on.
     pub origin: u64,
     pub key: usize,
@@ -96,7 +96,7 @@ impl Record {
 #[derive(Clone, Copy, Debug)]
 pub struct Counted {
     pub at: u64,
-    pub place: Place,
+    pub place: HostIndex,
     pub origin: u64,
     pub key: u32,
     pub term: u64,

@@ -15,7 +15,7 @@ use super::dial::{SimulatedDialer, State, Time, address_of};
 use super::direct::Lines;
 use super::gossip::{Gossips, SimulatedHandle};
 use super::injection::{FaultyHandler, Injection};
-use super::network::{Arrival, At, ConnId, Life, Network, Packet, Place, Way};
+use super::network::{Arrival, At, ConnId, HostIndex, Life, Network, Packet, Way};
 use crate::clock::Clock;
 use crate::cluster::{GossipPeer, NodeInfo, Phase};
 use crate::config::Config;
@@ -94,7 +94,7 @@ struct Served {
 
 /// A host and what has become of it.
 pub struct Host {
-    pub place: Place,
+    pub place: HostIndex,
     pub node_id: String,
     pub client: bool,
     pub machine: Option<Machine>,
@@ -124,7 +124,7 @@ impl Machine {
 
 impl Host {
     /// Nothing yet.
-    pub fn new(place: Place, client: bool) -> Self {
+    pub fn new(place: HostIndex, client: bool) -> Self {
         Self { place, node_id: format!("n{place}"), client, machine: None, process: None }
     }
 

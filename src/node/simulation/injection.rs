@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::history::{Counted, OwnerLog};
-use super::network::Place;
+use super::network::HostIndex;
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::node::parts::Node;
 use crate::node::serve::PeerHandler;
@@ -39,7 +39,7 @@ pub enum Injection {
 /// The real handler behind the notes and the fault.
 pub struct FaultyHandler {
     inner: PeerHandler,
-    place: Place,
+    place: HostIndex,
     injection: Injection,
     log: Arc<Mutex<OwnerLog>>,
     /// What a plant keeps: a former copy of each key.
@@ -47,7 +47,7 @@ pub struct FaultyHandler {
 }
 
 impl FaultyHandler {
-    pub fn new(inner: PeerHandler, place: Place, injection: Injection, log: Arc<Mutex<OwnerLog>>) -> Self {
+    pub fn new(inner: PeerHandler, place: HostIndex, injection: Injection, log: Arc<Mutex<OwnerLog>>) -> Self {
         Self { inner, place, injection, log, former: Mutex::default() }
     }
 

@@ -11,7 +11,7 @@ use crate::dataplane::Peer;
 const RETRANSMIT_MAX_MS: u64 = 1_500;
 
 /// Where a node is: the number of its host.
-pub type Place = usize;
+pub type HostIndex = usize;
 
 /// One run of a node.
 pub type Life = u32;
@@ -64,7 +64,7 @@ struct Waiting {
 }
 
 struct Conn {
-    ends: [Place; 2],
+    ends: [HostIndex; 2],
     /// Who dialled, and who took it.
     lives: [Option<Life>; 2],
     queues: [VecDeque<Waiting>; 2],
@@ -76,11 +76,11 @@ struct Conn {
 }
 
 impl Conn {
-    fn source(&self, way: Way) -> Place {
+    fn source(&self, way: Way) -> HostIndex {
         self.ends[way as usize]
     }
 
-    fn target(&self, way: Way) -> Place {
+    fn target(&self, way: Way) -> HostIndex {
         self.ends[way.other() as usize]
     }
 }
@@ -136,7 +136,7 @@ impl Network {
 
     /// What is at `place` from now on. A node that was there before is gone: a machine that is still there tells its
     /// peers.
-    pub fn put(&mut self, place: Place, at: At, now: u64) {
+    pub fn put(&mut self, place: HostIndex, at: At, now: u64) {
         let before = std::mem::replace(&mut self.at[place], at);
         let At::Node(life) = before else { return };
         let ends = |conn: &Conn| (0..2).find(|end| (conn.ends[*end], conn.lives[*end]) == (place, Some(life)));
@@ -155,7 +155,7 @@ impl Network {
     }
 
     /// Begins a connection; `peer` says who dials.
-    pub fn dial(&mut self, from: (Place, Life), to: Place, peer: Peer, now: u64) -> ConnId {
+    pub fn dial(&mut self, from: (HostIndex, Life), to: HostIndex, peer: Peer, now: u64) -> ConnId {
         self.last_conn += 1;
         let conn = Conn {
             ends: [from.0, to],
@@ -198,7 +198,7 @@ impl Network {
     }
 
     /// Breaks what stands between two places: both sides learn it, what was on its way is lost.
-    pub fn break_between(&mut self, a: Place, b: Place, now: u64) {
+    pub fn break_between(&mut self, a: HostIndex, b: HostIndex, now: u64) {
         for conn in self.conns.values_mut().filter(|conn| conn.ends == [a, b] || conn.ends == [b, a]) {
             conn.closed = true;
             for queue in &mut conn.queues {
@@ -210,12 +210,12 @@ impl Network {
     }
 
     /// Nothing passes from `from` to `to` any more: what is sent waits.
-    pub fn cut(&mut self, from: Place, to: Place, now: u64) {
+    pub fn cut(&mut self, from: HostIndex, to: HostIndex, now: u64) {
         self.lines[from][to].cut_since.get_or_insert(now);
     }
 
     /// It passes again.
-    pub fn mend(&mut self, from: Place, to: Place, now: u64) {
+    pub fn mend(&mut self, from: HostIndex, to: HostIndex, now: u64) {
         let Some(since) = self.lines[from][to].cut_since.take() else { return };
         let late = (now - since).min(RETRANSMIT_MAX_MS);
         for conn in self.conns.values_mut() {
@@ -230,13 +230,13 @@ impl Network {
     }
 
     /// Delays of a line from now on.
-    pub fn slow(&mut self, from: Place, to: Place, delay_ms: (u64, u64)) {
+    pub fn slow(&mut self, from: HostIndex, to: HostIndex, delay_ms: (u64, u64)) {
         self.lines[from][to].delay_ms = delay_ms;
     }
 
     /// What has arrived by `now`, in order, and where. For places that are not `awake` it waits.
-    pub fn arrivals(&mut self, now: u64, awake: &[bool]) -> Vec<(Place, Arrival)> {
-        let mut out: Vec<(u64, u64, Place, Arrival)> = Vec::new();
+    pub fn arrivals(&mut self, now: u64, awake: &[bool]) -> Vec<(HostIndex, Arrival)> {
+        let mut out: Vec<(u64, u64, HostIndex, Arrival)> = Vec::new();
         let (mut over, mut unheard) = (Vec::new(), Vec::new());
         for (id, conn) in &mut self.conns {
             for way in [Way::There, Way::Back] {

@@ -9,11 +9,9 @@ use parking_lot::Mutex;
 use super::history::{Counted, How, KeyUse, OwnerLog, Record, Ret, Use};
 use super::host::{Host, Machine, ticket};
 use super::injection::Injection;
-use super::network::Place;
+use super::network::HostIndex;
 use super::random::Random;
-use crate::caller::{
-    Place as Where, abandon, amount, count_here, estimate, has_moved, place, role_of_write, still_holds_lease,
-};
+use crate::caller::{Route, abandon, amount, count_here, estimate, has_moved, role_of_write, route, still_holds_lease};
 use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::record::KeyBuf;
@@ -45,7 +43,7 @@ enum Doing {
 
 /// One thread of one host.
 pub struct Thread {
-    pub place: Place,
+    pub place: HostIndex,
     doing: Doing,
     next_at: u64,
     pace_ms: u64,
@@ -72,7 +70,7 @@ pub struct Workload {
 }
 
 impl Thread {
-    pub fn new(place: Place, pace_ms: u64, mut random: Random) -> Self {
+    pub fn new(place: HostIndex, pace_ms: u64, mut random: Random) -> Self {
         let next_at = random.between(0, 2 * pace_ms);
         Self { place, doing: Doing::Nothing, next_at, pace_ms, random }
     }
@@ -150,11 +148,11 @@ impl Thread {
             Record { place: self.place, origin, key, op, at: now, done: now, how, ret, degraded: true, incarnation };
         workload.records.push(record);
         let record = workload.records.len() - 1;
-        match place(machine.segment.table(), workload.keys[key].slot, machine.now_ms()) {
-            Where::Here(_, true) if workload.records[record].op.is_conditional() => {
+        match route(machine.segment.table(), workload.keys[key].slot, machine.now_ms()) {
+            Route::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask(now, record, host, workload)
             }
-            Where::Here(role, holds_lease) => {
+            Route::Here(role, holds_lease) => {
                 if self.random.next() % 1_000 < workload.stopped_permille {
                     let until = now + self.random.between(1, 400);
                     self.doing = Doing::Stopped { record, role, holds_lease, until };
@@ -162,7 +160,7 @@ impl Thread {
                     self.here(now, record, role, holds_lease, false, host, workload);
                 }
             }
-            Where::Node => self.ask(now, record, host, workload),
+            Route::Node => self.ask(now, record, host, workload),
         }
     }
 

@@ -12,7 +12,7 @@ use super::gossip::Gossips;
 use super::history::{How, KeyUse, OwnerLog, Use};
 use super::host::{Host, Machine, World};
 use super::injection::Injection;
-use super::network::{Arrival, Life, Network, Place};
+use super::network::{Arrival, HostIndex, Life, Network};
 use super::php::{Thread, Workload, key_of};
 use super::random::Random;
 use super::trace::Trace;
@@ -259,7 +259,7 @@ impl Run {
         &self.world.log
     }
 
-    fn is_awake(&self, place: Place) -> bool {
+    fn is_awake(&self, place: HostIndex) -> bool {
         self.now >= self.stopped_hosts[place] && self.hosts[place].is_awake(self.now)
     }
 
@@ -375,7 +375,7 @@ impl Run {
         }
     }
 
-    fn bury(&mut self, place: Place, machine_too: bool) {
+    fn bury(&mut self, place: HostIndex, machine_too: bool) {
         let unread: Vec<u64> = match &self.hosts[place].process {
             Some(process) => process.inbox.iter().map(|(number, ..)| *number).collect(),
             None => Vec::new(),
@@ -473,7 +473,7 @@ impl Run {
         }
     }
 
-    fn kill(&mut self, place: Place, machine_too: bool) {
+    fn kill(&mut self, place: HostIndex, machine_too: bool) {
         let host = &self.hosts[place];
         let Some(machine) = &host.machine else { return };
         if host.process.is_none() && !machine_too {
@@ -485,7 +485,7 @@ impl Run {
         self.bury(place, machine_too);
     }
 
-    fn start(&mut self, place: Place) {
+    fn start(&mut self, place: HostIndex) {
         if self.hosts[place].process.is_some() {
             return;
         }
@@ -570,7 +570,7 @@ impl Run {
     }
 
     /// How many of some slots each node says to own.
-    fn owners_of(&self, pick: impl Fn(u16) -> bool) -> Vec<(Place, usize)> {
+    fn owners_of(&self, pick: impl Fn(u16) -> bool) -> Vec<(HostIndex, usize)> {
         let owns = |machine: &Machine| {
             let table = machine.segment.table();
             let mine = table.self_index().map(Owner::Member);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
-use super::network::Place;
+use super::network::HostIndex;
 
 thread_local! {
-    static HERE: Cell<(u64, Place)> = const { Cell::new((0, 0)) };
+    static HERE: Cell<(u64, HostIndex)> = const { Cell::new((0, 0)) };
 }
 
 /// What runs on this thread from now on is a node's.
-pub fn here(now: u64, place: Place) {
+pub fn here(now: u64, place: HostIndex) {
     HERE.set((now, place));
 }
 

@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use super::host::{Host, ticket};
 use super::injection::Injection;
-use super::network::{Life, Place};
+use super::network::{HostIndex, Life};
 use super::php::Workload;
 use super::random::Random;
-use crate::caller::{self, Look, count_here, estimate, role_of_write};
+use crate::caller::{self, ReadRoute, count_here, estimate, role_of_write};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::placement;
@@ -36,7 +36,7 @@ pub struct Data {
 /// One request.
 #[derive(Clone, Debug)]
 pub struct Visit {
-    pub place: Place,
+    pub place: HostIndex,
     pub origin: u64,
     pub at: u64,
     /// When its session was open, and with what.
@@ -210,8 +210,8 @@ impl Thread {
 
     async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
         let call = Call { key: KeyBuf::new(key), op };
-        let outcome = match caller::place(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            caller::Place::Here(role, holds_lease) if !(holds_lease && call.op.is_conditional()) => {
+        let outcome = match caller::route(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+            caller::Route::Here(role, holds_lease) if !(holds_lease && call.op.is_conditional()) => {
                 self.degraded.set(!holds_lease);
                 self.store.execute(call.key.as_key(), &call.op, role_of_write(role, holds_lease))
             }
@@ -241,8 +241,8 @@ impl Calls for Thread {
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let is_placeholder = self.store.held(key).is_some_and(|held| !held.whole);
-        let state = match caller::place_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
-            Look::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
+        let state = match caller::route_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+            ReadRoute::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
                 self.degraded.set(!holds_lease || is_placeholder);
                 self.store.state(key)
             }
