@@ -164,7 +164,7 @@ impl Open {
     }
 
     /// `None`: this host or that one is not in the table as it should be.
-    fn connect(&self, member: &MemberCell, patience: Duration) -> Option<Result<Connection, ConnectError>> {
+    fn connect(&self, member: &MemberCell, timeout: Duration) -> Option<Result<Connection, ConnectError>> {
         let table = self.segment.table();
         let seals = seals_of(&self.segment, self.config.secret);
         let far = Far {
@@ -182,7 +182,7 @@ impl Open {
             settings: settings_of(&self.config),
             token: [0; 16],
         };
-        let connected = Blocking::connect_far(&far, &hello, Limits::new(self.config.value_max).frame_max, patience);
+        let connected = Blocking::connect_far(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
             OPEN.fetch_add(1, Ordering::Relaxed);
             Connection { blocking, of: (peer.node_id, peer.origin), cell: pid() as usize }

@@ -97,10 +97,10 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
 }
 
 /// Has the node of a segment that is given up leave, and waits for that: the host's place is the next one's.
-fn make_room(segment: &Segment, patience: Duration) {
+fn make_room(segment: &Segment, timeout: Duration) {
     let begun = Instant::now();
     segment.table().retire();
-    while segment.has_node() && begun.elapsed() < patience {
+    while segment.has_node() && begun.elapsed() < timeout {
         std::thread::sleep(Duration::from_millis(5));
     }
 }

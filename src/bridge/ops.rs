@@ -25,7 +25,7 @@ use crate::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_v
 use crate::wire::message::{Call, Reply, Request, Response};
 
 /// How long a flush of all owners may take, in deadlines of one operation.
-const FLUSH_PATIENCE: u32 = 20;
+const FLUSH_TIMEOUTS: u32 = 20;
 
 thread_local! {
     static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: 0, origin: 0 }) };
@@ -194,7 +194,7 @@ impl Host {
         if !open.segment.table().holds_lease(now) {
             open.ensure_node(now);
         }
-        let deadline = Instant::now() + FLUSH_PATIENCE * Duration::from_millis(open.config.timeout_ms);
+        let deadline = Instant::now() + FLUSH_TIMEOUTS * Duration::from_millis(open.config.timeout_ms);
         let flushed = match open.launcher.as_ref().map(NodeLauncher::channel) {
             Some(Some(channel)) => {
                 let namespace = namespace.to_vec();

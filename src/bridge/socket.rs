@@ -72,7 +72,7 @@ impl NodeSocket {
     ) -> CallResult<Response> {
         let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
         // A node that is not there refuses at once; one that is busy is waited for as its answer would be.
-        let patience = deadline.saturating_duration_since(Instant::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
         let leads_there = |held: &Connection| (held.origin, held.node_pid) == (origin, node_pid);
         let usable = connection.as_ref().and_then(OfProcess::get);
@@ -82,7 +82,7 @@ impl NodeSocket {
             if node_pid == 0 {
                 return Err(NotApplied(Cause::Disconnected));
             }
-            let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, patience);
+            let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout);
             let Ok(blocking) = blocking else { return Err(NotApplied(Cause::Disconnected)) };
             *connection = Some(OfProcess::new(Connection { origin, node_pid, blocking }));
         }

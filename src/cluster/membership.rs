@@ -22,7 +22,7 @@ pub fn remember_ms() -> u64 {
 
 /// A node with our id that was there before us may be a corpse that gossip still takes for alive; after this time it
 /// is not.
-const NAMESAKE_PATIENCE_MS: u64 = 2_000;
+const NAMESAKE_TIMEOUT_MS: u64 = 2_000;
 
 /// One member of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -341,7 +341,7 @@ impl Membership {
 
     fn refused(&self, now_ms: u64) -> Option<String> {
         let certain = |namesake: &&Namesake| {
-            namesake.precedes && (namesake.answered || now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_PATIENCE_MS)
+            namesake.precedes && (namesake.answered || now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_TIMEOUT_MS)
         };
         self.namesakes.values().find(certain).map(|namesake| {
             format!(

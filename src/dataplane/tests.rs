@@ -24,10 +24,10 @@ mod link;
 mod server;
 
 /// Longer than anything may take, shorter than a person's patience.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("took too long")
+    tokio::time::timeout(TIMEOUT, what).await.expect("took too long")
 }
 
 async fn until(mut true_now: impl FnMut() -> bool) {

@@ -11,7 +11,7 @@ use crate::cluster::{GossipHandle, Phase};
 use crate::segment::table::NodeState;
 
 /// How long a node that has handed everything over waits for the last answers.
-const TELL_PATIENCE: Duration = Duration::from_millis(200);
+const TELL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A script may count and end before its node has found the cluster: what it counted has nowhere to go until then. Waits
 /// for that, but not in a node that has been looking for longer.
@@ -82,8 +82,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     table.lease_until_ms.store(0, Ordering::Release);
     // Calls that have begun are decided; new ones of other processes are theirs to count.
     node.closing.store(true, Ordering::Relaxed);
-    let patience = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
-    while !node.router.is_idle() && Instant::now() < patience {
+    let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
+    while !node.router.is_idle() && Instant::now() < calls_deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     node.router.give_up();
@@ -95,7 +95,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
         node.handoff.take(foreign);
     }
     // What was sent last is still being answered, and a thread that was stopped in the middle may count only now.
-    let told_by = Instant::now() + TELL_PATIENCE;
+    let told_by = Instant::now() + TELL_TIMEOUT;
     loop {
         isolated |= !node.peers.view().quorum;
         let delivered = node.handoff.all_delivered() || nobody_will_come(node, isolated);

@@ -32,7 +32,7 @@ use crate::wire::hello::{LocalHello, Settings, protocol};
 const BIND_RETRY: Duration = Duration::from_millis(100);
 
 /// How long a node of this segment that was killed may still hold its sockets: its claim is free a moment before.
-const PREDECESSOR_PATIENCE: Duration = Duration::from_millis(100);
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Attempts to find a port that is free on both protocols.
 const PORT_TRIES: u32 = 16;
@@ -291,7 +291,7 @@ async fn calls_listener(segment: &Segment) -> Option<server::HostListener> {
 
 /// Binds, and while the place is taken tries again for as long as that may be a killed node of this segment.
 async fn after_predecessor<T>(segment: &Segment, bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let until = Instant::now() + PREDECESSOR_PATIENCE;
+    let until = Instant::now() + PREDECESSOR_TIMEOUT;
     let may_be_held = || segment.table().has_had_node();
     loop {
         match bind() {

@@ -39,7 +39,7 @@ pub use log::LogSink;
 pub use shutdown::stop_signals;
 
 /// How long another process may hold the claim that runs no node, in milliseconds.
-const CLAIM_PATIENCE_MS: u64 = 10;
+const CLAIM_TIMEOUT_MS: u64 = 10;
 
 /// Time between two looks at whether the segment is damaged.
 const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -128,7 +128,7 @@ pub struct Start {
 pub fn run(start: Start) {
     let segment = start.segment.clone();
     // Others hold it for a moment only, to look.
-    let Ok((claim, _recovered)) = segment.claim().lock_timeout(CLAIM_PATIENCE_MS) else { return };
+    let Ok((claim, _recovered)) = segment.claim().lock_timeout(CLAIM_TIMEOUT_MS) else { return };
     if let RunsAs::Thread { bell, .. } = &start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);

@@ -138,7 +138,7 @@ impl Node {
     }
 
     /// How soon a pong must come for calls to be sent: as soon as an answer must.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn call_timeout(&self) -> Duration {
         Duration::from_millis(self.config.timeout_ms)
     }
 
@@ -148,7 +148,7 @@ impl Node {
             PeerEvent::Up => {
                 self.replicator.connected(&node_id);
                 self.ownership.link_up(&node_id);
-                if self.peers.ping(&node_id, self.patience()).await {
+                if self.peers.ping(&node_id, self.call_timeout()).await {
                     self.membership.lock().ping(&node_id, true, self.now_ms());
                 }
             }

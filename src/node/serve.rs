@@ -90,7 +90,7 @@ impl PeerHandler {
                 Answer::Later(Box::pin(async move {
                     if node.router.flush_owned(&namespace).await {
                         // The caller's copies are gone before its call returns.
-                        let (_, foreign) = node.replicator.flush_to(&caller, u64::MAX, node.patience()).await;
+                        let (_, foreign) = node.replicator.flush_to(&caller, u64::MAX, node.call_timeout()).await;
                         node.handoff.take(foreign);
                         Response::Done
                     } else {

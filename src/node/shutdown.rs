@@ -16,7 +16,7 @@ use crate::dataplane::{UnixAddr, is_served};
 use crate::segment::Segment;
 
 /// After a signal to end: how long the PHP processes, which may have got it too, are waited for.
-const SIGNAL_PATIENCE: Duration = Duration::from_secs(1);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time between two looks at whether a node with other settings is wanted.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -133,7 +133,7 @@ impl Process {
     async fn wait(&mut self) {
         loop {
             let Self { segment, config_hash, hangup, signals, stop_at, looks } = self;
-            let patience_ends = async {
+            let deadline = async {
                 match stop_at {
                     Some(at) => tokio::time::sleep_until(*at).await,
                     None => std::future::pending().await,
@@ -144,10 +144,10 @@ impl Process {
                     tracing::info!("no PHP process is left");
                     return;
                 },
-                () = patience_ends => return,
+                () = deadline => return,
                 () = told(signals) => if stop_at.is_none() {
                     tracing::info!("told by a signal to end");
-                    *stop_at = Some(Instant::now() + SIGNAL_PATIENCE);
+                    *stop_at = Some(Instant::now() + SIGNAL_TIMEOUT);
                 },
                 _ = looks.tick() => {
                     let wanted = segment.table().wanted_config_hash.load(Ordering::Acquire);

@@ -16,7 +16,7 @@ use crate::wire::hello::{is_compatible, protocol};
 use crate::wire::message::{Call, Request, Response};
 
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
-const MOVES_PATIENCE_MS: u64 = 2_000;
+const MOVES_TIMEOUT_MS: u64 = 2_000;
 
 /// The same for its place among the voters. A dead voter is removed only after the takeover of its slots.
 const VOTE_TIMEOUT_MS: u64 = 5_000;
@@ -97,7 +97,7 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     // hold this up for long.
     let votes = || view.me().info.client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
     let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
-    let may_begin = || (in_place() || member_for_ms >= MOVES_PATIENCE_MS) && (holds_lease && votes() || !view.quorum);
+    let may_begin = || (in_place() || member_for_ms >= MOVES_TIMEOUT_MS) && (holds_lease && votes() || !view.quorum);
     let ready = settled && (was_ready || may_begin());
     let foreign = foreign(view);
     let (state, reason) = match (&view.refused, ready) {
@@ -169,7 +169,7 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
         let node = node.clone();
         tokio::spawn(async move {
             let read = Request::Call(Call { key, op: Op::Get { bytes: false } });
-            let answer = node.peers.ask(&life.0, read, node.patience()).await;
+            let answer = node.peers.ask(&life.0, read, node.call_timeout()).await;
             if matches!(answer, Ok(Response::Reply(reply)) if !reply.degraded) {
                 node.answering.lock().insert(life);
             }

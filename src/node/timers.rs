@@ -207,7 +207,7 @@ async fn ping_members(node: Arc<Node>) {
                 let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());
                 tokio::spawn(async move {
                     if open {
-                        node.peers.ping(&node_id, node.patience()).await;
+                        node.peers.ping(&node_id, node.call_timeout()).await;
                     } else if let Err(Unknown(Cause::TimedOut)) =
                         node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
                         && let Some(index) = node.peers.index_of(&node_id)

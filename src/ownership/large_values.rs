@@ -124,9 +124,9 @@ impl Ownership {
         loop {
             let all_answered;
             (missing, all_answered) = self.fetch_bytes(&|slot| self.peers.table().owns(slot), missing).await;
-            let patience = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
+            let timeout = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
             let (gone, left): (Missing, Missing) =
-                missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= patience);
+                missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= timeout);
             self.give_up(gone);
             missing = left;
             if missing.is_empty() {

@@ -44,7 +44,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a member that does not answer claims may hold a takeover up.
-const PATIENCE: Duration = Duration::from_millis(1_000);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Time between two looks at every slot when nothing has changed, and while all are where they should be.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -440,14 +440,14 @@ impl Ownership {
     /// if nobody keeps any; and when a member stays silent for long, only those that it does not own: by this node's
     /// table, which does not say who else owns a contested slot.
     fn granted(&self, slots: Vec<u16>, claims: &Claims) -> Vec<u16> {
-        let (patient, contested) = {
+        let (waits, contested) = {
             let mut inner = self.inner.lock();
             if claims.silent.is_empty() {
                 inner.silent_since = None;
                 (false, BTreeSet::new())
             } else {
-                let patient = inner.silent_since.get_or_insert_with(Instant::now).elapsed() < PATIENCE;
-                (patient, inner.contested.clone())
+                let waits = inner.silent_since.get_or_insert_with(Instant::now).elapsed() < SILENCE_TIMEOUT;
+                (waits, inner.contested.clone())
             }
         };
         let silent: Vec<u16> = claims.silent.iter().filter_map(|node_id| self.peers.index_of(node_id)).collect();
@@ -455,7 +455,7 @@ impl Ownership {
         let free = |slot: &u16| {
             let owner_is_silent = matches!(table.owner(*slot), Owner::Member(index) if silent.contains(&index));
             let theirs = owner_is_silent || contested.contains(slot);
-            claims.released.contains(slot) || !claims.kept && !patient && !theirs
+            claims.released.contains(slot) || !claims.kept && !waits && !theirs
         };
         slots.into_iter().filter(free).collect()
     }

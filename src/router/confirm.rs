@@ -52,7 +52,7 @@ impl Router {
         }
         let slot = placement::slot(call.key.as_key().name);
         // So that the caller, which waits a little longer, hears of a refusal.
-        let committed = self.replicator.commit(call.key.as_key(), begun.position, self.patience * 3 / 4).await;
+        let committed = self.replicator.commit(call.key.as_key(), begun.position, self.call_timeout * 3 / 4).await;
         // A slot that has changed hands since may have done so with the change or without.
         if committed && self.owns(slot, begun.term) {
             return reply;

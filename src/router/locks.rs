@@ -155,7 +155,7 @@ impl Router {
             return self.is_orphan(&lock.key, &lock.value);
         }
         // Twice, since this node may be the one that has stood still.
-        for timeout in [SILENCE_MAX, 2 * self.patience] {
+        for timeout in [SILENCE_MAX, 2 * self.call_timeout] {
             let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
             match self.peers.ask(&member.info.node_id, wanted, timeout).await {
                 Ok(answer) => return answer == Response::Voided,
@@ -211,7 +211,7 @@ impl Router {
     /// Deletes a lock, unless it is another's by now. Its value is never used again, so that this can be repeated.
     async fn let_go(self: Arc<Self>, lock: Lock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };
-        let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.patience).await;
+        let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.call_timeout).await;
         if reply.degraded {
             self.locks.orphan(lock);
         }

@@ -56,7 +56,7 @@ pub struct Router {
     /// Counts the conditional calls that this node decides for its own host.
     own_calls: AtomicU64,
     /// How long a caller waits.
-    patience: Duration,
+    call_timeout: Duration,
     /// Calls that are being decided.
     open: AtomicU64,
     /// The node ends: what is unresolved has been booked as lost.
@@ -84,8 +84,8 @@ struct Pending {
 }
 
 impl Router {
-    /// A router over this host's store, its peers and what is copied between them. Callers wait for `patience`.
-    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, patience: Duration) -> Self {
+    /// A router over this host's store, its peers and what is copied between them. Callers wait for `call_timeout`.
+    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, call_timeout: Duration) -> Self {
         Self {
             store,
             peers,
@@ -94,7 +94,7 @@ impl Router {
             locks: locks::Locks::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
-            patience,
+            call_timeout,
             open: AtomicU64::new(0),
             gave_up: AtomicBool::new(false),
             silent: Default::default(),

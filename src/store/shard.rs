@@ -20,7 +20,7 @@ use crate::segment::mutex::{Busy, Guard, RobustMutex};
 /// How long a lock is waited for: a stopped holder must not stop others for longer.
 const LOCK_MS: u64 = 20;
 /// A holder that is not stopped but waits for a processor is given this many times as long.
-const PATIENCE: usize = 10;
+const TIMEOUT: usize = 10;
 
 const PAIR: u64 = 1;
 const GLOBAL: u64 = 2;
@@ -43,7 +43,7 @@ impl Inner {
             return Err(Refusal::Damaged);
         }
         self.area.expect(mutex.is_sound(), "a lock");
-        for _ in 0..PATIENCE {
+        for _ in 0..TIMEOUT {
             match mutex.lock_timeout(LOCK_MS) {
                 Ok(taken) => return Ok(taken),
                 Err(Busy) if mutex.is_worth_waiting_for() => {}

@@ -24,7 +24,7 @@ const COPY_ALL_MAX: usize = 16;
 const LAG_MS: u64 = 1_000;
 
 /// Time for so many nodes to get somewhere on a small machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Every third host is a client, which owns nothing.
 fn is_client(index: usize) -> bool {
@@ -54,7 +54,7 @@ fn wait_ready(hosts: &mut [Host]) {
         host.info();
     }
     for host in hosts {
-        poll(&format!("{} is ready with {count}", host.spec.name), PATIENCE, || {
+        poll(&format!("{} is ready with {count}", host.spec.name), TIMEOUT, || {
             host.run("ephpm_kv_get('warm');");
             let info = host.info();
             if info.state == "ready" && info.members == count { Ok(()) } else { Err(format!("{info:?}")) }
@@ -95,7 +95,7 @@ fn seen(host: &mut Host, keys: &[String]) -> Vec<i64> {
 
 /// The counters once all hosts see the same.
 fn agreed(hosts: &mut [Host], keys: &[String]) -> BTreeMap<String, i64> {
-    let values = poll("the hosts agree", PATIENCE, || {
+    let values = poll("the hosts agree", TIMEOUT, || {
         let first = seen(&mut hosts[0], keys);
         for host in &mut hosts[1..] {
             let other = seen(host, keys);
@@ -164,7 +164,7 @@ fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
     victims.iter().for_each(|host| host.signal(libc::SIGSTOP));
     let killed_at = now_ns();
     let specs = Host::kill_all(victims);
-    poll("the others know", PATIENCE, || {
+    poll("the others know", TIMEOUT, || {
         let views: Vec<u64> = hosts.iter_mut().map(|host| host.info().members).collect();
         if views.iter().all(|view| *view == hosts.len() as u64) { Ok(()) } else { Err(format!("{views:?}")) }
     });
@@ -172,14 +172,14 @@ fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
     std::thread::sleep(Duration::from_secs(3));
     std::fs::write(dir.path().join("stop"), "").expect("a file");
     for host in &mut hosts {
-        wait(host, PATIENCE);
+        wait(host, TIMEOUT);
     }
     agreed(&mut hosts, &keys);
 
     // What became of the calls that were on their way to them is certain once they are back under their names.
     hosts.extend(specs.iter().map(Host::start));
     wait_ready(&mut hosts);
-    poll("no call is unresolved", PATIENCE, || match sum(&mut hosts, "ephpm_kv_unresolved") {
+    poll("no call is unresolved", TIMEOUT, || match sum(&mut hosts, "ephpm_kv_unresolved") {
         0 => Ok(()),
         open => Err(format!("{open}")),
     });

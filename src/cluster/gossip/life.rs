@@ -19,7 +19,7 @@ use crate::cluster::vote::Vote;
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(10 * 60);
 const DELETED_KEY_GRACE: Duration = Duration::from_secs(60 * 60);
 /// chitchat's task ends at the next command; only a runtime that stands still takes longer.
-const END_PATIENCE: Duration = Duration::from_secs(1);
+const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Silence that counts as death, in mean intervals between heartbeats.
 const PHI: f64 = 8.0;
@@ -131,7 +131,7 @@ impl Life {
     }
 
     pub async fn end(self) {
-        let _ = tokio::time::timeout(END_PATIENCE, self.handle.shutdown()).await;
+        let _ = tokio::time::timeout(END_TIMEOUT, self.handle.shutdown()).await;
     }
 
     #[cfg(any(test, feature = "testing"))]

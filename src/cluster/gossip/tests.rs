@@ -12,7 +12,7 @@ use crate::config::secret::keys;
 
 const INTERVAL_MS: u64 = 100;
 /// For what must happen, but not at a certain time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").unwrap()
@@ -64,12 +64,12 @@ fn sees(snapshot: &Snapshot, node_id: &str) -> bool {
 async fn wait(node: &Gossip, what: &str, holds: impl Fn(&Snapshot) -> bool) -> (Arc<Snapshot>, Duration) {
     let start = Instant::now();
     let mut snapshots = node.watch();
-    let found = tokio::time::timeout(PATIENCE, snapshots.wait_for(|snapshot| holds(snapshot)))
+    let found = tokio::time::timeout(TIMEOUT, snapshots.wait_for(|snapshot| holds(snapshot)))
         .await
         .map(|found| found.expect("the gossip runs").clone());
     match found {
         Ok(snapshot) => (snapshot, start.elapsed()),
-        Err(_) => panic!("not within {PATIENCE:?}: {what}; last: {:#?}", node.watch().borrow()),
+        Err(_) => panic!("not within {TIMEOUT:?}: {what}; last: {:#?}", node.watch().borrow()),
     }
 }
 
@@ -181,7 +181,7 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_life() {
             }
         }
     };
-    let socket = tokio::time::timeout(PATIENCE, rebound).await.unwrap();
+    let socket = tokio::time::timeout(TIMEOUT, rebound).await.unwrap();
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
     let newest = cfg.generation;
     let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
@@ -246,7 +246,7 @@ async fn nodes_of_another_cluster_are_ignored() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, both).await.expect("both sides notice");
+    tokio::time::timeout(TIMEOUT, both).await.expect("both sides notice");
     assert!(!stranger.watch().borrow().heard_anyone);
     assert!(nodes.iter().all(|node| !sees(&node.watch().borrow(), "x")));
     assert!(sees(&nodes[0].watch().borrow(), "n1"));
@@ -324,7 +324,7 @@ async fn random_datagrams_end_nothing() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, noticed).await.unwrap_or_else(|_| panic!("dropped {}", dropped()));
+    tokio::time::timeout(TIMEOUT, noticed).await.unwrap_or_else(|_| panic!("dropped {}", dropped()));
     assert_eq!(node.stats().restarts.load(Ordering::Relaxed), 0);
     let joins = Gossip::start(plain(config("n1", &other, &[target])), Some(other)).await.unwrap();
     wait(&joins, "n0", |snapshot| live(snapshot).len() == 1).await;
@@ -343,7 +343,7 @@ async fn who_lacks_the_secret_sees_nobody_and_is_seen_by_nobody() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, tried).await.expect("it goes on trying");
+        tokio::time::timeout(TIMEOUT, tried).await.expect("it goes on trying");
         assert!(node.watch().borrow().peers.is_empty() && stranger.watch().borrow().peers.is_empty());
     }
 }
@@ -389,7 +389,7 @@ async fn a_gossip_that_dies_again_and_again_is_started_again_and_again() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, restarted).await.unwrap();
+        tokio::time::timeout(TIMEOUT, restarted).await.unwrap();
     }
     wait(&nodes[0], "n1", |snapshot| sees(snapshot, "n1")).await;
     wait(&nodes[1], "n0", |snapshot| sees(snapshot, "n0")).await;

@@ -428,9 +428,9 @@ fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
     let mut membership = Membership::new(me("b"), true);
     let elder = with_generation(50, node("b", 7));
     membership.observe(&namesakes([elder.clone()]), 0);
-    assert_eq!(membership.view(NAMESAKE_PATIENCE_MS).refused, None);
+    assert_eq!(membership.view(NAMESAKE_TIMEOUT_MS).refused, None);
     assert_eq!(membership.suspects()[0].address, address(7));
-    let view = membership.view(NAMESAKE_PATIENCE_MS + 1);
+    let view = membership.view(NAMESAKE_TIMEOUT_MS + 1);
     let why = view.refused.as_deref().unwrap();
     assert!(why.contains("\"b\"") && why.contains("10.0.0.1:7"), "{why}");
     membership.set_phase(Phase::Ready);
@@ -474,7 +474,7 @@ fn of_two_that_are_equally_far_the_older_stays() {
         let mut membership = Membership::new(me("b"), true);
         membership.set_phase(mine);
         membership.observe(&namesakes([with_generation(generation, GossipPeer { phase: theirs, ..node("b", 7) })]), 0);
-        membership.view(NAMESAKE_PATIENCE_MS + 1).refused.is_some()
+        membership.view(NAMESAKE_TIMEOUT_MS + 1).refused.is_some()
     };
     for phase in [Phase::Joining, Phase::Ready] {
         assert!(refused(phase, phase, GENERATION - 1));

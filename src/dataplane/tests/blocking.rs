@@ -43,7 +43,7 @@ impl Host {
     }
 
     fn connect(&self) -> Blocking {
-        Blocking::connect(&self.address, std::process::id(), &local("node"), limits().frame_max, PATIENCE).unwrap()
+        Blocking::connect(&self.address, std::process::id(), &local("node"), limits().frame_max, TIMEOUT).unwrap()
     }
 
     /// Opens the gate of `name` once somebody waits there, after `delay` and from another thread.
@@ -51,7 +51,7 @@ impl Host {
         let handler = self.handler.clone();
         std::thread::spawn(move || {
             std::thread::sleep(delay);
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while !handler.gates.lock().contains_key(name) {
                 assert!(Instant::now() < deadline);
                 std::thread::sleep(Duration::from_millis(1));
@@ -71,7 +71,7 @@ impl Drop for Host {
 }
 
 fn soon() -> Instant {
-    Instant::now() + PATIENCE
+    Instant::now() + TIMEOUT
 }
 
 #[test]
@@ -103,14 +103,14 @@ fn a_process_of_the_host_calls_its_node() {
 fn the_wrong_token_is_refused() {
     let host = Host::start();
     let stranger = LocalHello { token: [1; 16], ..local("node") };
-    match Blocking::connect(&host.address, std::process::id(), &stranger, limits().frame_max, PATIENCE) {
+    match Blocking::connect(&host.address, std::process::id(), &stranger, limits().frame_max, TIMEOUT) {
         Err(ConnectError::Refused(refused)) => assert_eq!(refused.code, RefusalCode::Token),
         other => panic!("{other:?}"),
     }
     assert!(host.handler.peers.lock().is_empty());
     // A process is no node of another cluster: only the token counts.
     let process = LocalHello { cluster_id: "other".into(), ..local("node") };
-    Blocking::connect(&host.address, std::process::id(), &process, limits().frame_max, PATIENCE).unwrap();
+    Blocking::connect(&host.address, std::process::id(), &process, limits().frame_max, TIMEOUT).unwrap();
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn another_user_of_the_segment_is_served() {
     let outcome = std::thread::spawn(move || {
         // SAFETY: the system call itself, unlike libc's function, changes the user of this thread alone, which ends.
         assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, 65_534, 65_534, 65_534) }, 0);
-        Blocking::connect(&address, std::process::id(), &local("node"), limits().frame_max, PATIENCE).map(|_| ())
+        Blocking::connect(&address, std::process::id(), &local("node"), limits().frame_max, TIMEOUT).map(|_| ())
     })
     .join()
     .unwrap();
@@ -134,7 +134,7 @@ fn another_user_of_the_segment_is_served() {
 fn a_process_that_is_not_the_node_is_not_shown_the_token() {
     let host = Host::start();
     let another = std::process::id() + 1;
-    match Blocking::connect(&host.address, another, &local("node"), limits().frame_max, PATIENCE) {
+    match Blocking::connect(&host.address, another, &local("node"), limits().frame_max, TIMEOUT) {
         Err(ConnectError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied),
         other => panic!("{other:?}"),
     }
@@ -146,7 +146,7 @@ fn nobody_there_and_nobody_answering() {
     let nobody = UnixAddr::Abstract(format!("ephpm_kv-nobody-{:x}", random()).into_bytes());
     let connect =
         |address, timeout| Blocking::connect(address, std::process::id(), &local("node"), limits().frame_max, timeout);
-    match connect(&nobody, PATIENCE) {
+    match connect(&nobody, TIMEOUT) {
         Err(ConnectError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused),
         other => panic!("{other:?}"),
     }
@@ -229,7 +229,7 @@ fn a_lost_connection_is_told_from_one_that_never_sent() {
     let stop = host.stop.clone();
     let handler = host.handler.clone();
     let stopper = std::thread::spawn(move || {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while handler.waiting() == 0 {
             assert!(Instant::now() < deadline);
             std::thread::sleep(Duration::from_millis(1));
@@ -284,7 +284,7 @@ impl FarHost {
         let key = keys(secret).unwrap().first().map(channel);
         let far = Far { address: self.address, node_id: node_id.into(), key };
         let process = LocalHello { generation: 0, address: None, client: true, ..local("near") };
-        Ok(Blocking::connect_far(&far, &process, limits().frame_max, PATIENCE)?.0)
+        Ok(Blocking::connect_far(&far, &process, limits().frame_max, TIMEOUT)?.0)
     }
 }
 
@@ -317,7 +317,7 @@ fn a_process_calls_another_hosts_node() {
         assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(105));
         // Closed while nobody looked.
         drop(host);
-        let gone = Instant::now() + PATIENCE;
+        let gone = Instant::now() + TIMEOUT;
         while blocking.is_open() {
             assert!(Instant::now() < gone);
             std::thread::sleep(Duration::from_millis(15));

@@ -21,7 +21,7 @@ use crate::shared::host::{module, print_tail, root};
 use crate::shared::poll;
 
 /// How long a start, a reload or a stop may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What fpm logs when it serves, after a start and after each reload.
 const SERVES: &str = "ready to handle connections";
@@ -237,7 +237,7 @@ impl Fpm {
         let child = command.spawn().expect("php-fpm starts");
         let master = child.id();
         let mut fpm = Self { plan: plan.clone(), child, master, dir, ended: false };
-        poll(&format!("{} serves", plan.name), PATIENCE, || {
+        poll(&format!("{} serves", plan.name), TIMEOUT, || {
             if let Some(status) = fpm.child.try_wait().expect("a status") {
                 panic!("{} ended with {status}: {}{}", plan.name, fpm.fpm_log(), fpm.log());
             }
@@ -317,14 +317,14 @@ impl Fpm {
         self.plan.write_settings(self.path());
         let before = self.times_served();
         self.signal(libc::SIGUSR2);
-        poll(&format!("{} serves again", self.plan.name), PATIENCE, || {
+        poll(&format!("{} serves again", self.plan.name), TIMEOUT, || {
             if self.times_served() > before { Ok(()) } else { Err(self.fpm_log()) }
         });
     }
 
     /// Waits for the master's end, which has been asked for.
     pub fn wait(&mut self) -> ExitStatus {
-        poll(&format!("{} ends", self.plan.name), PATIENCE, || {
+        poll(&format!("{} ends", self.plan.name), TIMEOUT, || {
             self.child.try_wait().expect("a status").ok_or_else(|| format!("still running: {}", self.fpm_log()))
         })
     }

@@ -16,7 +16,7 @@ use crate::shared::host::{print_tail, root};
 use crate::shared::{poll, ports};
 
 /// How long a start, a reload or a stop may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where Debian has Apache's modules.
 const APACHE_MODULES: &str = "/usr/lib/apache2/modules";
@@ -120,7 +120,7 @@ impl WebServer {
         command.process_group(0);
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let mut server = Self { plan: plan.clone(), kind, http_port, child, dir, ended: false };
-        poll(&format!("{} serves", plan.name), PATIENCE, || {
+        poll(&format!("{} serves", plan.name), TIMEOUT, || {
             if let Some(status) = server.child.try_wait().expect("a status") {
                 panic!("{} ended with {status}", plan.name);
             }
@@ -184,14 +184,14 @@ impl WebServer {
         self.plan.write_settings(self.path());
         let before = self.times_served();
         self.signal(libc::SIGUSR1);
-        poll(&format!("{} serves again", self.plan.name), PATIENCE, || {
+        poll(&format!("{} serves again", self.plan.name), TIMEOUT, || {
             if self.times_served() > before { Ok(()) } else { Err(self.log()) }
         });
     }
 
     /// Waits for the end of its first process, which has been asked for.
     pub fn wait_for_its_end(&mut self) -> ExitStatus {
-        poll(&format!("{} ends", self.plan.name), PATIENCE, || {
+        poll(&format!("{} ends", self.plan.name), TIMEOUT, || {
             self.child.try_wait().expect("a status").ok_or_else(|| format!("still running: {}", self.log()))
         })
     }
