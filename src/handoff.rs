@@ -45,11 +45,11 @@ enum Way {
 pub struct HintedHandoff {
     store: Store,
     peers: Arc<Peers>,
-    inner: Mutex<Inner>,
+    inner: Mutex<HandoffState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct HandoffState {
     /// Keys whose share has nowhere to go yet, and when to try again at the earliest. At most [`PARKED_MAX`]: the truth
     /// is the flag in the store, and what is not listed here is found again by its next rescan.
     parked: BTreeMap<KeyBuf, Instant>,

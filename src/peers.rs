@@ -49,7 +49,7 @@ pub struct Peers {
     segment: Arc<Segment>,
     dialer: Arc<dyn Dialer>,
     events: mpsc::UnboundedSender<(String, PeerEvent)>,
-    inner: Mutex<Inner>,
+    inner: Mutex<PeersState>,
     /// Another member misses one that may come back, which this node may never have met.
     others_miss: AtomicBool,
     /// Woken when owners or the view change: calls that wait for an owner look again.
@@ -59,7 +59,7 @@ pub struct Peers {
 /// How long a claimant may take to say that it has taken over from an owner that was passed over.
 pub const TAKEOVER_MAX: Duration = Duration::from_secs(3);
 
-struct Inner {
+struct PeersState {
     view: Arc<View>,
     /// By node id: its index in the table.
     indices: BTreeMap<String, u16>,
@@ -89,7 +89,7 @@ impl Peers {
             segment,
             dialer,
             events,
-            inner: Mutex::new(Inner {
+            inner: Mutex::new(PeersState {
                 view,
                 indices: BTreeMap::new(),
                 warned: BTreeMap::new(),
@@ -426,7 +426,7 @@ impl Peers {
     }
 }
 
-impl Inner {
+impl PeersState {
     /// Remembers members that have gone after they said that others know all that was asked of them.
     fn note_departures(&mut self, view: &View) {
         let is_there =

@@ -80,7 +80,7 @@ pub struct Replicator {
     store: Store,
     peers: Arc<Peers>,
     rules: Rules,
-    inner: Mutex<Inner>,
+    inner: Mutex<ReplicatorState>,
     acked: Notify,
     commits: commit::Commits,
     /// Pages are refused: this host may have to drop its copies.
@@ -91,7 +91,7 @@ pub struct Replicator {
     hurry: digest::Hurry,
 }
 
-struct Inner {
+struct ReplicatorState {
     /// Who should have what by the view in force.
     scope: Arc<Scope>,
     /// What this host wants by it.
@@ -159,7 +159,7 @@ struct Step {
 
 /// What became of a copy here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Taken {
+enum Stored {
     /// It is here, or was not news.
     Whole,
     /// There was room for a placeholder only.
@@ -173,7 +173,7 @@ impl Replicator {
     pub fn new(store: Store, peers: Arc<Peers>, rules: Rules) -> Self {
         let scope = Arc::new(Scope::of(&peers.view(), rules));
         peers.table().set_copies_all(scope.copies_all());
-        let inner = Inner {
+        let inner = ReplicatorState {
             wanted: scope.wanted(),
             scope,
             position: 0,
@@ -324,10 +324,10 @@ impl Replicator {
         for (place, copy) in (0..).zip(&batch.copies) {
             let taken = self.take_copy(copy, true);
             self.note_unneeded(copy);
-            if taken != Taken::Whole {
+            if taken != Stored::Whole {
                 full.push(place);
             }
-            no_room |= taken == Taken::NoRoom;
+            no_room |= taken == Stored::NoRoom;
         }
         for ids in &batch.applied {
             self.store.merge_applied(ids.stream, &ids.ids);
@@ -362,7 +362,7 @@ impl Replicator {
     }
 
     /// Applies one copy; bytes that find no room leave a placeholder.
-    fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Taken {
+    fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Stored {
         let slot = placement::slot(copy.key.as_key().name);
         self.peers.note_copy_term(slot, copy.state.term);
         if sender_owns && self.owns(slot) {
@@ -371,19 +371,19 @@ impl Replicator {
                 // From one who does not know yet that we own it: its shares come home, the rest is ours.
                 let full = matches!(copy.state.body, Body::Counter(_))
                     && matches!(self.store.merge_handoff(copy, term), Joined::Full);
-                return if full { Taken::NoRoom } else { Taken::Whole };
+                return if full { Stored::NoRoom } else { Stored::Whole };
             }
         }
 
         if self.store.apply_copy(copy, sender_owns) != Applied::Full {
-            return Taken::Whole;
+            return Stored::Whole;
         }
         self.store.segment().metrics().memory_full.fetch_add(1, Ordering::Relaxed);
         let is_value = matches!(copy.state.body, Body::Bytes(_));
         if is_value && self.store.apply_copy(&receivers::as_placeholder(copy), sender_owns) != Applied::Full {
-            return Taken::AsPlaceholder;
+            return Stored::AsPlaceholder;
         }
-        Taken::NoRoom
+        Stored::NoRoom
     }
 
     fn begin_pull(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
@@ -477,7 +477,7 @@ impl Replicator {
                 return Pulled::Interrupted;
             };
             for copy in &copies {
-                room &= self.take_copy(copy, sender_owns) != Taken::NoRoom;
+                room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
             }
             if !room && sender_owns {
                 // Looking for room for all the others would take long and find none.

@@ -16,12 +16,12 @@ use crate::record::RequestId;
 const JOBS_MAX: usize = 1_024;
 
 /// The PHP side of the queue.
-pub(super) struct Channel {
+pub(super) struct NodeQueue {
     jobs: Sender<Job>,
     bell: OwnedFd,
 }
 
-impl Channel {
+impl NodeQueue {
     /// A queue and its node side.
     pub(super) fn new() -> Result<(Self, Receiver<Job>), SetupError> {
         let bell =
@@ -56,35 +56,35 @@ impl Channel {
         deadline: Instant,
         make: impl FnOnce(Box<dyn FnOnce(T) + Send>) -> Job,
     ) -> CallResult<T> {
-        let slot = Arc::new(Slot { state: Mutex::new(State::Waiting), filled: Condvar::new() });
-        let answer = Answer(Some(slot.clone()));
+        let cell = Arc::new(ReplyCell { state: Mutex::new(ReplyState::Waiting), filled: Condvar::new() });
+        let answer = Responder(Some(cell.clone()));
         if !self.post(make(Box::new(move |value| answer.give(value)))) {
             return Err(NotApplied(Cause::Rejected));
         }
-        slot.wait(deadline)
+        cell.wait(deadline)
     }
 }
 
-enum State<T> {
+enum ReplyState<T> {
     Waiting,
     Filled(T),
     Dropped,
 }
 
 /// Where one caller waits.
-struct Slot<T> {
-    state: Mutex<State<T>>,
+struct ReplyCell<T> {
+    state: Mutex<ReplyState<T>>,
     filled: Condvar,
 }
 
-impl<T> Slot<T> {
+impl<T> ReplyCell<T> {
     fn wait(&self, deadline: Instant) -> CallResult<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
-            match std::mem::replace(&mut *state, State::Waiting) {
-                State::Filled(value) => return Ok(value),
-                State::Dropped => return Err(NotApplied(Cause::Rejected)),
-                State::Waiting => {}
+            match std::mem::replace(&mut *state, ReplyState::Waiting) {
+                ReplyState::Filled(value) => return Ok(value),
+                ReplyState::Dropped => return Err(NotApplied(Cause::Rejected)),
+                ReplyState::Waiting => {}
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left == Duration::ZERO {
@@ -94,27 +94,27 @@ impl<T> Slot<T> {
         }
     }
 
-    fn fill(&self, with: State<T>) {
+    fn fill(&self, with: ReplyState<T>) {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = with;
         self.filled.notify_one();
     }
 }
 
 /// The node's way to answer; dropping it unused says that nothing was decided.
-struct Answer<T>(Option<Arc<Slot<T>>>);
+struct Responder<T>(Option<Arc<ReplyCell<T>>>);
 
-impl<T> Answer<T> {
+impl<T> Responder<T> {
     fn give(mut self, value: T) {
-        if let Some(slot) = self.0.take() {
-            slot.fill(State::Filled(value));
+        if let Some(cell) = self.0.take() {
+            cell.fill(ReplyState::Filled(value));
         }
     }
 }
 
-impl<T> Drop for Answer<T> {
+impl<T> Drop for Responder<T> {
     fn drop(&mut self) {
-        if let Some(slot) = self.0.take() {
-            slot.fill(State::Dropped);
+        if let Some(cell) = self.0.take() {
+            cell.fill(ReplyState::Dropped);
         }
     }
 }
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn an_answer_reaches_the_one_that_waits() {
-        let (channel, jobs) = Channel::new().unwrap();
+        let (channel, jobs) = NodeQueue::new().unwrap();
         let node = std::thread::spawn(move || match jobs.recv().unwrap() {
             Job::Flush { done, .. } => done(true),
             _ => unreachable!("only a flush was posted"),
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_job_that_is_dropped_was_not_taken() {
-        let (channel, jobs) = Channel::new().unwrap();
+        let (channel, jobs) = NodeQueue::new().unwrap();
         let node = std::thread::spawn(move || drop(jobs.recv()));
         assert!(matches!(channel.ask(soon(), flush), Err(NotApplied(_))));
         node.join().unwrap();
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn silence_ends_at_the_deadline_undecided() {
-        let (channel, _jobs) = Channel::new().unwrap();
+        let (channel, _jobs) = NodeQueue::new().unwrap();
         assert!(matches!(
             channel.ask(Instant::now() + Duration::from_millis(20), flush),
             Err(Unknown(Cause::TimedOut))
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_takes_nothing_more() {
-        let (channel, _jobs) = Channel::new().unwrap();
+        let (channel, _jobs) = NodeQueue::new().unwrap();
         for _ in 0..JOBS_MAX {
             assert!(channel.post(flush(Box::new(|_| ()))));
         }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
 
-use super::direct::Connection;
+use super::direct::OwnerConnection;
 use super::host::Open;
 use crate::caller::{Group, keep_answer, part_of};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
 use crate::record::RequestId;
-use crate::segment::calls::{Caller, Calls, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
+use crate::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
 use crate::store::Op;
 use crate::wire::message::{Call, Reply, Request, Response};
 use crate::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
@@ -44,7 +44,7 @@ impl Spinner {
     }
 
     /// Waits until no more requests come.
-    fn gather(&mut self, calls: &Calls, caller: &Caller<'_>) {
+    fn gather(&mut self, calls: &Calls, caller: &CellGuard<'_>) {
         let mut before = 0;
         while self.spinning && caller.progress() == CellState::Waiting {
             self.let_others_run();
@@ -56,7 +56,7 @@ impl Spinner {
     }
 
     /// Waits until the call has ended, or gives it up; how far it was.
-    fn wait(&mut self, caller: &Caller<'_>, until: Instant) -> CellState {
+    fn wait(&mut self, caller: &CellGuard<'_>, until: Instant) -> CellState {
         loop {
             match caller.progress() {
                 CellState::Taken | CellState::Sent => {}
@@ -75,7 +75,7 @@ impl Spinner {
 }
 
 /// A request, and the calls that are in it: one for each delta of an increment.
-struct Frame {
+struct CombinedRequest {
     request: Request,
     group: Option<Group>,
     waiting: Vec<Ticket>,
@@ -86,7 +86,7 @@ impl Open {
     /// others. Requests have to fit into [`REQUEST_MAX`]. If the result is unknown, `sent` gets the request's id.
     pub(super) fn ask_together(
         &self,
-        connection: &mut Connection,
+        connection: &mut OwnerConnection,
         call: &Call,
         sent: &mut Option<RequestId>,
         until: Instant,
@@ -134,7 +134,7 @@ impl Open {
     }
 
     /// Sends all that waits for the owner, and hands out the answers.
-    fn combine(&self, connection: &mut Connection, caller: &Caller<'_>, until: Instant) {
+    fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Instant) {
         let (calls, started) = (self.segment.calls(), Instant::now());
         let mut frames = Vec::new();
         caller.take(connection.of.1, self.store.clock().now_ms(), |ticket, request| join(&mut frames, ticket, request));
@@ -164,7 +164,7 @@ impl Open {
     }
 
     /// Gives each call of a frame its part of the answer; whether all still wait for it.
-    fn hand_out(&self, frame: &Frame, response: &Response, started: Instant) -> bool {
+    fn hand_out(&self, frame: &CombinedRequest, response: &Response, started: Instant) -> bool {
         let calls = self.segment.calls();
         // Not the owner any more, or asked too late: the node knows better, or will.
         let (Response::Reply(reply), Request::Call(call)) = (response, &frame.request) else {
@@ -215,7 +215,7 @@ fn processors() -> usize {
 }
 
 /// Puts a call with those it can travel with.
-fn join(frames: &mut Vec<Frame>, ticket: Ticket, request: &[u8]) {
+fn join(frames: &mut Vec<CombinedRequest>, ticket: Ticket, request: &[u8]) {
     let frame = decode_frame(&mut BytesMut::from(request), REQUEST_MAX);
     let Some(Ok((_, request))) = frame.ok().flatten().map(decode_request) else { return };
     let Request::Call(call) = &request else { return };
@@ -227,10 +227,10 @@ fn join(frames: &mut Vec<Frame>, ticket: Ticket, request: &[u8]) {
         deltas.extend(more);
         return frame.waiting.push(ticket);
     }
-    frames.push(Frame { request, group, waiting: vec![ticket] });
+    frames.push(CombinedRequest { request, group, waiting: vec![ticket] });
 }
 
-impl Frame {
+impl CombinedRequest {
     /// Names the request for all that wait for it; `false`: nobody does any more.
     fn name(&mut self, calls: &Calls, stream: u64, id: u64) -> bool {
         let wait: Vec<bool> = self.waiting.iter().map(|ticket| calls.name(*ticket, stream, id)).collect();

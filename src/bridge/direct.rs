@@ -35,40 +35,40 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 const CONNECT_PART: u32 = 4;
 
 /// Most connections of one process, however many threads it has: PHP needs descriptors, too.
-const LINES_MAX: usize = 128;
+const LINKS_MAX: usize = 128;
 
 /// Longest key, with its namespace, that an owner is asked for like this: what is left for the node has to fit into its
 /// mailbox.
 const KEY_MAX: usize = 128;
 
 thread_local! {
-    static LINES: RefCell<Option<OfProcess<Lines>>> = const { RefCell::new(None) };
+    static LINKS: RefCell<Option<OfProcess<DirectLinks>>> = const { RefCell::new(None) };
 }
 
 /// Connections of this process.
 static OPEN: AtomicUsize = AtomicUsize::new(0);
 
 /// What one thread has.
-struct Lines {
+struct DirectLinks {
     /// The segment whose table numbers the lines.
     origin: u64,
     /// By the owner's index in the table.
-    lines: Vec<Line>,
+    links: Vec<DirectLink>,
 }
 
 /// To one life of one node.
 #[derive(Default)]
-struct Line {
+struct DirectLink {
     generation: u64,
     calls: u32,
-    connection: Option<Connection>,
+    connection: Option<OwnerConnection>,
     /// Until then the node is asked.
     not_before: Option<Instant>,
     pause: Duration,
 }
 
 /// To one owner.
-pub(super) struct Connection {
+pub(super) struct OwnerConnection {
     pub(super) blocking: Blocking,
     /// Who has answered there: node id and segment.
     pub(super) of: (String, u64),
@@ -76,7 +76,7 @@ pub(super) struct Connection {
     pub(super) cell: usize,
 }
 
-impl Drop for Connection {
+impl Drop for OwnerConnection {
     fn drop(&mut self) {
         OPEN.fetch_sub(1, Ordering::Relaxed);
     }
@@ -91,11 +91,11 @@ impl Open {
         let table = self.segment.table();
         let index = direct_owner(table, placement::slot(call.key.as_key().name))?;
         // A thread that is being torn down has no connections any more.
-        LINES
-            .try_with(|lines| {
-                let mut lines = lines.try_borrow_mut().ok()?;
+        LINKS
+            .try_with(|links| {
+                let mut links = links.try_borrow_mut().ok()?;
                 self.ask_on(
-                    Lines::line(&mut lines, self.segment.origin(), index, table),
+                    DirectLinks::link(&mut links, self.segment.origin(), index, table),
                     table.member(index),
                     call,
                     deadline,
@@ -104,17 +104,17 @@ impl Open {
             .ok()?
     }
 
-    fn ask_on(&self, line: &mut Line, member: &MemberCell, call: &Call, deadline: Instant) -> Option<Reply> {
-        let connection = self.connection(line, member, Instant::now(), deadline)?;
+    fn ask_on(&self, link: &mut DirectLink, member: &MemberCell, call: &Call, deadline: Instant) -> Option<Reply> {
+        let connection = self.connection(link, member, Instant::now(), deadline)?;
         let sent_ms = self.store.clock().since_boot_ms();
         let until = node_deadline(deadline, self.config.timeout_ms);
         let mut sent = None;
         let result = self.ask_together(connection, call, &mut sent, until);
         let unanswered = sent.map(|request| (request, connection.of.clone()));
         if connection.blocking.is_lost() {
-            line.rest(Instant::now());
+            link.rest(Instant::now());
         } else if result.is_ok() {
-            line.pause = Duration::ZERO;
+            link.pause = Duration::ZERO;
         }
         if let Some((RequestId { stream, id }, of)) = unanswered {
             let told = self.segment.hlc(self.store.clock());
@@ -132,39 +132,39 @@ impl Open {
     /// The thread's connection to `member`, made anew where that is due; `None`: the node is to be asked.
     fn connection<'a>(
         &self,
-        line: &'a mut Line,
+        link: &'a mut DirectLink,
         member: &MemberCell,
         now: Instant,
         deadline: Instant,
-    ) -> Option<&'a mut Connection> {
-        if line.not_before.is_some_and(|at| now < at) {
+    ) -> Option<&'a mut OwnerConnection> {
+        if link.not_before.is_some_and(|at| now < at) {
             return None;
         }
-        if line.connection.as_mut().is_some_and(|connection| !connection.blocking.is_open()) {
+        if link.connection.as_mut().is_some_and(|connection| !connection.blocking.is_open()) {
             // Whoever asks seldom does not need one.
-            (line.connection, line.calls) = (None, 0);
+            (link.connection, link.calls) = (None, 0);
         }
-        if line.connection.is_none() {
-            line.calls += 1;
-            if line.calls <= CALLS_FIRST || OPEN.load(Ordering::Relaxed) >= LINES_MAX {
+        if link.connection.is_none() {
+            link.calls += 1;
+            if link.calls <= CALLS_FIRST || OPEN.load(Ordering::Relaxed) >= LINKS_MAX {
                 return None;
             }
             match self.connect(member, deadline.saturating_duration_since(now) / CONNECT_PART)? {
-                Ok(connection) => line.connection = Some(connection),
+                Ok(connection) => link.connection = Some(connection),
                 Err(error) => {
                     if let ConnectError::Refused(_) = error {
                         // It will be in a moment, too.
-                        line.pause = PAUSE.1;
+                        link.pause = PAUSE.1;
                     }
-                    line.rest(now);
+                    link.rest(now);
                 }
             }
         }
-        line.connection.as_mut()
+        link.connection.as_mut()
     }
 
     /// `None`: this host or that one is not in the table as it should be.
-    fn connect(&self, member: &MemberCell, timeout: Duration) -> Option<Result<Connection, ConnectError>> {
+    fn connect(&self, member: &MemberCell, timeout: Duration) -> Option<Result<OwnerConnection, ConnectError>> {
         let table = self.segment.table();
         let seals = seals_of(&self.segment, self.config.secret);
         let far = Far {
@@ -185,7 +185,7 @@ impl Open {
         let connected = Blocking::connect_far(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
             OPEN.fetch_add(1, Ordering::Relaxed);
-            Connection { blocking, of: (peer.node_id, peer.origin), cell: pid() as usize }
+            OwnerConnection { blocking, of: (peer.node_id, peer.origin), cell: pid() as usize }
         }))
     }
 
@@ -200,31 +200,31 @@ impl Open {
     }
 }
 
-impl Lines {
+impl DirectLinks {
     /// The line to the member at `index`. What another segment or process has left is gone, and so are connections to nodes
     /// that are.
-    fn line<'a>(lines: &'a mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> &'a mut Line {
-        let usable = lines.as_ref().and_then(OfProcess::get).is_some_and(|lines| lines.origin == origin);
+    fn link<'a>(links: &'a mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> &'a mut DirectLink {
+        let usable = links.as_ref().and_then(OfProcess::get).is_some_and(|links| links.origin == origin);
         if !usable {
             // In a child this closes the child's ends, and takes nothing from the parent.
-            *lines = None;
+            *links = None;
         }
-        let lines = lines.get_or_insert_with(|| OfProcess::new(Self { origin, lines: Vec::new() }));
-        let Some(Self { lines, .. }) = lines.get_mut() else { unreachable!("made by this process") };
+        let links = links.get_or_insert_with(|| OfProcess::new(Self { origin, links: Vec::new() }));
+        let Some(Self { links, .. }) = links.get_mut() else { unreachable!("made by this process") };
         let index = usize::from(index);
-        if lines.len() <= index {
-            lines.resize_with(index + 1, Line::default);
+        if links.len() <= index {
+            links.resize_with(index + 1, DirectLink::default);
         }
-        if !lines[index].leads_to(&table.members[index]) {
-            for (line, member) in lines.iter_mut().zip(&table.members).filter(|(line, member)| !line.leads_to(member)) {
-                *line = Line { generation: member.generation.load(Ordering::Acquire), ..Line::default() };
+        if !links[index].leads_to(&table.members[index]) {
+            for (link, member) in links.iter_mut().zip(&table.members).filter(|(link, member)| !link.leads_to(member)) {
+                *link = DirectLink { generation: member.generation.load(Ordering::Acquire), ..DirectLink::default() };
             }
         }
-        &mut lines[index]
+        &mut links[index]
     }
 }
 
-impl Line {
+impl DirectLink {
     fn leads_to(&self, member: &MemberCell) -> bool {
         self.generation == member.generation.load(Ordering::Acquire)
     }

@@ -27,7 +27,7 @@ static KEPT: Mutex<Option<Arc<Segment>>> = Mutex::new(None);
 
 /// Where the segment comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum SegmentSource {
     /// Made here.
     Fresh,
     /// Left by this process's former life: the settings may have changed since.
@@ -42,12 +42,12 @@ pub(super) fn find(
     config: &Config,
     sapi: &Sapi,
     warn: &mut dyn FnMut(&str),
-) -> Result<(Arc<Segment>, Source), SetupError> {
+) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let (segment, source) = match former(config, sapi, warn) {
-        Some(segment) => (segment, Source::Former),
+        Some(segment) => (segment, SegmentSource::Former),
         None => match attach_to_node(config) {
-            Attempt::Attached(segment) => (segment, Source::Node),
-            Attempt::Nobody | Attempt::Refused(_) => (fresh(config, warn)?, Source::Fresh),
+            AttachResult::Attached(segment) => (segment, SegmentSource::Node),
+            AttachResult::Nobody | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
         },
     };
     *KEPT.lock() = Some(segment.clone());
@@ -106,7 +106,7 @@ fn make_room(segment: &Segment, timeout: Duration) {
 }
 
 /// What came of asking the host's node for its segment.
-pub(super) enum Attempt {
+pub(super) enum AttachResult {
     /// This is it.
     Attached(Arc<Segment>),
     /// The host has no node, or its processes do not meet.
@@ -116,14 +116,14 @@ pub(super) enum Attempt {
 }
 
 /// Asks the node of this host, if one serves, for its segment.
-pub(super) fn attach_to_node(config: &Config) -> Attempt {
-    let Some(address) = host_address(config) else { return Attempt::Nobody };
+pub(super) fn attach_to_node(config: &Config) -> AttachResult {
+    let Some(address) = host_address(config) else { return AttachResult::Nobody };
     match attach(&address, ATTACH_TIMEOUT) {
         Attached::Segment(descriptors) => match Segment::join(descriptors) {
-            Ok(segment) => Attempt::Attached(segment),
-            Err(error) => Attempt::Refused(error.to_string()),
+            Ok(segment) => AttachResult::Attached(segment),
+            Err(error) => AttachResult::Refused(error.to_string()),
         },
-        Attached::Nobody => Attempt::Nobody,
-        Attached::Refused(why) => Attempt::Refused(why),
+        Attached::Nobody => AttachResult::Nobody,
+        Attached::Refused(why) => AttachResult::Refused(why),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::family::Family;
-use super::find::{Attempt, Source, attach_to_node, find};
+use super::find::{AttachResult, SegmentSource, attach_to_node, find};
 use super::fork::CHILD_HOOK;
 use super::launcher::NodeLauncher;
 use super::sapi::Sapi;
@@ -26,10 +26,10 @@ const JOIN_POLL: Duration = Duration::from_millis(2);
 
 /// The extension in this process.
 pub struct Host {
-    inner: Result<Inner, String>,
+    inner: Result<EnabledHost, String>,
 }
 
-struct Inner {
+struct EnabledHost {
     open: Open,
     family: &'static Family,
 }
@@ -76,16 +76,16 @@ impl Host {
         let family = Family::found(segment.clone(), forks, sapi.executes_itself(), leave_timeout)
             .map_err(|error| SetupError::new("ephpm_kv process family", error))?;
         let open = Open::over(config, sapi, segment, log)?;
-        if source == Source::Former && open.launcher.is_none() {
+        if source == SegmentSource::Former && open.launcher.is_none() {
             // The cluster is gone from the settings.
             open.segment.table().retire();
         }
-        if source == Source::Fresh || open.launcher.is_none() {
+        if source == SegmentSource::Fresh || open.launcher.is_none() {
             open.describe();
-        } else if let (Source::Former, Some(launcher)) = (source, &open.launcher) {
+        } else if let (SegmentSource::Former, Some(launcher)) = (source, &open.launcher) {
             launcher.renew();
         }
-        Ok(Self { inner: Ok(Inner { open, family }) })
+        Ok(Self { inner: Ok(EnabledHost { open, family }) })
     }
 
     /// A host that refuses everything and says why.
@@ -135,7 +135,7 @@ impl Host {
             return open;
         }
         match attach_to_node(&open.config) {
-            Attempt::Attached(segment) => {
+            AttachResult::Attached(segment) => {
                 if let Ok(found) = Open::over(open.config.clone(), open.sapi.clone(), segment, open.log.clone()) {
                     found.enter();
                     if open.successor.set(Box::new(found)).is_ok() {
@@ -144,11 +144,11 @@ impl Host {
                     return open.successor.get().map_or(open, |found| found);
                 }
             }
-            Attempt::Refused(why) => {
+            AttachResult::Refused(why) => {
                 launcher.be_guest(&why);
                 launcher.start(now);
             }
-            Attempt::Nobody => launcher.start(now),
+            AttachResult::Nobody => launcher.start(now),
         }
         open
     }
@@ -214,19 +214,20 @@ fn settle_secret(
     config: &mut Config,
     keyring: &Keyring,
     segment: &Segment,
-    source: Source,
+    source: SegmentSource,
     server: bool,
     warn: &mut dyn FnMut(&str),
 ) {
     // A cluster that has an address and is refused is so for its secret.
     let lacks_secret = config.bind.is_some() && config.refusal.is_some();
-    let had = source != Source::Fresh && (source == Source::Node || !segment.table().keyring().is_empty());
+    let had =
+        source != SegmentSource::Fresh && (source == SegmentSource::Node || !segment.table().keyring().is_empty());
     if lacks_secret && had {
         let refusal = config.refusal.take().unwrap_or_default();
         if server {
             warn(&format!("the secret from before stays in use: {refusal}"));
         }
-    } else if config.refusal.is_none() && (source != Source::Node || server && !keyring.is_empty()) {
+    } else if config.refusal.is_none() && (source != SegmentSource::Node || server && !keyring.is_empty()) {
         segment.table().set_keyring(keyring);
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::channel::Channel;
+use super::channel::NodeQueue;
 use super::fork::{OfProcess, pid, with_signals_blocked};
 use super::process;
 use super::sapi::Sapi;
@@ -46,7 +46,7 @@ pub(super) struct NodeLauncher {
 }
 
 struct Running {
-    channel: Arc<Channel>,
+    channel: Arc<NodeQueue>,
     thread: JoinHandle<()>,
 }
 
@@ -88,7 +88,7 @@ impl NodeLauncher {
     }
 
     /// The queue to the node, if it is a thread of this process.
-    pub(super) fn channel(&self) -> Option<Arc<Channel>> {
+    pub(super) fn channel(&self) -> Option<Arc<NodeQueue>> {
         let running = self.running.lock();
         // A thread that ended (it lost the claim to another process, say) answers nothing: the socket does.
         let alive = running.as_ref()?.get().filter(|running| !running.thread.is_finished())?;
@@ -165,7 +165,7 @@ impl NodeLauncher {
             }
             let _ = previous.thread.join();
         }
-        let Ok((channel, jobs)) = Channel::new() else { return };
+        let Ok((channel, jobs)) = NodeQueue::new() else { return };
         let channel = Arc::new(channel);
         let start = self.plan(RunsAs::Thread { jobs, bell: channel.bell() });
         let builder = std::thread::Builder::new().name("ephpm_kv".to_string());

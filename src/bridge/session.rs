@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Key, KeyBuf};
 use crate::segment::holder::Holder;
-use crate::session::{Calls, Session};
+use crate::session::{Session, SessionHost};
 use crate::store::{Store, Value};
 use crate::wire::message::Request;
 
@@ -75,7 +75,7 @@ fn bytes_of(value: Value<'_>) -> Bytes {
     }
 }
 
-impl Calls for BlockingCalls<'_> {
+impl SessionHost for BlockingCalls<'_> {
     fn store(&self) -> &Store {
         &self.open.store
     }

@@ -19,10 +19,10 @@ use crate::wire::hello::LocalHello;
 use crate::wire::message::{Request, Response};
 
 thread_local! {
-    static CONNECTION: RefCell<Option<OfProcess<Connection>>> = const { RefCell::new(None) };
+    static CONNECTION: RefCell<Option<OfProcess<NodeConnection>>> = const { RefCell::new(None) };
 }
 
-struct Connection {
+struct NodeConnection {
     origin: u64,
     node_pid: u32,
     blocking: Blocking,
@@ -66,7 +66,7 @@ impl NodeSocket {
 
     fn ask_on(
         &self,
-        connection: &RefCell<Option<OfProcess<Connection>>>,
+        connection: &RefCell<Option<OfProcess<NodeConnection>>>,
         request: &Request,
         deadline: Instant,
     ) -> CallResult<Response> {
@@ -74,7 +74,7 @@ impl NodeSocket {
         // A node that is not there refuses at once; one that is busy is waited for as its answer would be.
         let timeout = deadline.saturating_duration_since(Instant::now());
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
-        let leads_there = |held: &Connection| (held.origin, held.node_pid) == (origin, node_pid);
+        let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);
         let usable = connection.as_ref().and_then(OfProcess::get);
         if !usable.is_some_and(|held| leads_there(held) && !held.blocking.is_lost()) {
             // In a child this closes the child's end of the parent's connection, and takes nothing from the parent.
@@ -84,7 +84,7 @@ impl NodeSocket {
             }
             let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout);
             let Ok(blocking) = blocking else { return Err(NotApplied(Cause::Disconnected)) };
-            *connection = Some(OfProcess::new(Connection { origin, node_pid, blocking }));
+            *connection = Some(OfProcess::new(NodeConnection { origin, node_pid, blocking }));
         }
         let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else {
             return Err(NotApplied(Cause::Disconnected));

@@ -218,7 +218,7 @@ struct Supervisor {
     ticks: usize,
 }
 
-enum End {
+enum GossipEnd {
     Shutdown,
     Died(String),
 }
@@ -229,8 +229,8 @@ impl Supervisor {
         loop {
             let born = Instant::now();
             let reason = match self.attend(life).await {
-                End::Shutdown => return,
-                End::Died(reason) => reason,
+                GossipEnd::Shutdown => return,
+                GossipEnd::Died(reason) => reason,
             };
             backoff = if born.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
             tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip ended; starting it again");
@@ -279,7 +279,7 @@ impl Supervisor {
     }
 
     /// Attends one life of chitchat to its end.
-    async fn attend(&mut self, life: Life) -> End {
+    async fn attend(&mut self, life: Life) -> GossipEnd {
         let mut tick = tokio::time::interval(self.interval());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ended = Box::pin(life.ended());
@@ -287,14 +287,14 @@ impl Supervisor {
         let votes = life.votes().await;
         loop {
             tokio::select! {
-                reason = &mut ended => return End::Died(reason),
+                reason = &mut ended => return GossipEnd::Died(reason),
                 command = self.commands.recv() => match command {
-                    None => return End::Shutdown,
+                    None => return GossipEnd::Shutdown,
                     Some(Command::Shutdown { rounds }) => {
                         self.greet_all(&life);
                         tokio::time::sleep(self.interval() * rounds).await;
                         life.end().await;
-                        return End::Shutdown;
+                        return GossipEnd::Shutdown;
                     }
                     Some(command) => self.obey(command, Some(&life)).await,
                 },

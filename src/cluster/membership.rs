@@ -102,7 +102,7 @@ enum Liveness {
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownNode {
     peer: GossipPeer,
     liveness: Liveness,
     last_heard_ms: u64,
@@ -113,7 +113,7 @@ struct Known {
     left_ms: Option<u64>,
 }
 
-impl Known {
+impl KnownNode {
     fn in_view(&self) -> bool {
         self.liveness != Liveness::Dead
     }
@@ -146,7 +146,7 @@ pub struct Membership {
     me: NodeInfo,
     phase: Phase,
     joined: bool,
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, KnownNode>,
     namesakes: BTreeMap<SocketAddr, Namesake>,
     view: Option<Arc<View>>,
     remember_ms: u64,
@@ -198,7 +198,7 @@ impl Membership {
             // A client that has not joined may be as lost as this node: scripts come in crowds.
             let knows_more = !chosen.info.client || chosen.phase == Phase::Ready && !self.me.client;
             self.joined |= chosen.live && knows_more;
-            let known = self.known.entry(node_id.to_owned()).or_insert_with(|| Known {
+            let known = self.known.entry(node_id.to_owned()).or_insert_with(|| KnownNode {
                 peer: chosen.clone(),
                 liveness: Liveness::Live,
                 last_heard_ms: now_ms,
@@ -240,11 +240,11 @@ impl Membership {
     /// quorums, one with it and one without, may have nobody in common. So as long as another is missing, or has not answered
     /// since, the leaver still counts.
     fn release_those_who_left(&mut self) {
-        let left = |known: &Known| known.peer.phase.leaves();
-        let missing = |known: &Known| known.default_voter && !known.in_view() && !left(known);
+        let left = |known: &KnownNode| known.peer.phase.leaves();
+        let missing = |known: &KnownNode| known.default_voter && !known.in_view() && !left(known);
         let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };
         let since = |left_ms: u64| in_sync_ms >= left_ms + ON_ITS_WAY_MS;
-        let released = |known: &&mut Known| left(known) && known.left_ms.is_some_and(since);
+        let released = |known: &&mut KnownNode| left(known) && known.left_ms.is_some_and(since);
         self.known.values_mut().filter(released).for_each(|known| known.default_voter = false);
     }
 
@@ -308,7 +308,7 @@ impl Membership {
 
     /// Whether a settled member is away: it may come back with copies of what is deleted meanwhile.
     pub fn anyone_away(&self, now_ms: u64) -> bool {
-        let remembered = |known: &Known| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
+        let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         self.known.values().any(|known| known.default_voter && !known.in_view() && remembered(known))
     }
 
@@ -355,9 +355,9 @@ impl Membership {
 /// The sighting that stands for a node id. A node that moved to another address and a second node with the same id
 /// look alike at first; whoever is in the view stays until it is dead, as it would itself (`observe_namesakes`).
 /// `None`: nothing to take in, such as a node that was never seen live.
-fn choose<'a>(known: Option<&Known>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
+fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
     let seated = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
-    if known.is_some_and(Known::in_view) || seated.is_some_and(|peer| peer.live) {
+    if known.is_some_and(KnownNode::in_view) || seated.is_some_and(|peer| peer.live) {
         return seated.copied();
     }
     let live = peers.iter().filter(|peer| peer.live);
@@ -365,7 +365,7 @@ fn choose<'a>(known: Option<&Known>, peers: &[&'a GossipPeer]) -> Option<&'a Gos
     first.or(seated).copied()
 }
 
-fn member(known: &Known) -> Member {
+fn member(known: &KnownNode) -> Member {
     Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false, last_heard_ms: known.last_heard_ms }
 }
 

@@ -46,11 +46,11 @@ impl Stamper {
 /// Finds out how late the frames of one connection are.
 #[derive(Debug, Default)]
 pub struct Ages {
-    state: Option<State>,
+    state: Option<ClockOffset>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ClockOffset {
     /// How much more this side's clock showed than the other's at first; the rest is relative to that.
     base: u32,
     /// The same when nothing was late.
@@ -67,7 +67,7 @@ impl Ages {
     pub fn take(&mut self, frame: &Frame, now_ms: u64) -> bool {
         let Some(sent) = time_of(frame) else { return false };
         let offset = (now_ms as u32).wrapping_sub(sent);
-        let state = self.state.get_or_insert(State {
+        let state = self.state.get_or_insert(ClockOffset {
             base: offset,
             usual: 0,
             heard_ms: now_ms,

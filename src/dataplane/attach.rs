@@ -28,7 +28,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Who asks for the segment, as the kernel knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct Credentials {
     /// Its user.
     pub uid: u32,
     /// Its process, in this one's numbers; 0: not one of this pid namespace.
@@ -47,14 +47,14 @@ pub enum Attached {
 }
 
 /// Answers everybody who connects to `listener` with what `hand_out` decides. Runs until it is dropped.
-pub async fn serve(listener: HostListener, hand_out: impl Fn(Caller) -> Result<Descriptors, String>) {
+pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Result<Descriptors, String>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let Ok(credentials) = stream.peer_cred() else { continue };
-        let caller = Caller { uid: credentials.uid(), pid: credentials.pid().unwrap_or(0) };
+        let caller = Credentials { uid: credentials.uid(), pid: credentials.pid().unwrap_or(0) };
         let answer = hand_out(caller);
         if let Err(reason) = &answer {
             tracing::info!(user = caller.uid, pid = caller.pid, "a process is not attached: {reason}");
@@ -153,7 +153,7 @@ mod tests {
         assert!(matches!(ask(&address), Attached::Nobody));
         let made = Descriptors::create(1 << 16).unwrap();
         let name = made.describe().unwrap();
-        let me = Caller { uid: rustix::process::geteuid().as_raw(), pid: std::process::id() as i32 };
+        let me = Credentials { uid: rustix::process::geteuid().as_raw(), pid: std::process::id() as i32 };
         let refuse = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
         let refuses = refuse.clone();
         let listener = runtime.block_on(async { bind_unix(&address).unwrap() });

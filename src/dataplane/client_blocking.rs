@@ -23,7 +23,7 @@ use crate::config::secret::SecretKey;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
 use crate::seal::Unopened;
-use crate::seal::channel::{ANSWER_LEN, Opening, Session};
+use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
 use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Blocking {
 /// What only connections between hosts have.
 #[derive(Default)]
 struct Beyond {
-    session: Option<Session>,
+    session: Option<Cipher>,
     sealed: BytesMut,
     sealed_in: BytesMut,
     stamper: Stamper,
@@ -174,8 +174,8 @@ impl Blocking {
         }
     }
 
-    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Session, ConnectError> {
-        let (opening, bytes) = Opening::new(key);
+    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectError> {
+        let (opening, bytes) = Handshake::new(key);
         self.write.extend_from_slice(&bytes);
         self.send(deadline)?;
         while self.read.len() < ANSWER_LEN {

@@ -82,7 +82,7 @@ impl Gate {
 
     /// Lets a connection in unless there are too many already. Among those whose handshake is not done the newest are let
     /// in and the oldest have to go: whoever means it is through in a moment.
-    pub(super) fn enter(self: &Arc<Self>, caller: Caller) -> Option<Pass> {
+    pub(super) fn enter(self: &Arc<Self>, caller: Caller) -> Option<Permit> {
         let place = caller.place();
         let limits = &self.limits;
         // The host's own processes are counted in all only: there is one place for them.
@@ -98,12 +98,12 @@ impl Gate {
         let (id, push) = (counts.ids, Arc::new(Notify::new()));
         *counts.places.entry(place).or_default() += 1;
         counts.half_open.push_back(HalfOpen { id, place, push: push.clone() });
-        Some(Pass { gate: self.clone(), place, id, push, process: false })
+        Some(Permit { gate: self.clone(), place, id, push, process: false })
     }
 }
 
 /// A connection that is counted while this lives.
-pub(super) struct Pass {
+pub(super) struct Permit {
     gate: Arc<Gate>,
     place: Caller,
     id: u64,
@@ -111,7 +111,7 @@ pub(super) struct Pass {
     process: bool,
 }
 
-impl Pass {
+impl Permit {
     /// It is a PHP process's; whether there is room for one more of these.
     pub(super) fn is_process(&mut self) -> bool {
         let most = self.gate.limits.connections_max / PROCESS_SHARE;
@@ -135,7 +135,7 @@ impl Pass {
     }
 }
 
-impl Drop for Pass {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.is_through();
         let mut counts = self.gate.counts.lock();
@@ -167,17 +167,17 @@ mod tests {
         Gate::new(Limits { connections_max: 40, half_open_max: 8, ..Limits::new(1 << 20) })
     }
 
-    async fn is_out(pass: &Pass) -> bool {
+    async fn is_out(pass: &Permit) -> bool {
         tokio::time::timeout(std::time::Duration::ZERO, pass.is_pushed_out()).await.is_ok()
     }
 
     #[tokio::test]
     async fn who_says_nothing_makes_room_for_who_comes_later() {
         let gate = gate();
-        let silent: Vec<Pass> = (0..3).filter_map(|_| gate.enter(from("192.0.2.1"))).collect();
+        let silent: Vec<Permit> = (0..3).filter_map(|_| gate.enter(from("192.0.2.1"))).collect();
         assert!(is_out(&silent[0]).await, "the third of one place takes the first one's");
         assert!(!is_out(&silent[1]).await && !is_out(&silent[2]).await);
-        let others: Vec<Pass> = (2..9).filter_map(|last| gate.enter(from(&format!("192.0.2.{last}")))).collect();
+        let others: Vec<Permit> = (2..9).filter_map(|last| gate.enter(from(&format!("192.0.2.{last}")))).collect();
         assert_eq!(others.len(), 7);
         assert!(is_out(&silent[1]).await, "the ninth in all takes the oldest one's");
         assert!(!is_out(&others[0]).await);
@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn one_place_has_a_quarter_of_all_and_leaves_nothing_behind() {
         let gate = gate();
-        let enter = |caller| gate.enter(caller).inspect(Pass::is_through);
-        let many: Vec<Pass> = std::iter::from_fn(|| enter(from("192.0.2.1"))).collect();
+        let enter = |caller| gate.enter(caller).inspect(Permit::is_through);
+        let many: Vec<Permit> = std::iter::from_fn(|| enter(from("192.0.2.1"))).collect();
         assert_eq!(many.len(), 10);
         assert!(enter(from("::ffff:192.0.2.1")).is_none(), "the same in other words");
         assert!(enter(from("192.0.2.2")).is_some());
@@ -199,9 +199,9 @@ mod tests {
     #[test]
     fn processes_leave_room_for_their_nodes() {
         let gate = gate();
-        let enter = || gate.enter(from("192.0.2.1")).inspect(Pass::is_through);
-        let mut processes: Vec<Pass> = (0..7).filter_map(|_| enter()).collect();
-        let admitted = processes.iter_mut().map(Pass::is_process).filter(|admitted| *admitted).count();
+        let enter = || gate.enter(from("192.0.2.1")).inspect(Permit::is_through);
+        let mut processes: Vec<Permit> = (0..7).filter_map(|_| enter()).collect();
+        let admitted = processes.iter_mut().map(Permit::is_process).filter(|admitted| *admitted).count();
         assert_eq!(admitted, 5, "half of this place's ten");
         drop(processes);
         assert!(enter().unwrap().is_process());

@@ -124,10 +124,10 @@ impl PeerLink for Link {
     }
 }
 
-type Reply = oneshot::Sender<CallResult<Response>>;
+type ReplySender = oneshot::Sender<CallResult<Response>>;
 
 #[derive(Default)]
-struct State {
+struct LinkState {
     /// The peer while connected.
     peer: Option<Peer>,
     /// Closed for good.
@@ -136,17 +136,17 @@ struct State {
     out: BytesMut,
     id_last: u64,
     stamper: Stamper,
-    pending: HashMap<u64, Reply>,
+    pending: HashMap<u64, ReplySender>,
     /// The task, while it waits for something to send.
     waker: Option<Waker>,
 }
 
-struct Shared {
-    state: Mutex<State>,
+struct LinkShared {
+    state: Mutex<LinkState>,
     limits: Limits,
 }
 
-impl Shared {
+impl LinkShared {
     /// Forgets the connection; every unanswered request learns that it is lost.
     fn down(&self) {
         let mut state = self.state.lock();
@@ -163,7 +163,7 @@ impl Shared {
 /// A connection to one peer that is made anew whenever it is lost. Calls may come from any thread. Dropping it closes
 /// it.
 pub struct Link {
-    shared: Arc<Shared>,
+    shared: Arc<LinkShared>,
     task: AbortHandle,
 }
 
@@ -177,7 +177,7 @@ impl Link {
         limits: Limits,
         events: mpsc::UnboundedSender<LinkEvent>,
     ) -> Self {
-        let shared = Arc::new(Shared { state: Mutex::default(), limits });
+        let shared = Arc::new(LinkShared { state: Mutex::default(), limits });
         let task = tokio::spawn(run(target, hello, seals, shared.clone(), events)).abort_handle();
         Self { shared, task }
     }
@@ -195,7 +195,7 @@ impl Link {
             return Err(NotApplied(Cause::QueueFull));
         }
         let id = state.id_last + 1;
-        let State { out, stamper, .. } = &mut *state;
+        let LinkState { out, stamper, .. } = &mut *state;
         stamper.stamp(Clock::System.since_boot_ms(), out);
         let start = out.len();
         encode_request(id, request, out);
@@ -239,9 +239,9 @@ impl Drop for Link {
 }
 
 /// Takes the link down however its task ends.
-struct Guard(Arc<Shared>);
+struct DownOnDrop(Arc<LinkShared>);
 
-impl Drop for Guard {
+impl Drop for DownOnDrop {
     fn drop(&mut self) {
         self.0.down();
     }
@@ -275,10 +275,10 @@ async fn run(
     target: LinkTarget,
     hello: Arc<LocalHello>,
     seals: Option<Arc<Seals>>,
-    shared: Arc<Shared>,
+    shared: Arc<LinkShared>,
     events: mpsc::UnboundedSender<LinkEvent>,
 ) {
-    let guard = Guard(shared.clone());
+    let guard = DownOnDrop(shared.clone());
     let mut wait = BACKOFF.0;
     loop {
         match connect(&target, &hello, seals.as_deref()).await {
@@ -363,7 +363,7 @@ fn poll<S: Stream>(
     read: &mut BytesMut,
     write: &mut BytesMut,
     ages: &mut Ages,
-    shared: &Shared,
+    shared: &LinkShared,
     cx: &mut Context<'_>,
 ) -> Poll<Broken> {
     loop {
@@ -395,7 +395,7 @@ fn poll<S: Stream>(
 }
 
 /// Hands every complete response to its caller.
-fn deliver(read: &mut BytesMut, ages: &mut Ages, shared: &Shared) -> Result<(), Broken> {
+fn deliver(read: &mut BytesMut, ages: &mut Ages, shared: &LinkShared) -> Result<(), Broken> {
     while let Some(frame) = decode_frame(read, shared.limits.frame_max)? {
         let now_ms = Clock::System.since_boot_ms();
         if ages.take(&frame, now_ms) {

@@ -8,7 +8,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::io::{Broken, Stream, poll_read};
-use crate::seal::channel::{ANSWER_LEN, MAGIC, OPENING_LEN, Opening, Session, answer};
+use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake, MAGIC, OPENING_LEN, answer};
 use crate::seal::{Seals, Unopened};
 
 /// Bytes sealed at a time. Until they are written the other side seems to read nothing.
@@ -23,7 +23,7 @@ pub(super) struct Channel<S> {
 }
 
 struct Sealing {
-    session: Session,
+    session: Cipher,
     /// What came and is not complete yet.
     sealed_in: BytesMut,
     /// What was opened and is not read yet.
@@ -53,7 +53,7 @@ impl<S: Stream> Channel<S> {
         Self { stream, sealing: None }
     }
 
-    fn sealed(stream: S, session: Session) -> Self {
+    fn sealed(stream: S, session: Cipher) -> Self {
         let [sealed_in, plain_in, sealed_out] = [(); 3].map(|()| BytesMut::new());
         Self { stream, sealing: Some(Box::new(Sealing { session, sealed_in, plain_in, sealed_out, accepted: 0 })) }
     }
@@ -62,7 +62,7 @@ impl<S: Stream> Channel<S> {
     pub(super) async fn call(mut stream: S, seals: Option<&Seals>) -> Result<Self, Unsealed> {
         let Some(seals) = seals else { return Ok(Self::plain(stream)) };
         let keys = seals.now();
-        let (opening, bytes) = Opening::new(keys.channel.first().ok_or(Unopened)?);
+        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(Unopened)?);
         stream.write_all(&bytes).await?;
         let mut answered = [0; ANSWER_LEN];
         match stream.read_exact(&mut answered).await {
@@ -82,7 +82,7 @@ impl<S: Stream> Channel<S> {
         }
     }
 
-    async fn answered(stream: &mut S, seals: &Seals) -> Result<Session, Unsealed> {
+    async fn answered(stream: &mut S, seals: &Seals) -> Result<Cipher, Unsealed> {
         let mut opening = [0; OPENING_LEN];
         let (magic, rest) = opening.split_at_mut(MAGIC.len());
         stream.read_exact(magic).await?;

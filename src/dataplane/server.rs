@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::connection::{Connection, End};
-use super::gate::{Caller, Gate, Pass};
+use super::gate::{Caller, Gate, Permit};
 use super::io::{Broken, Stream, read_hello, tune};
 use super::sealed::{Channel, Unsealed};
 use super::{Handler, Limits, Peer, UnixAddr};
@@ -87,7 +87,7 @@ pub async fn serve(
     handler: Arc<dyn Handler>,
     stop: watch::Receiver<bool>,
 ) {
-    accept_all(listener, Shared::new(hello, seals, limits, handler), stop).await;
+    accept_all(listener, ServerShared::new(hello, seals, limits, handler), stop).await;
 }
 
 /// The same for the processes of this host on its Unix socket: the caller must know the segment's token.
@@ -98,7 +98,7 @@ pub async fn serve_unix(
     handler: Arc<dyn Handler>,
     stop: watch::Receiver<bool>,
 ) {
-    accept_all(listener, Shared::new(hello, None, limits, handler), stop).await;
+    accept_all(listener, ServerShared::new(hello, None, limits, handler), stop).await;
 }
 
 trait Listener: Send + 'static {
@@ -137,7 +137,7 @@ impl Listener for UnixListener {
     }
 }
 
-struct Shared {
+struct ServerShared {
     hello: Arc<LocalHello>,
     seals: Option<Arc<Seals>>,
     limits: Limits,
@@ -146,7 +146,7 @@ struct Shared {
     complaints: Mutex<KeyedLogThrottle<Caller>>,
 }
 
-impl Shared {
+impl ServerShared {
     fn new(hello: Arc<LocalHello>, seals: Option<Arc<Seals>>, limits: Limits, handler: Arc<dyn Handler>) -> Arc<Self> {
         Arc::new(Self { hello, seals, limits, handler, gate: Gate::new(limits), complaints: Mutex::default() })
     }
@@ -175,7 +175,7 @@ impl Drop for Connected<'_> {
     }
 }
 
-async fn accept_all<L: Listener>(listener: L, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut stop: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     let mut pause = ACCEPT_PAUSE.0;
     loop {
@@ -220,8 +220,8 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 async fn attend<S: Stream>(
     stream: S,
     caller: Caller,
-    mut pass: Pass,
-    shared: Arc<Shared>,
+    mut pass: Permit,
+    shared: Arc<ServerShared>,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut read = BytesMut::new();
@@ -321,7 +321,7 @@ async fn is_idle(taken: &AtomicU64) {
 }
 
 /// A caller that does not seal its traffic as this node does. One that seals nothing at all is told what it lacks.
-async fn turn_away<S: Stream>(stream: S, caller: Caller, shared: &Shared, why: Unsealed) {
+async fn turn_away<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: Unsealed) {
     if let Unsealed::Io(error) = why {
         return tracing::debug!("no handshake: {error}");
     }
@@ -394,7 +394,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = watch::channel(false);
-        let shared = Shared::new(Arc::new(local("node")), None, Limits::new(1 << 20), Arc::new(Mute));
+        let shared = ServerShared::new(Arc::new(local("node")), None, Limits::new(1 << 20), Arc::new(Mute));
         let serving = tokio::spawn(accept_all(Failing(listener, AtomicUsize::new(0)), shared, stopped));
         let mut stream = TcpStream::connect(address).await.unwrap();
         let (mut write, mut read) = (BytesMut::new(), BytesMut::new());

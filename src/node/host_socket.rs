@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::config::{Config, SocketName};
 use crate::dataplane::UnixAddr;
-use crate::dataplane::attach::{self, Caller};
+use crate::dataplane::attach::{self, Credentials};
 use crate::dataplane::server::{self, HostListener};
 use crate::segment::Segment;
 use crate::segment::descriptors::Descriptors;
@@ -73,7 +73,7 @@ fn duplicate(segment: &Segment, own_process: bool) -> std::io::Result<Descriptor
 }
 
 /// Who may have the segment: root, its owner, this node's user, and users whose PHP processes have it anyway.
-fn admit(segment: &Segment, caller: Caller) -> Result<(), String> {
+fn admit(segment: &Segment, caller: Credentials) -> Result<(), String> {
     if caller.pid == 0 {
         return Err("it is in another pid namespace, and locks are held by numbers of this one".to_string());
     }

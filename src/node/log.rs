@@ -87,25 +87,25 @@ fn replace_last(descriptor: OwnedFd) -> Arc<OwnedFd> {
 }
 
 impl<'a> MakeWriter<'a> for LogSink {
-    type Writer = Line;
+    type Writer = LogLine;
 
-    fn make_writer(&'a self) -> Line {
+    fn make_writer(&'a self) -> LogLine {
         let start = if self.syslog {
             format!("{SYSLOG_PRIORITY}ephpm_kv[{}]: ", std::process::id())
         } else {
             "ephpm_kv: ".to_string()
         };
-        Line { descriptor: self.descriptor.clone(), bytes: start.into_bytes() }
+        LogLine { descriptor: self.descriptor.clone(), bytes: start.into_bytes() }
     }
 }
 
 /// One line, written when it is complete.
-pub struct Line {
+pub struct LogLine {
     descriptor: Arc<OwnedFd>,
     bytes: Vec<u8>,
 }
 
-impl Write for Line {
+impl Write for LogLine {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.bytes.extend_from_slice(bytes);
         Ok(bytes.len())
@@ -116,7 +116,7 @@ impl Write for Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for LogLine {
     fn drop(&mut self) {
         // A full disk or a closed pipe loses the line, nothing else.
         let _ = rustix::io::write(&*self.descriptor, &self.bytes);

@@ -27,7 +27,7 @@ fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Opt
 
 /// The numbers that this node has published.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct PublishedNumbers {
     position: u64,
     isolated: bool,
     minority: bool,
@@ -36,7 +36,7 @@ pub(super) struct Told {
     vote: Vote,
 }
 
-impl Told {
+impl PublishedNumbers {
     /// Publishes what has changed; the position once a second at the most. `minority`: this member has no quorum.
     pub(super) async fn tell(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
         let isolated = node.segment.table().is_isolated();

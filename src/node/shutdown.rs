@@ -26,20 +26,20 @@ const GUEST_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The source of a node's orders.
 pub(super) struct Shutdown {
-    of: Source,
+    of: ShutdownSource,
     leave_timeout: Duration,
     /// A guest's: where the host's node serves.
     host: Option<(UnixAddr, tokio::time::Interval)>,
 }
 
-enum Source {
+enum ShutdownSource {
     /// Of a node that is a thread.
     Thread { jobs: Receiver<Job>, bell: AsyncFd<OwnedFd> },
     /// Of a node that is a process.
-    Process(Box<Process>),
+    Process(Box<ProcessWatch>),
 }
 
-struct Process {
+struct ProcessWatch {
     segment: Arc<Segment>,
     config_hash: u64,
     /// Hangs up when no PHP process of the segment is left.
@@ -63,8 +63,8 @@ impl Shutdown {
     /// Of a node that runs at `runs_as`. Must run on the node's runtime.
     pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, config_hash: u64) -> io::Result<Self> {
         let of = match runs_as {
-            RunsAs::Thread { jobs, bell } => Source::Thread { jobs, bell: watch(bell)? },
-            RunsAs::Process => Source::Process(Box::new(Process {
+            RunsAs::Thread { jobs, bell } => ShutdownSource::Thread { jobs, bell: watch(bell)? },
+            RunsAs::Process => ShutdownSource::Process(Box::new(ProcessWatch {
                 segment: segment.clone(),
                 config_hash,
                 hangup: watch(segment.descriptors().hangup.as_raw_fd())?,
@@ -88,8 +88,8 @@ impl Shutdown {
         let Self { of, leave_timeout, host } = self;
         let told = async {
             match of {
-                Source::Thread { jobs, bell } => work(jobs, bell, take).await,
-                Source::Process(process) => {
+                ShutdownSource::Thread { jobs, bell } => work(jobs, bell, take).await,
+                ShutdownSource::Process(process) => {
                     process.wait().await;
                     *leave_timeout
                 }
@@ -129,7 +129,7 @@ async fn work(jobs: &Receiver<Job>, bell: &AsyncFd<OwnedFd>, take: &mut dyn FnMu
     }
 }
 
-impl Process {
+impl ProcessWatch {
     async fn wait(&mut self) {
         loop {
             let Self { segment, config_hash, hangup, signals, stop_at, looks } = self;

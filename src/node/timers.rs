@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::absence::{self, Absence};
-use super::numbers::{Told, hear_numbers, is_in_minority, is_isolated};
+use super::numbers::{PublishedNumbers, hear_numbers, is_in_minority, is_isolated};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
 use crate::cluster::{GossipHandle, Phase, Snapshot, View};
@@ -234,7 +234,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut member_since = started;
     let mut look_for_lost_at = 0;
     let mut absence = Absence::new(before.me().info.client, started, node.store.clock().since_boot_ms());
-    let mut told = Told::default();
+    let mut told = PublishedNumbers::default();
     // Suspects with a ping under way.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {

@@ -61,10 +61,10 @@ pub struct Ownership {
     closed: AtomicBool,
     /// The bytes of what this node owns are being fetched.
     bringing: AtomicBool,
-    inner: Mutex<Inner>,
+    inner: Mutex<OwnershipState>,
 }
 
-struct Inner {
+struct OwnershipState {
     /// Who should own each slot: computed from `eligible`.
     placement: Option<Placement>,
     eligible: Vec<String>,
@@ -134,7 +134,7 @@ struct Claims {
 impl Ownership {
     /// Over this host's store, its peers and the ways its state travels.
     pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, handoff: Arc<HintedHandoff>) -> Self {
-        let inner = Inner {
+        let inner = OwnershipState {
             placement: None,
             eligible: Vec::new(),
             me_at: None,
@@ -184,12 +184,12 @@ impl Ownership {
     }
 
     /// Whether this node should own `slot`.
-    fn is_for_me(inner: &Inner, slot: u16) -> bool {
+    fn is_for_me(inner: &OwnershipState, slot: u16) -> bool {
         inner.me_at.is_some() && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.me_at)
     }
 
     /// Who should own `slot`.
-    fn wanted(inner: &Inner, slot: u16) -> Option<&str> {
+    fn wanted(inner: &OwnershipState, slot: u16) -> Option<&str> {
         inner.placement.as_ref()?.owner_id(slot)
     }
 
@@ -555,7 +555,8 @@ impl Ownership {
         }
         // Of what this node owned without a quorum others may know more: its heir asks them.
         let stale = !table.holds_lease(self.store.clock().now_ms());
-        let doubtful = |inner: &Inner, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
+        let doubtful =
+            |inner: &OwnershipState, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
         let (unsure, released) = {
             let mut inner = self.inner.lock();
             let (unsure, sure): (Vec<u16>, Vec<u16>) =

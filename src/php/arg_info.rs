@@ -7,7 +7,7 @@ use ext_php_rs::args::ArgInfo;
 use ext_php_rs::ffi::{IS_ARRAY, IS_DOUBLE, IS_FALSE, IS_LONG, IS_NULL, IS_STRING, MAY_BE_BOOL, zend_type};
 use ext_php_rs::zend::FunctionEntry;
 
-use super::handler::Handler;
+use super::handler::FunctionHandler;
 
 /// A type, as the set of its members.
 type Mask = u32;
@@ -26,7 +26,7 @@ pub struct Parameter(pub &'static CStr, pub Mask, pub Option<&'static CStr>);
 /// A signature with its handler.
 pub struct Function {
     pub name: &'static CStr,
-    pub handler: Handler,
+    pub handler: FunctionHandler,
     pub parameters: &'static [Parameter],
     pub returns: Mask,
 }

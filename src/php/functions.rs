@@ -11,7 +11,7 @@ use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter,
 use super::args::{Parsed, Thrown, in_namespace};
 use super::handler::{emit, run, warn, warn_all};
 use super::multi::each;
-use super::text::Text;
+use super::text::StackText;
 use super::{ffi, host, info, ini, limit, multi};
 use crate::error::Refusal;
 use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
@@ -131,7 +131,7 @@ functions! {
         match got.map(Option::flatten) {
             Ok(None) => {}
             Ok(Some(Got::Int(number))) => {
-                let text = Text::<24>::new(format_args!("{number}"));
+                let text = StackText::<24>::new(format_args!("{number}"));
                 result.set_zend_string(ZendStr::new(text.as_bytes(), false));
             }
             Ok(Some(Got::Bytes(kept))) => {
@@ -235,7 +235,7 @@ functions! {
     fn forget(args, result) {
         let forgotten = host().forget(node_ids(args.table()?)?);
         result.set_bool(forgotten.is_ok());
-        if let Err(why) = forgotten.map_err(|why| Text::new(format_args!("no host is forgotten: {why}"))) {
+        if let Err(why) = forgotten.map_err(|why| StackText::new(format_args!("no host is forgotten: {why}"))) {
             emit(&why);
         }
     }
@@ -281,7 +281,7 @@ functions! {
         let mut array = ext_php_rs::types::ZendHashTable::with_capacity(2);
         for number in [stamp, origin] {
             let mut text = Zval::new();
-            text.set_zend_string(ZendStr::new(Text::<24>::new(format_args!("{number}")).as_bytes(), false));
+            text.set_zend_string(ZendStr::new(StackText::<24>::new(format_args!("{number}")).as_bytes(), false));
             // A push into a list with room cannot fail.
             let _ = array.push(text);
         }

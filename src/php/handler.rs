@@ -7,11 +7,11 @@ use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
 
 use super::args::{Args, Parsed};
-use super::text::{Shown, Text};
+use super::text::{Shown, StackText};
 use crate::error::Refusal;
 
 /// How PHP calls a function.
-pub type Handler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);
+pub type FunctionHandler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);
 
 /// Runs the body of a function. The result is null until the body says otherwise; a panic becomes a PHP `Error`.
 #[inline]
@@ -35,7 +35,7 @@ pub fn run(frame: *mut ExecuteData, result: *mut Zval, body: impl FnOnce(Args<'_
 #[cold]
 pub fn warn(key: &[u8], refusal: Refusal) {
     if refusal != Refusal::Disabled {
-        emit(&Text::<512>::new(format_args!("key \"{}\": {refusal}", Shown(key))));
+        emit(&StackText::<512>::new(format_args!("key \"{}\": {refusal}", Shown(key))));
     }
 }
 
@@ -43,12 +43,12 @@ pub fn warn(key: &[u8], refusal: Refusal) {
 #[cold]
 pub fn warn_all(refusal: Refusal) {
     if refusal != Refusal::Disabled {
-        emit(&Text::<512>::new(format_args!("{refusal}")));
+        emit(&StackText::<512>::new(format_args!("{refusal}")));
     }
 }
 
 /// May run a script's error handler.
-pub fn emit(text: &Text<512>) {
+pub fn emit(text: &StackText<512>) {
     // SAFETY: called from within a function call; the format takes one C string.
     unsafe { php_error_docref(std::ptr::null(), E_WARNING as i32, c"%s".as_ptr(), text.as_ptr()) };
 }

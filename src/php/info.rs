@@ -8,7 +8,7 @@ use ext_php_rs::types::ZendHashTable;
 use ext_php_rs::zend::ModuleEntry;
 
 use super::ffi;
-use super::text::Text;
+use super::text::StackText;
 use crate::bridge::{Info, MemberInfo};
 
 /// The version of the module.
@@ -79,7 +79,7 @@ pub fn print(info: &Info, module: *mut ModuleEntry) {
 }
 
 fn row(name: &'static std::ffi::CStr, value: std::fmt::Arguments<'_>) {
-    let value = Text::<512>::new(value);
+    let value = StackText::<512>::new(value);
     // SAFETY: two columns, both C strings.
     unsafe { php_info_print_table_row(2, name.as_ptr(), value.as_ptr()) };
 }

@@ -19,7 +19,7 @@ use crate::config::settings::{self, Setting};
 use crate::config::{Config, address, parse};
 use crate::log_throttle::LogThrottle;
 use crate::record::LIMIT_PREFIX;
-use crate::requests::settings::{self as limits, Settings};
+use crate::requests::settings::{self as limits, RequestLimitSettings};
 
 /// The entry of `ephpm_kv.` that may be set per fpm pool; all of `ephpm_ratelimit.` may be.
 const NAMESPACE: &str = "ephpm_kv.namespace";
@@ -214,11 +214,11 @@ unsafe extern "C" fn on_modify_limits(
     ffi::SUCCESS
 }
 
-static LIMITS: AtomicPtr<Settings> = AtomicPtr::new(ptr::null_mut());
+static LIMITS: AtomicPtr<RequestLimitSettings> = AtomicPtr::new(ptr::null_mut());
 
 /// What is limited before its script runs.
-pub fn request_limits() -> &'static Settings {
-    static NONE: LazyLock<Settings> = LazyLock::new(Settings::default);
+pub fn request_limits() -> &'static RequestLimitSettings {
+    static NONE: LazyLock<RequestLimitSettings> = LazyLock::new(RequestLimitSettings::default);
     // SAFETY: what is stored there is never freed or changed: settings change a few times when a process starts.
     unsafe { LIMITS.load(Ordering::Acquire).as_ref() }.unwrap_or_else(|| &NONE)
 }

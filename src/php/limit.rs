@@ -12,8 +12,8 @@ use ext_php_rs::zend::ExecuteData;
 
 use super::args::{Args, Parsed, Thrown, checked_rule, key_fault};
 use super::handler::{run, warn};
-use super::multi::{Item, each, new_table};
-use super::text::{Shown, Text};
+use super::multi::{ArrayElement, each, new_table};
+use super::text::{Shown, StackText};
 use super::ttl::{Number, Wrong};
 use super::{ffi, host, ini};
 use crate::ratelimit::{Decision, Hit, Rule};
@@ -112,10 +112,10 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
 const RULES_MAX: usize = 64;
 
 /// A rule of the array: the arguments of `ephpm_ratelimit`, in order or by name.
-fn limited(item: &Item<'_>) -> Parsed<Limited> {
+fn limited(item: &ArrayElement<'_>) -> Parsed<Limited> {
     let wrong = |what: &str| {
-        let text =
-            item.with_name(|name| Text::<256>::new(format_args!("must have limits only: \"{}\" {what}", Shown(name))));
+        let text = item
+            .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {what}", Shown(name))));
         // SAFETY: called from within a function call; the format takes one C string.
         unsafe { ffi::zend_argument_value_error(1, c"%s".as_ptr(), text.as_ptr()) };
         Thrown

@@ -29,7 +29,7 @@ use ext_php_rs::builders::ModuleBuilder;
 use ext_php_rs::ffi::{E_WARNING, ext_php_rs_sapi_module, php_error_docref};
 use ext_php_rs::zend::{ModuleEntry, StaticModuleEntry};
 use parking_lot::Mutex;
-use text::Text;
+use text::StackText;
 
 use crate::bridge::{Host, Sapi};
 use crate::log_throttle::LogThrottle;
@@ -138,7 +138,7 @@ fn warn_at_startup(text: &str) {
 
 /// A line in PHP's error log, at a level of syslog's.
 fn log(level: c_int, text: std::fmt::Arguments<'_>) {
-    let text = Text::<512>::new(format_args!("ephpm_kv: {text}"));
+    let text = StackText::<512>::new(format_args!("ephpm_kv: {text}"));
     // SAFETY: PHP copies the text.
     unsafe { ffi::php_log_err_with_severity(text.as_ptr(), level) };
 }

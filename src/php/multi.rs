@@ -12,7 +12,7 @@ use ext_php_rs::zend::ExecuteData;
 
 use super::args::{Parsed, Thrown, in_namespace, key_fault};
 use super::ffi::bytes_of;
-use super::text::{Shown, Text};
+use super::text::{Shown, StackText};
 use super::{ffi, handler, host};
 
 /// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array`
@@ -45,18 +45,18 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
 }
 
 /// One element of an array.
-pub(super) struct Item<'a> {
+pub(super) struct ArrayElement<'a> {
     /// The key, or null where it is the number.
     string: *mut zend_string,
     number: u64,
     pub(super) value: &'a Zval,
 }
 
-impl Item<'_> {
+impl ArrayElement<'_> {
     /// Lends the key as bytes; a number in decimal.
     pub(super) fn with_name<R>(&self, body: impl FnOnce(&[u8]) -> R) -> R {
         if self.string.is_null() {
-            return body(Text::<24>::new(format_args!("{}", self.number as i64)).as_bytes());
+            return body(StackText::<24>::new(format_args!("{}", self.number as i64)).as_bytes());
         }
         // SAFETY: a key of the array, which the call's frame keeps alive.
         body(unsafe { bytes_of(self.string) })
@@ -71,7 +71,7 @@ impl Item<'_> {
         }
         let delta = self.value.dereference();
         delta.long().ok_or_else(|| {
-            let key = self.with_name(|name| Text::<512>::new(format_args!("{}", Shown(name))));
+            let key = self.with_name(|name| StackText::<512>::new(format_args!("{}", Shown(name))));
             // SAFETY: called from within a function call; the format takes two C strings.
             unsafe {
                 let kind = ffi::zend_zval_type_name(delta);
@@ -96,7 +96,7 @@ impl Item<'_> {
 }
 
 /// Calls `body` with every element until it fails. The table is an argument of the running call.
-pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(Item<'_>) -> Parsed<()>) -> Parsed<()> {
+pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(ArrayElement<'_>) -> Parsed<()>) -> Parsed<()> {
     let mut position = 0u32;
     loop {
         let mut string = ptr::null_mut();
@@ -114,7 +114,7 @@ pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(Item<'_>) -> Pars
             zend_hash_get_current_data_ex(table, &mut position).as_ref()
         };
         let Some(value) = element else { return Ok(()) };
-        body(Item { string, number, value })?;
+        body(ArrayElement { string, number, value })?;
         // SAFETY: as above.
         unsafe { zend_hash_move_forward_ex(table, &mut position) };
     }

@@ -21,7 +21,7 @@ use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use parking_lot::Mutex;
 
 use super::limit::{of_limits, undecided};
-use super::text::{Shown, Text};
+use super::text::{Shown, StackText};
 use super::{ffi, host, ini, log_rarely};
 use crate::error::Refusal;
 use crate::log_throttle::LogThrottle;
@@ -105,14 +105,14 @@ fn empty_script() -> *mut zend_op_array {
 }
 
 /// What a client is told. All of it lies on the stack: PHP may `longjmp` away while it is given.
-struct Answer {
+struct HttpAnswer {
     /// The status of a refusal.
     refused: Option<u16>,
-    fields: [Text<160>; 3],
+    fields: [StackText<160>; 3],
 }
 
 /// Decides this request; `None`: its client is told nothing.
-fn decide() -> Option<Answer> {
+fn decide() -> Option<HttpAnswer> {
     let settings = ini::request_limits();
     let location = location();
     if location.is_none() && settings.limit == 0 {
@@ -138,14 +138,17 @@ fn decide() -> Option<Answer> {
     if !settings.enforce || allowed && !settings.headers {
         return None;
     }
-    let retry =
-        if allowed { Text::new(format_args!("")) } else { Text::new(format_args!("{}", RetryAfter(&decision))) };
+    let retry = if allowed {
+        StackText::new(format_args!(""))
+    } else {
+        StackText::new(format_args!("{}", RetryAfter(&decision)))
+    };
     let fields = [
-        Text::new(format_args!("{}", RateLimitPolicy(&limited))),
-        Text::new(format_args!("{}", RateLimit(&limited, &decision))),
+        StackText::new(format_args!("{}", RateLimitPolicy(&limited))),
+        StackText::new(format_args!("{}", RateLimit(&limited, &decision))),
         retry,
     ];
-    Some(Answer { refused: (!allowed).then_some(settings.status), fields })
+    Some(HttpAnswer { refused: (!allowed).then_some(settings.status), fields })
 }
 
 /// What the web server says about this request's location. Clients cannot: what they send has names in `HTTP_`.
@@ -162,7 +165,7 @@ fn location() -> Option<Location> {
 
 /// A variable of the request, where the server can be asked for a single one.
 fn sapi_variable(name: &str) -> Option<Vec<u8>> {
-    let name = Text::<128>::new(format_args!("{name}"));
+    let name = StackText::<128>::new(format_args!("{name}"));
     // SAFETY: the server's module exists as long as the process; it is given a C string and its length, and what it returns
     // is NULL or a C string that lives as long as the request.
     unsafe {
@@ -192,7 +195,7 @@ fn variable(server: Option<&ZendHashTable>, name: &str) -> Option<Vec<u8>> {
     }
 }
 
-impl Answer {
+impl HttpAnswer {
     fn give(&self) {
         let header = |line: &[u8]| {
             // SAFETY: all zero is a valid value; what follows these two fields differs between versions of PHP.
@@ -223,6 +226,6 @@ impl Answer {
             header(b"Content-Type: text/plain; charset=utf-8");
             header(b"Cache-Control: no-store");
         }
-        self.fields.iter().map(Text::as_bytes).filter(|line| !line.is_empty()).for_each(header);
+        self.fields.iter().map(StackText::as_bytes).filter(|line| !line.is_empty()).for_each(header);
     }
 }

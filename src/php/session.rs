@@ -13,7 +13,7 @@ use ext_php_rs::types::ZendStr;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::ffi::bytes_of;
-use super::text::Text;
+use super::text::StackText;
 use super::{ffi, host, ini, log, ttl};
 use crate::bridge::Host;
 use crate::error::SessionRefusal;
@@ -51,9 +51,9 @@ thread_local! {
 
 /// The session that a request has open, once it is read.
 #[derive(Default)]
-struct Opened(Option<Session>);
+struct OpenSession(Option<Session>);
 
-impl Opened {
+impl OpenSession {
     /// The session of this id. Another one that was open is closed: a handler that wraps this one may read a client's id
     /// before it makes one of its own.
     fn of(&mut self, host: &Host, id: &[u8]) -> Result<&mut Session, SessionRefusal> {
@@ -147,8 +147,8 @@ fn reads_and_closes() -> bool {
 fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     let text = match catch_unwind(AssertUnwindSafe(|| body(host()))) {
         Ok(Ok(done)) => return if done { ffi::SUCCESS } else { ffi::FAILURE },
-        Ok(Err(refusal)) => Text::<256>::new(format_args!("{refusal}")),
-        Err(_) => Text::new(format_args!("ephpm_kv: internal error")),
+        Ok(Err(refusal)) => StackText::<256>::new(format_args!("{refusal}")),
+        Err(_) => StackText::new(format_args!("ephpm_kv: internal error")),
     };
     // SAFETY: PHP is in a function or at the end of a request; the format takes one C string.
     unsafe { php_error_docref(ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
@@ -159,7 +159,7 @@ fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
 ///
 /// # Safety
 /// `data` is the handler's own, and nobody else uses it during the call: PHP closes a session before it opens another.
-unsafe fn opened<'a>(data: Data) -> &'a mut Opened {
+unsafe fn opened<'a>(data: Data) -> &'a mut OpenSession {
     // SAFETY: as above.
     unsafe { &mut *(*data).cast() }
 }
@@ -174,7 +174,7 @@ unsafe extern "C" fn open(data: Data, _path: *const c_char, _name: *const c_char
     // and keeps its lock.
     unsafe {
         if (*data).is_null() {
-            *data = Box::into_raw(Box::<Opened>::default()).cast();
+            *data = Box::into_raw(Box::<OpenSession>::default()).cast();
         }
     }
     ffi::SUCCESS
@@ -182,13 +182,13 @@ unsafe extern "C" fn open(data: Data, _path: *const c_char, _name: *const c_char
 
 unsafe extern "C" fn close(data: Data) -> c_int {
     // SAFETY: as in `open`, which made the box.
-    let opened = unsafe { std::mem::replace(&mut *data, ptr::null_mut()).cast::<Opened>() };
+    let opened = unsafe { std::mem::replace(&mut *data, ptr::null_mut()).cast::<OpenSession>() };
     if opened.is_null() {
         return ffi::SUCCESS;
     }
     handle(|host| {
         // SAFETY: PHP has no pointer to it any more.
-        if let Opened(Some(session)) = *unsafe { Box::from_raw(opened) } {
+        if let OpenSession(Some(session)) = *unsafe { Box::from_raw(opened) } {
             host.close_session(session);
         }
         Ok(true)

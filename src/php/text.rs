@@ -4,12 +4,12 @@ use std::ffi::c_char;
 use std::fmt::{self, Write};
 
 /// NUL-terminated text of at most `N - 1` bytes; what does not fit is cut.
-pub struct Text<const N: usize> {
+pub struct StackText<const N: usize> {
     bytes: [u8; N],
     len: usize,
 }
 
-impl<const N: usize> Text<N> {
+impl<const N: usize> StackText<N> {
     /// The formatted text.
     pub fn new(arguments: fmt::Arguments<'_>) -> Self {
         let mut text = Self { bytes: [0; N], len: 0 };
@@ -29,7 +29,7 @@ impl<const N: usize> Text<N> {
     }
 }
 
-impl<const N: usize> Write for Text<N> {
+impl<const N: usize> Write for StackText<N> {
     fn write_str(&mut self, part: &str) -> fmt::Result {
         let room = N - 1 - self.len;
         let mut take = part.len().min(room);
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn text_that_does_not_fit_is_cut_between_characters() {
-        let text = Text::<8>::new(format_args!("{}{}{}", "abcdef", "é", "!"));
+        let text = StackText::<8>::new(format_args!("{}{}{}", "abcdef", "é", "!"));
         assert_eq!(text.as_bytes(), b"abcdef", "the two bytes of é do not fit into one, and nothing follows a cut");
         assert_eq!(text.bytes[7], 0);
     }

@@ -53,7 +53,7 @@ const TELL_TIMEOUT: Duration = Duration::from_secs(2);
 const REPAIRS_MAX: usize = 256;
 
 /// The digests of what an owner owns.
-struct Told {
+struct OwnerDigests {
     at: Instant,
     small_max: u32,
     slots: Vec<(u16, u64)>,
@@ -63,7 +63,7 @@ struct Told {
 #[derive(Default)]
 pub(super) struct Comparing {
     /// By owner: what it has told last since the last pass began.
-    told: BTreeMap<String, Told>,
+    told: BTreeMap<String, OwnerDigests>,
     /// By owner and slot: the owner's digest and this host's when they differed, and when the pass that showed so had
     /// ended.
     differed: BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>,
@@ -108,7 +108,7 @@ impl Hurry {
 impl Replicator {
     /// `peer` tells what it owns.
     pub fn take_digest(&self, peer: &Peer, small_max: u32, slots: Vec<(u16, u64)>) {
-        self.comparing.lock().told.insert(peer.node_id.clone(), Told { at: Instant::now(), small_max, slots });
+        self.comparing.lock().told.insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), small_max, slots });
     }
 
     /// Compares, again and again.
@@ -217,14 +217,19 @@ impl Replicator {
     }
 
     /// The slots that have differed twice, by owner, after a pass that took `took`.
-    fn judge(&self, told: BTreeMap<String, Told>, digests: &Digests, took: Duration) -> BTreeMap<String, Vec<u16>> {
+    fn judge(
+        &self,
+        told: BTreeMap<String, OwnerDigests>,
+        digests: &Digests,
+        took: Duration,
+    ) -> BTreeMap<String, Vec<u16>> {
         // An owner's pass takes about as long as this host's, and has to have begun after the difference was seen; but after a
         // cut rather one repair too many than one too late.
         let wait = if self.hurry.lasts() { Duration::ZERO } else { took };
         let mut repairs: BTreeMap<String, Vec<u16>> = BTreeMap::new();
         let mut comparing = self.comparing.lock();
         let mut before = std::mem::take(&mut comparing.differed);
-        for (owner, Told { at, small_max, slots }) in told {
+        for (owner, OwnerDigests { at, small_max, slots }) in told {
             let Some(have) = self.follows(&owner).filter(|_| small_max == digests.small_max()) else { continue };
             let (last, mut differ, mut due) = (before.remove(&owner).unwrap_or_default(), BTreeMap::new(), Vec::new());
             for (slot, digest) in slots {

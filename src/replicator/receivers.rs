@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::schedule::Waiting;
 use super::scope::{Scope, Wanted};
-use super::{Inner, Replicator, weight};
+use super::{Replicator, ReplicatorState, weight};
 use crate::placement;
 use crate::record::{Body, KeyBuf, KeyState};
 use crate::wire::message::{AppliedIds, Batch, Request, Response};
@@ -92,7 +92,7 @@ pub(super) fn is_large(scope: &Scope, copy: &KeyState) -> bool {
     matches!(&copy.state.body, Body::Bytes(bytes) if scope.is_large(bytes.len()))
 }
 
-impl Inner {
+impl ReplicatorState {
     /// The receiver of this name, made anew if need be: it does not know what was sent up to `position`.
     pub(super) fn receiver(&mut self, node_id: &str, position: u64) -> &mut Receiver {
         self.receivers.entry(node_id.to_string()).or_insert_with(|| Receiver::at(position))

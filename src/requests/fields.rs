@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 
-use super::Limited;
+use super::RequestLimit;
 use crate::ratelimit::Decision;
 
 /// Whole seconds, rounded up: whoever waits so long has waited long enough.
@@ -11,17 +11,17 @@ fn seconds(ms: u64) -> u64 {
 }
 
 /// How much is allowed: so many requests (`q`) in so many seconds (`w`).
-pub struct RateLimitPolicy<'a>(pub &'a Limited);
+pub struct RateLimitPolicy<'a>(pub &'a RequestLimit);
 
 impl Display for RateLimitPolicy<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Limited { name, rule, .. } = self.0;
+        let RequestLimit { name, rule, .. } = self.0;
         write!(f, "RateLimit-Policy: \"{name}\";q={};w={}", rule.limit, seconds(rule.window_ms))
     }
 }
 
 /// How much is left: so many requests (`r`), and in so many seconds (`t`) all of them again.
-pub struct RateLimit<'a>(pub &'a Limited, pub &'a Decision);
+pub struct RateLimit<'a>(pub &'a RequestLimit, pub &'a Decision);
 
 impl Display for RateLimit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn times_are_whole_seconds_that_are_long_enough() {
         let rule = Rule { limit: 5, window_ms: 1_500, policy: Policy::Fixed };
-        let limited = Limited { name: "login".into(), rule, key: Vec::new() };
+        let limited = RequestLimit { name: "login".into(), rule, key: Vec::new() };
         let decision = Decision { allowed: false, remaining: 0, reset_ms: 1_001, retry_ms: 0 };
         assert_eq!(RateLimitPolicy(&limited).to_string(), "RateLimit-Policy: \"login\";q=5;w=2");
         assert_eq!(RateLimit(&limited, &decision).to_string(), "RateLimit: \"login\";r=0;t=2");

@@ -10,7 +10,7 @@ pub enum Location {
     /// `off`
     Unlimited,
     /// `LIMIT/SECONDS`, and after blanks a policy and `name=NAME`, in any order.
-    Limited {
+    RequestLimit {
         /// Locations with one rule count together, unless they have different names.
         name: Option<String>,
         /// Requests in a window.
@@ -48,7 +48,7 @@ impl Location {
                 return None;
             }
         }
-        Some(Self::Limited { name, limit, window_ms, policy })
+        Some(Self::RequestLimit { name, limit, window_ms, policy })
     }
 }
 
@@ -60,7 +60,7 @@ mod tests {
     fn locations_are_understood_or_refused() {
         let limited = |name: &str, limit, window_ms, policy| {
             let name = (!name.is_empty()).then(|| name.to_owned());
-            Some(Location::Limited { name, limit, window_ms, policy })
+            Some(Location::RequestLimit { name, limit, window_ms, policy })
         };
         assert_eq!(Location::parse("100/60"), limited("", 100, 60_000, None));
         assert_eq!(Location::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Some(Policy::Gcra)));

@@ -14,11 +14,11 @@ use sha2::{Digest, Sha256};
 use crate::ratelimit::{Policy, Rule};
 use client::Client;
 use location::Location;
-use settings::{Part, Settings};
+use settings::{Part, RequestLimitSettings};
 
 /// What a request counts against.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limited {
+pub struct RequestLimit {
     /// The name of the limit, as the client is told: the one it was given, or the rule as it is written.
     pub name: String,
     /// How much is allowed.
@@ -31,13 +31,17 @@ pub struct Limited {
 /// What a client sends may be long, and a client may send something else each time.
 const CLIENT_MAX: usize = 64;
 
-impl Settings {
+impl RequestLimitSettings {
     /// What a request counts against; `None`: nothing. `location` is what the web server says about where it goes,
     /// `variable` gives what `$_SERVER` has under a name.
-    pub fn limited(&self, location: Option<Location>, variable: &dyn Fn(&str) -> Option<Vec<u8>>) -> Option<Limited> {
+    pub fn limited(
+        &self,
+        location: Option<Location>,
+        variable: &dyn Fn(&str) -> Option<Vec<u8>>,
+    ) -> Option<RequestLimit> {
         let (name, rule) = match location {
             Some(Location::Unlimited) => return None,
-            Some(Location::Limited { name, limit, window_ms, policy }) => {
+            Some(Location::RequestLimit { name, limit, window_ms, policy }) => {
                 (name, Rule { limit, window_ms, policy: policy.unwrap_or(self.policy) })
             }
             None => (None, self.rule()?),
@@ -64,7 +68,7 @@ impl Settings {
         }
         let suffix = name.as_ref().map_or(String::new(), |name| format!(" {name}"));
         let key = [format!("request:{written}{suffix}:").as_bytes(), &who].concat();
-        Some(Limited { name: name.unwrap_or(written), rule, key })
+        Some(RequestLimit { name: name.unwrap_or(written), rule, key })
     }
 }
 
@@ -82,8 +86,8 @@ fn escape(value: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn settings(pairs: &[(&str, &str)]) -> Settings {
-        let mut settings = Settings::default();
+    fn settings(pairs: &[(&str, &str)]) -> RequestLimitSettings {
+        let mut settings = RequestLimitSettings::default();
         for (name, value) in pairs {
             let entry = settings::all().iter().find(|entry| entry.name == format!("ephpm_ratelimit.{name}"));
             (entry.expect(name).apply)(&mut settings, value).expect(value);
@@ -91,7 +95,7 @@ mod tests {
         settings
     }
 
-    fn key(settings: &Settings, location: Option<&str>, request: &[(&str, &str)]) -> Option<String> {
+    fn key(settings: &RequestLimitSettings, location: Option<&str>, request: &[(&str, &str)]) -> Option<String> {
         let variable = |name: &str| {
             let found = request.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| value.as_bytes().to_vec())
@@ -104,11 +108,11 @@ mod tests {
     #[test]
     fn nothing_is_limited_unless_it_is_said() {
         let from = [("REMOTE_ADDR", "192.0.2.1")];
-        assert_eq!(key(&Settings::default(), None, &from), None);
+        assert_eq!(key(&RequestLimitSettings::default(), None, &from), None);
         let limited = settings(&[("limit", "10"), ("policy", "sliding")]);
         assert_eq!(key(&limited, None, &from).unwrap(), "request:10/60 sliding:192.0.2.1");
         assert_eq!(key(&limited, Some("off"), &from), None);
-        assert_eq!(key(&Settings::default(), Some("5/0.5"), &from).unwrap(), "request:5/0.5:192.0.2.1");
+        assert_eq!(key(&RequestLimitSettings::default(), Some("5/0.5"), &from).unwrap(), "request:5/0.5:192.0.2.1");
         assert_eq!(key(&limited, Some("5/1 fixed name=login"), &from).unwrap(), "request:5/1 login:192.0.2.1");
         assert_eq!(key(&limited, None, &[]), None, "no client, no request");
     }

@@ -28,7 +28,7 @@ pub enum Degraded {
 
 /// What is limited, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct RequestLimitSettings {
     /// Requests in a window; 0: no limit.
     pub limit: u64,
     /// Length of the window in milliseconds.
@@ -53,7 +53,7 @@ pub struct Settings {
     pub headers: bool,
 }
 
-impl Default for Settings {
+impl Default for RequestLimitSettings {
     fn default() -> Self {
         Self {
             limit: 0,
@@ -71,7 +71,7 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl RequestLimitSettings {
     /// The limit of every request; `None`: there is none.
     pub fn rule(&self) -> Option<Rule> {
         let Self { limit, window_ms, policy, .. } = *self;
@@ -124,8 +124,8 @@ fn degraded(text: &str) -> Option<Degraded> {
 }
 
 /// The table, in the order of the documentation.
-pub fn all() -> &'static [Setting<Settings>] {
-    static ALL: [Setting<Settings>; 11] = settings! { "ephpm_ratelimit.":
+pub fn all() -> &'static [Setting<RequestLimitSettings>] {
+    static ALL: [Setting<RequestLimitSettings>; 11] = settings! { "ephpm_ratelimit.":
         "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295",
             |settings, value| put(&mut settings.limit, limit(value));
         "window", "60", "length of the window in seconds", "0.001 to 315576000",
@@ -160,11 +160,11 @@ mod tests {
 
     #[test]
     fn the_defaults_of_the_table_are_the_default_settings() {
-        let mut settings = Settings { limit: 7, status: 500, ..Settings::default() };
+        let mut settings = RequestLimitSettings { limit: 7, status: 500, ..RequestLimitSettings::default() };
         for entry in all() {
             (entry.apply)(&mut settings, entry.default).expect(entry.name);
         }
-        assert_eq!(settings, Settings::default());
+        assert_eq!(settings, RequestLimitSettings::default());
     }
 
     #[test]
@@ -188,8 +188,11 @@ mod tests {
         ];
         for (name, value) in bad {
             let entry = all().iter().find(|entry| entry.name == format!("ephpm_ratelimit.{name}")).expect(name);
-            let mut settings = Settings::default();
-            assert!((entry.apply)(&mut settings, value).is_none() && settings == Settings::default(), "{name}={value}");
+            let mut settings = RequestLimitSettings::default();
+            assert!(
+                (entry.apply)(&mut settings, value).is_none() && settings == RequestLimitSettings::default(),
+                "{name}={value}"
+            );
             assert!(entry.complaint(value).contains(entry.allowed));
         }
         assert!(all().iter().all(|entry| bad.iter().any(|(name, _)| entry.name.ends_with(name))));

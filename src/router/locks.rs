@@ -33,47 +33,47 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Lock {
+struct WatchedLock {
     key: KeyBuf,
     value: Bytes,
     process: Process,
 }
 
 /// The locks that a process holds or asks for, oldest first, with their expiry.
-struct Taken {
-    locks: Vec<(Lock, Option<Instant>)>,
+struct ProcessLocks {
+    locks: Vec<(WatchedLock, Option<Instant>)>,
     looked: Instant,
 }
 
 /// Locks of this host's processes.
 #[derive(Default)]
 pub(super) struct Locks {
-    taken: Mutex<BTreeMap<Process, Taken>>,
+    taken: Mutex<BTreeMap<Process, ProcessLocks>>,
     /// No process holds these, but their owners may not know it yet.
-    orphans: Mutex<BTreeSet<Lock>>,
+    orphans: Mutex<BTreeSet<WatchedLock>>,
     /// Locks that a process of this host waits for, and whose holder is being asked.
-    wanted: Mutex<BTreeSet<Lock>>,
+    wanted: Mutex<BTreeSet<WatchedLock>>,
 }
 
 impl Locks {
-    fn remember(&self, lock: Lock, ttl_ms: Option<u64>) {
+    fn remember(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
         let (now, mut all) = (Instant::now(), self.taken.lock());
-        let locks = &mut all.entry(lock.process).or_insert(Taken { locks: Vec::new(), looked: now }).locks;
+        let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), looked: now }).locks;
         locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
         locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
     }
 
-    fn forget(&self, lock: &Lock) {
+    fn forget(&self, lock: &WatchedLock) {
         if let Some(taken) = self.taken.lock().get_mut(&lock.process) {
             taken.locks.retain(|(other, _)| other != lock);
         }
     }
 
-    fn is_taken(&self, lock: &Lock) -> bool {
+    fn is_taken(&self, lock: &WatchedLock) -> bool {
         self.taken.lock().get(&lock.process).is_some_and(|taken| taken.locks.iter().any(|(other, _)| other == lock))
     }
 
-    fn orphan(&self, lock: Lock) {
+    fn orphan(&self, lock: WatchedLock) {
         let mut orphans = self.orphans.lock();
         if orphans.len() < ORPHANS_MAX {
             orphans.insert(lock);
@@ -83,19 +83,23 @@ impl Locks {
 
 impl Router {
     /// The lock with this value, if the value names a process of this host.
-    fn own_lock(&self, key: &KeyBuf, value: &[u8]) -> Option<Lock> {
+    fn own_lock(&self, key: &KeyBuf, value: &[u8]) -> Option<WatchedLock> {
         let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.segment().origin()))?;
-        Some(Lock { key: KeyBuf::new(key.as_key()), value: Bytes::copy_from_slice(value), process: holder.process })
+        Some(WatchedLock {
+            key: KeyBuf::new(key.as_key()),
+            value: Bytes::copy_from_slice(value),
+            process: holder.process,
+        })
     }
 
     /// The lock that `call` asks for, with its TTL.
-    fn asked_for(&self, call: &Call) -> Option<(Lock, Option<u64>)> {
+    fn asked_for(&self, call: &Call) -> Option<(WatchedLock, Option<u64>)> {
         let (Op::SetNx { value, ttl_ms } | Op::Cas { new: Some(value), ttl_ms, .. }) = &call.op else { return None };
         Some((self.own_lock(&call.key, value)?, *ttl_ms))
     }
 
     /// The lock that `call` ends or replaces.
-    fn given_up(&self, call: &Call) -> Option<Lock> {
+    fn given_up(&self, call: &Call) -> Option<WatchedLock> {
         let Op::Cas { expected: Some(value), .. } = &call.op else { return None };
         self.own_lock(&call.key, value)
     }
@@ -135,7 +139,7 @@ impl Router {
         let state = reply.state.clone().or_else(|| self.store.state(key.as_key()));
         let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
         let Some(holder) = Holder::parse(&value) else { return };
-        let (router, lock) = (self.clone(), Lock { key: key.clone(), value, process: holder.process });
+        let (router, lock) = (self.clone(), WatchedLock { key: key.clone(), value, process: holder.process });
         if self.locks.wanted.lock().insert(lock.clone()) {
             tokio::spawn(async move {
                 if router.holder_is_gone(holder, &lock).await {
@@ -148,7 +152,7 @@ impl Router {
 
     /// Asks the holder's node. Silence proves no death, so it ends only the lock of a session: a request that has lost that
     /// lock does not write over a newer session.
-    async fn holder_is_gone(&self, holder: Holder, lock: &Lock) -> bool {
+    async fn holder_is_gone(&self, holder: Holder, lock: &WatchedLock) -> bool {
         let view = self.peers.view();
         let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else { return false };
         if member.is_me {
@@ -175,7 +179,7 @@ impl Router {
     /// Deletes the locks that no process holds any more, where an owner can be reached.
     pub fn release_locks(self: &Arc<Self>) {
         let now = Instant::now();
-        self.locks.taken.lock().retain(|process, Taken { locks, looked }| {
+        self.locks.taken.lock().retain(|process, ProcessLocks { locks, looked }| {
             if now >= *looked + LOOK_EVERY {
                 *looked = now;
                 locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
@@ -188,11 +192,11 @@ impl Router {
         if !self.peers.table().holds_lease(self.store.clock().now_ms()) {
             return;
         }
-        let has_owner = |lock: &&Lock| {
+        let has_owner = |lock: &&WatchedLock| {
             matches!(self.target(placement::slot(lock.key.as_key().name)), Target::Here(_) | Target::Peer(_))
         };
         let mut orphans = self.locks.orphans.lock();
-        let due: Vec<Lock> = orphans.iter().filter(has_owner).take(AT_ONCE).cloned().collect();
+        let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(AT_ONCE).cloned().collect();
         for lock in due {
             orphans.remove(&lock);
             tokio::spawn(self.clone().let_go(lock));
@@ -209,7 +213,7 @@ impl Router {
     }
 
     /// Deletes a lock, unless it is another's by now. Its value is never used again, so that this can be repeated.
-    async fn let_go(self: Arc<Self>, lock: Lock) {
+    async fn let_go(self: Arc<Self>, lock: WatchedLock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };
         let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.call_timeout).await;
         if reply.degraded {

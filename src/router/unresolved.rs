@@ -124,15 +124,15 @@ impl Router {
     }
 
     /// What a member knows of the call, and of who was asked.
-    async fn fate_at(&self, node_id: &str, pending: &Pending) -> Option<Known> {
+    async fn fate_at(&self, node_id: &str, pending: &Pending) -> Option<Resolution> {
         let left = self.peers.has_left(&pending.node_id, pending.origin);
         if self.peers.view().is_me(node_id) {
-            return Some(Known { fate: self.store.resolve(pending.stream, pending.id), left });
+            return Some(Resolution { fate: self.store.resolve(pending.stream, pending.id), left });
         }
         let of = (pending.node_id.clone(), pending.origin);
         let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };
         let known = known(self.peers.ask(node_id, request, ASK_TIMEOUT).await.ok()?)?;
-        Some(Known { left: left || known.left, ..known })
+        Some(Resolution { left: left || known.left, ..known })
     }
 
     /// The owner did not apply it: it becomes this host's share, unless its incarnation would be over by now.
@@ -167,15 +167,15 @@ struct Since {
 }
 
 /// What somebody knows of a call.
-struct Known {
+struct Resolution {
     fate: CallResult,
     /// Who was asked has left in order.
     left: bool,
 }
 
-fn known(response: Response) -> Option<Known> {
+fn known(response: Response) -> Option<Resolution> {
     match response {
-        Response::Fates { fates, left } => Some(Known { fate: *fates.first()?, left }),
+        Response::Fates { fates, left } => Some(Resolution { fate: *fates.first()?, left }),
         _ => None,
     }
 }

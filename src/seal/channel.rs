@@ -37,9 +37,9 @@ pub const RECORD_MAX: usize = CIPHERTEXT_MAX - TAG_LEN;
 const REKEY_AFTER: u64 = 1 << 16;
 
 /// The calling side, until its answer is there.
-pub struct Opening(HandshakeState);
+pub struct Handshake(HandshakeState);
 
-impl Opening {
+impl Handshake {
     /// Begins a connection; the bytes are to be sent.
     pub fn new(key: &SecretKey) -> (Self, [u8; OPENING_LEN]) {
         let mut noise = builder(key).build_initiator().expect("a pattern that this crate knows");
@@ -51,14 +51,14 @@ impl Opening {
     }
 
     /// The connection, given what the other side has answered.
-    pub fn finish(mut self, answer: &[u8; ANSWER_LEN]) -> Result<Session, Unopened> {
+    pub fn finish(mut self, answer: &[u8; ANSWER_LEN]) -> Result<Cipher, Unopened> {
         self.0.read_message(answer, &mut []).map_err(|_| Unopened)?;
-        Ok(Session::new(self.0))
+        Ok(Cipher::new(self.0))
     }
 }
 
 /// The called side: finds the key that an opening was made with, and answers.
-pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Session, [u8; ANSWER_LEN]), Unopened> {
+pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Cipher, [u8; ANSWER_LEN]), Unopened> {
     let message = opening.strip_prefix(&MAGIC).ok_or(Unopened)?;
     let mut noise = keys
         .iter()
@@ -69,7 +69,7 @@ pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Sessio
         .ok_or(Unopened)?;
     let mut answer = [0; ANSWER_LEN];
     noise.write_message(&[], &mut answer).map_err(|_| Unopened)?;
-    Ok((Session::new(noise), answer))
+    Ok((Cipher::new(noise), answer))
 }
 
 fn builder(key: &SecretKey) -> Builder<'_> {
@@ -79,13 +79,13 @@ fn builder(key: &SecretKey) -> Builder<'_> {
 }
 
 /// One sealed connection.
-pub struct Session {
+pub struct Cipher {
     noise: TransportState,
     sealed: u64,
     opened: u64,
 }
 
-impl Session {
+impl Cipher {
     fn new(noise: HandshakeState) -> Self {
         Self { noise: noise.into_transport_mode().expect("both messages have been exchanged"), sealed: 0, opened: 0 }
     }
@@ -135,13 +135,13 @@ mod tests {
     use super::*;
     use crate::config::secret::keys;
 
-    fn pair(caller: &str, called: &str) -> Result<(Session, Session), Unopened> {
-        let (opening, sent) = Opening::new(&keys(caller).unwrap()[0]);
+    fn pair(caller: &str, called: &str) -> Result<(Cipher, Cipher), Unopened> {
+        let (opening, sent) = Handshake::new(&keys(caller).unwrap()[0]);
         let (session, answered) = answer(&keys(called).unwrap(), &sent)?;
         Ok((opening.finish(&answered)?, session))
     }
 
-    fn carried(from: &mut Session, to: &mut Session, text: &[u8]) -> Result<BytesMut, Unopened> {
+    fn carried(from: &mut Cipher, to: &mut Cipher, text: &[u8]) -> Result<BytesMut, Unopened> {
         let (mut sealed, mut plain, mut rest) = (BytesMut::new(), BytesMut::new(), text);
         while !rest.is_empty() {
             rest = &rest[from.seal(rest, &mut sealed)..];
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn one_bit_changed_anywhere_is_refused() {
         let keys = keys("hush").unwrap();
-        let (_, sent) = Opening::new(&keys[0]);
+        let (_, sent) = Handshake::new(&keys[0]);
         for bit in 0..OPENING_LEN * 8 {
             let mut sent = sent;
             sent[bit / 8] ^= 1 << (bit % 8);
@@ -184,7 +184,7 @@ mod tests {
             assert!(answer(&keys, &sent).is_err(), "bit {bit} of the opening");
         }
         for bit in 0..ANSWER_LEN * 8 {
-            let (opening, sent) = Opening::new(&keys[0]);
+            let (opening, sent) = Handshake::new(&keys[0]);
             let (_, mut answered) = answer(&keys, &sent).unwrap();
             answered[bit / 8] ^= 1 << (bit % 8);
             assert!(opening.finish(&answered).is_err(), "bit {bit} of the answer");

@@ -47,7 +47,7 @@ const RECENT: usize = 8;
 
 /// What is known of an address.
 #[derive(Default)]
-struct Peer {
+struct PeerTokens {
     /// The token that is there; 0: unknown.
     token: u64,
     recent: [u64; RECENT],
@@ -58,12 +58,12 @@ struct Peer {
 
 /// The numbers of one sender that have been taken: the highest, and which of those before it.
 #[derive(Default)]
-struct Taken {
+struct ReplayFilter {
     highest: u64,
     before: u128,
 }
 
-impl Taken {
+impl ReplayFilter {
     /// Takes a number; `false`: it was taken before, or may have been.
     fn take(&mut self, number: u64) -> bool {
         if number > self.highest {
@@ -102,8 +102,8 @@ pub struct Exchange {
     token: u64,
     /// Number of the last datagram.
     number: u64,
-    peers: HashMap<SocketAddr, Peer>,
-    senders: HashMap<u64, Taken>,
+    peers: HashMap<SocketAddr, PeerTokens>,
+    senders: HashMap<u64, ReplayFilter>,
 }
 
 impl Exchange {
@@ -139,7 +139,7 @@ impl Exchange {
         self.sealed(MESSAGE, theirs, message)
     }
 
-    fn peer(&mut self, address: SocketAddr) -> &mut Peer {
+    fn peer(&mut self, address: SocketAddr) -> &mut PeerTokens {
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&address) {
             self.peers.clear();
         }
@@ -213,7 +213,7 @@ impl Exchange {
     /// `answered` is the number of the message that the greeting is for. It says which address that went to: the answer may
     /// come from another one (of several, or the same in IPv6's words).
     fn greeted(&mut self, theirs: u64, number: u64, answered: u64) -> Opened {
-        let asked = |peer: &Peer| answered != 0 && peer.recent.contains(&answered);
+        let asked = |peer: &PeerTokens| answered != 0 && peer.recent.contains(&answered);
         let Some(to) = self.peers.iter().find(|(_, peer)| asked(peer)).map(|(to, _)| *to) else {
             return Opened::Nothing;
         };
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn numbers_are_taken_once_in_whatever_order() {
-        let mut taken = Taken::default();
+        let mut taken = ReplayFilter::default();
         let mut seen = std::collections::BTreeSet::new();
         let mut number = 1_u64;
         for step in 0..20_000_u64 {

@@ -47,7 +47,7 @@ pub enum CellState {
     Waiting,
     /// A combiner has it and has not sent it.
     Taken,
-    /// It may have been sent, under the name that [`Caller::name`] has.
+    /// It may have been sent, under the name that [`CellGuard::name`] has.
     Sent,
     /// The response is there.
     Answered,
@@ -134,7 +134,7 @@ pub struct Ticket {
 }
 
 /// A thread's cell, while it asks.
-pub struct Caller<'a> {
+pub struct CellGuard<'a> {
     calls: &'a Calls,
     cell: usize,
     _lock: Guard<'a>,
@@ -154,14 +154,14 @@ impl Calls {
     }
 
     /// A free cell, looked for from `near` on; `None`: all are in use.
-    pub fn enter(&self, near: usize) -> Option<Caller<'_>> {
+    pub fn enter(&self, near: usize) -> Option<CellGuard<'_>> {
         (0..CELLS).find_map(|step| self.enter_at(near.wrapping_add(step) % CELLS))
     }
 
-    fn enter_at(&self, cell: usize) -> Option<Caller<'_>> {
+    fn enter_at(&self, cell: usize) -> Option<CellGuard<'_>> {
         let (lock, _) = self.locks[cell].try_lock()?;
         self.asking.fetch_or(1 << cell, Ordering::Relaxed);
-        Some(Caller { calls: self, cell, _lock: lock })
+        Some(CellGuard { calls: self, cell, _lock: lock })
     }
 
     /// Threads that are asking at this moment, about.
@@ -249,7 +249,7 @@ impl Calls {
     }
 }
 
-impl Caller<'_> {
+impl CellGuard<'_> {
     /// The cell, to look for one near it the next time.
     pub fn cell(&self) -> usize {
         self.cell
@@ -339,7 +339,7 @@ impl Caller<'_> {
     }
 }
 
-impl Drop for Caller<'_> {
+impl Drop for CellGuard<'_> {
     fn drop(&mut self) {
         self.calls.asking.fetch_and(!(1 << self.cell), Ordering::Relaxed);
     }
@@ -360,7 +360,7 @@ mod tests {
     }
 
     /// Takes what waits for `OWNER` at time 0.
-    fn taken(caller: &Caller<'_>) -> Vec<(Ticket, Vec<u8>)> {
+    fn taken(caller: &CellGuard<'_>) -> Vec<(Ticket, Vec<u8>)> {
         let mut all = Vec::new();
         caller.take(OWNER, 0, |ticket, request| all.push((ticket, request.to_vec())));
         all
@@ -439,7 +439,7 @@ mod tests {
         let mut all = Vec::new();
         caller.take(OWNER, 6, |_, request| all.push(request.to_vec()));
         assert_eq!((all, calls.waiting()), (vec![vec![2]], 0));
-        let all: Vec<Caller<'_>> = std::iter::from_fn(|| calls.enter(3)).collect();
+        let all: Vec<CellGuard<'_>> = std::iter::from_fn(|| calls.enter(3)).collect();
         assert_eq!((all.len(), calls.asking()), (CELLS - 1, CELLS as u32));
     }
 

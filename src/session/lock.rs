@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::Calls;
+use super::SessionHost;
 use crate::caller::leave_for_node;
 use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Key, KeyBuf};
@@ -32,13 +32,13 @@ const READER_WAIT_MS: u64 = 100;
 #[derive(Debug)]
 pub(super) struct Lock {
     key: KeyBuf,
-    state: State,
+    state: LockState,
     /// Values of attempts without an answer. The node deletes them, so each attempt has a new one.
     unanswered: Vec<Bytes>,
 }
 
 #[derive(Debug)]
-enum State {
+enum LockState {
     /// Not asked for.
     Unused,
     /// Times are coarse monotonic milliseconds.
@@ -49,19 +49,19 @@ enum State {
 
 impl Lock {
     pub fn new(key: KeyBuf) -> Self {
-        Self { key, state: State::Unused, unanswered: Vec::new() }
+        Self { key, state: LockState::Unused, unanswered: Vec::new() }
     }
 
     pub fn is_held(&self) -> bool {
-        matches!(self.state, State::Held { .. })
+        matches!(self.state, LockState::Held { .. })
     }
 
     pub fn is_missed(&self) -> bool {
-        matches!(self.state, State::Missed)
+        matches!(self.state, LockState::Missed)
     }
 
     /// Waits for the lock, unless it is this request's. Without an owner the request goes on without it.
-    pub async fn take(&mut self, host: &impl Calls) -> Result<(), SessionRefusal> {
+    pub async fn take(&mut self, host: &impl SessionHost) -> Result<(), SessionRefusal> {
         if self.is_held() || ttl_ms(host) == 0 {
             return Ok(());
         }
@@ -81,15 +81,15 @@ impl Lock {
     }
 
     /// Takes a lock that was missed or lost, if it is free now.
-    pub async fn try_take(&mut self, host: &impl Calls) {
+    pub async fn try_take(&mut self, host: &impl SessionHost) {
         while self.is_missed() && self.attempt(host).await == Err(Refusal::NoOwner) && wait_for_owner(host).await {}
     }
 
     /// Takes the lock if it is free, or over from a holder that is gone, in one step; whether it did.
-    async fn attempt(&mut self, host: &impl Calls) -> Result<bool, Refusal> {
+    async fn attempt(&mut self, host: &impl SessionHost) -> Result<bool, Refusal> {
         let value = Bytes::from(Holder::token(host.store().segment().origin()));
         let (key, since_ms) = (self.key.as_key(), host.now_ms());
-        self.state = State::Missed;
+        self.state = LockState::Missed;
         let mut taken = host.cas(key, None, Some(&value), ttl_ms(host)).await;
         if taken == Ok(false) {
             match host.get(key).await? {
@@ -102,7 +102,7 @@ impl Lock {
             }
         }
         match taken {
-            Ok(true) => self.state = State::Held { value, since_ms },
+            Ok(true) => self.state = LockState::Held { value, since_ms },
             Ok(false) => {}
             Err(_) => self.unanswered.push(value),
         }
@@ -111,12 +111,12 @@ impl Lock {
 
     /// Whether another request may have had the session since this one read it at `read_ms`. Asks the owner about a lock
     /// that is old enough to have been taken over.
-    pub async fn may_be_lost(&mut self, host: &impl Calls, read_ms: u64) -> bool {
+    pub async fn may_be_lost(&mut self, host: &impl SessionHost, read_ms: u64) -> bool {
         match &self.state {
-            State::Unused => false,
-            State::Missed => host.now_ms() >= read_ms + SAFE_MS,
-            State::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS => false,
-            State::Held { value, since_ms } => {
+            LockState::Unused => false,
+            LockState::Missed => host.now_ms() >= read_ms + SAFE_MS,
+            LockState::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS => false,
+            LockState::Held { value, since_ms } => {
                 // This changes nothing, and the owner's answer renews this host's copy.
                 while host.cas(self.key.as_key(), None, None, ttl_ms(host)).await.is_err() {
                     if !wait_for_owner(host).await {
@@ -128,7 +128,7 @@ impl Lock {
                     return host.now_ms() + SAFE_MS >= since_ms + ttl_ms(host);
                 }
                 self.leave_to_node(host, value.clone());
-                self.state = State::Missed;
+                self.state = LockState::Missed;
                 true
             }
         }
@@ -136,7 +136,7 @@ impl Lock {
 
     /// For a request that only reads `session`: waits a moment while the lock is held. It waits as long as a writer would
     /// if the session has no data yet, as during a login.
-    pub async fn let_writer_finish(&self, host: &impl Calls, session: Key<'_>) {
+    pub async fn let_writer_finish(&self, host: &impl SessionHost, session: Key<'_>) {
         let (begun_ms, wait_max_ms) = (host.now_ms(), host.config().session_lock_wait_s * 1_000);
         while let Ok(Some(held)) = host.get(self.key.as_key()).await
             && !host.degraded()
@@ -152,8 +152,8 @@ impl Lock {
     }
 
     /// Ends the lock if it is still this request's. `false`: no quorum has confirmed that, and the node goes on trying.
-    pub async fn release(&mut self, host: &impl Calls) -> bool {
-        let State::Held { value, .. } = std::mem::replace(&mut self.state, State::Unused) else { return true };
+    pub async fn release(&mut self, host: &impl SessionHost) -> bool {
+        let LockState::Held { value, .. } = std::mem::replace(&mut self.state, LockState::Unused) else { return true };
         let released = host.cas(self.key.as_key(), Some(&value), None, ttl_ms(host)).await;
         if released.is_err() {
             self.leave_to_node(host, value);
@@ -161,18 +161,18 @@ impl Lock {
         released == Ok(true)
     }
 
-    fn leave_to_node(&self, host: &impl Calls, value: Bytes) {
+    fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
         let op = Op::Cas { expected: Some(value), new: None, ttl_ms: None };
         leave_for_node(host.store().segment(), &Request::Call(Call { key: self.key.clone(), op }));
     }
 }
 
-fn ttl_ms(host: &impl Calls) -> u64 {
+fn ttl_ms(host: &impl SessionHost) -> u64 {
     host.config().session_lock_ttl_s * 1_000
 }
 
 /// Whether the holder's process has ended, or its host has left the view of a side that has the quorum.
-fn is_gone(host: &impl Calls, lock: &[u8]) -> bool {
+fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
     let Some(holder) = Holder::parse(lock) else { return false };
     let segment = host.store().segment();
     if holder.is_of(segment.origin()) {
@@ -184,7 +184,7 @@ fn is_gone(host: &impl Calls, lock: &[u8]) -> bool {
 }
 
 /// A call has missed its owner. Pauses and gives `true` while the fault is young enough to try again.
-pub(super) async fn wait_for_owner(host: &impl Calls) -> bool {
+pub(super) async fn wait_for_owner(host: &impl SessionHost) -> bool {
     let (segment, now_ms) = (host.store().segment(), host.now_ms());
     let annex = segment.annex();
     if now_ms.saturating_sub(annex.lockless_at_ms.load(Ordering::Acquire)) >= FAULT_OVER_MS {

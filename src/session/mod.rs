@@ -1,6 +1,6 @@
 //! PHP's sessions: a value, and a lock that a request holds while it has the session open. Both are of one slot.
 //!
-//! The steps are `async` so that the simulation can run them on its own clock. Under PHP each call of [`Calls`] blocks.
+//! The steps are `async` so that the simulation can run them on its own clock. Under PHP each call of [`SessionHost`] blocks.
 
 mod lock;
 
@@ -19,7 +19,7 @@ const ID_LEN_MAX: usize = 256;
 
 /// What a session needs of its host. The operations are those of scripts; times are milliseconds.
 #[allow(async_fn_in_trait, reason = "no future of it changes its thread")]
-pub trait Calls {
+pub trait SessionHost {
     /// The host's store.
     fn store(&self) -> &Store;
     /// The host's settings.
@@ -118,7 +118,7 @@ impl Session {
     /// Waits until no other request has the session open, locks it, and reads it. A session that is not there begins empty,
     /// so that its id is valid at once. Without an owner there is no lock. Errors: the lock was not had in time, the data
     /// cannot be reached, or the store refused.
-    pub async fn open(&mut self, host: &impl Calls, opening: Opening) -> Result<(), SessionRefusal> {
+    pub async fn open(&mut self, host: &impl SessionHost, opening: Opening) -> Result<(), SessionRefusal> {
         let Opening { ttl_ms, read_only, is_new, strict } = opening;
         let key = self.key.as_key();
         if read_only {
@@ -142,7 +142,7 @@ impl Session {
     }
 
     /// Whether there is such a session; `None`: only its owner could say no. If so, it lives for `ttl_ms` from now on.
-    pub async fn exists(&self, host: &impl Calls, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
+    pub async fn exists(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
         Ok(match self.find(host, ttl_ms).await? {
             Found::Here(Some(_)) | Found::There => Some(true),
             Found::Here(None) | Found::Absent => Some(false),
@@ -150,7 +150,7 @@ impl Session {
         })
     }
 
-    async fn find(&self, host: &impl Calls, ttl_ms: u64) -> Result<Found, Refusal> {
+    async fn find(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Found, Refusal> {
         // The owner's answer renews this host's copy: the request before this one may have been another host's.
         let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
         let (store, degraded) = (host.store(), host.degraded());
@@ -169,7 +169,7 @@ impl Session {
         })
     }
 
-    async fn read(&self, host: &impl Calls, found: Found) -> Result<Option<Bytes>, SessionRefusal> {
+    async fn read(&self, host: &impl SessionHost, found: Found) -> Result<Option<Bytes>, SessionRefusal> {
         match found {
             Found::Here(data) => Ok(data),
             Found::Absent => Ok(None),
@@ -194,7 +194,7 @@ impl Session {
     }
 
     /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store refused.
-    pub async fn write(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+    pub async fn write(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         if let Some(read_ms) = self.read_ms
             && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
         {
@@ -209,7 +209,7 @@ impl Session {
         self.put(host, data, ttl_ms).await
     }
 
-    async fn put(&mut self, host: &impl Calls, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+    async fn put(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         let (store, key) = (host.store(), self.key.as_key());
         let held = self.held_version(store);
         let mut has_changed = held.is_some() && held != self.version;
@@ -233,7 +233,7 @@ impl Session {
     }
 
     /// Ends the session.
-    pub async fn destroy(&self, host: &impl Calls) -> Result<(), Refusal> {
+    pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
         // The owner may not have it yet.
         let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.del(self.key.as_key()).await?;
@@ -244,7 +244,7 @@ impl Session {
     }
 
     /// Lets the next request have it. A quorum that confirms the end of the lock has the write before it, too.
-    pub async fn close(mut self, host: &impl Calls) {
+    pub async fn close(mut self, host: &impl SessionHost) {
         if !self.lock.release(host).await {
             host.reconcile(&self.key).await;
         }
@@ -252,6 +252,6 @@ impl Session {
 }
 
 /// Whether writes that were made without the owner may still be on their way to it.
-fn is_after_fault(host: &impl Calls) -> bool {
+fn is_after_fault(host: &impl SessionHost) -> bool {
     host.now_ms() < host.store().segment().annex().reconcile_until_ms.load(Ordering::Relaxed)
 }

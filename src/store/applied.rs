@@ -7,7 +7,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::layout::{IDS_KEPT, LINE_WAYS, Line, SIDE_SHARD, Stream};
+use super::layout::{IDS_KEPT, LINE_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
 use super::shard::Locked;
 use super::{RequestId, Store};
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -24,7 +24,7 @@ const LINE_IDS: u64 = u64::BITS as u64;
 /// After this time nobody asks after a request of a process any more, in milliseconds: members are remembered as long.
 const LINE_KEPT_MS: u64 = 600_000;
 
-impl Line {
+impl ProcessStreamIds {
     /// Whether its place may be had at `now_ms`.
     fn is_over(&self, now_ms: u64) -> bool {
         self.id.load(Ordering::Relaxed) == 0 || now_ms.saturating_sub(self.used.load(Ordering::Relaxed)) > LINE_KEPT_MS
@@ -49,7 +49,7 @@ impl Line {
     }
 }
 
-impl Stream {
+impl StreamIds {
     /// Of its last `count` ids (at most [`IDS_KEPT`]) those that are applied.
     fn applied(&self, count: u64) -> Vec<u64> {
         let last = self.last.load(Ordering::Relaxed).min(ID_MAX);

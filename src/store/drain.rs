@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 use super::item::{Kind, is_end_marker};
 use super::layout::{ENTRY_CLASSES, Meta, shard_of, unpair};
 use super::shard::Locked;
-use super::{Drain, Drained, Inner, Store};
+use super::{Drain, Drained, Store, StoreCore};
 use crate::record::{Key, KeyBuf, KeyState};
 
 /// A pass over the hinted pages: the requests noted when it began are handed out when it has ended, because then every
 /// entry that they changed has been handed out.
 #[derive(Default)]
-pub(super) struct Pass {
+pub(super) struct DrainPass {
     running: bool,
     /// A page was left out: the requests wait for the end of another pass.
     missed: bool,
@@ -40,7 +40,7 @@ pub(super) struct Stuck(u64);
 
 impl Stuck {
     /// Locks `shard`, unless it was stuck before.
-    pub fn lock<'s>(&mut self, inner: &'s Inner, shard: usize) -> Option<Locked<'s>> {
+    pub fn lock<'s>(&mut self, inner: &'s StoreCore, shard: usize) -> Option<Locked<'s>> {
         if self.0 >> shard & 1 != 0 {
             return None;
         }
@@ -50,7 +50,7 @@ impl Stuck {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Says that the page has a dirty entry.
     pub(super) fn hint(&self, page: usize) {
         let word = page / 64;

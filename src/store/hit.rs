@@ -8,7 +8,7 @@ use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
 
 use super::layout::{Meta, PIECE_HEAD, Shape, pair, shard_of, tag_of, unpair};
-use super::{Counted, Inner, Ttl, Value, WriteRole};
+use super::{Counted, StoreCore, Ttl, Value, WriteRole};
 use crate::record::Key;
 
 /// A chain longer than this is walked under the lock: a walker may have been led astray by changes under its feet.
@@ -20,7 +20,7 @@ const SHORT: usize = 64;
 /// Where such a value goes.
 pub(super) type Short = [MaybeUninit<u64>; SHORT];
 
-enum Seen {
+enum Lookup {
     /// The entry, and its meta before its key was compared.
     Entry(u32, Meta),
     Nothing,
@@ -40,12 +40,12 @@ fn same_generation(one: Meta, other: Meta) -> bool {
     one.0 >> Meta::GENERATION == other.0 >> Meta::GENERATION
 }
 
-impl Inner {
+impl StoreCore {
     #[inline]
-    fn look(&self, key: Key<'_>, hash: u64) -> Seen {
+    fn look(&self, key: Key<'_>, hash: u64) -> Lookup {
         let area = &self.area;
         if area.segment().is_damaged() {
-            return Seen::Unsure;
+            return Lookup::Unsure;
         }
         let shard = area.shard(shard_of(hash));
         let seq = shard.seq.load(Ordering::Acquire);
@@ -55,21 +55,21 @@ impl Inner {
             if reference == 0 {
                 fence(Ordering::Acquire);
                 let quiet = seq & 1 == 0 && shard.seq.load(Ordering::Relaxed) == seq;
-                return if quiet { Seen::Nothing } else { Seen::Unsure };
+                return if quiet { Lookup::Nothing } else { Lookup::Unsure };
             }
             if !area.in_arena(reference) {
-                return Seen::Unsure;
+                return Lookup::Unsure;
             }
             let word = area.word(reference, 2).load(Ordering::Acquire);
             if (word >> 32) as u32 == tag_of(hash) {
                 let before = area.meta(reference);
                 if area.key_is(reference, key) {
-                    return Seen::Entry(reference, before);
+                    return Lookup::Entry(reference, before);
                 }
             }
             reference = word as u32;
         }
-        Seen::Unsure
+        Lookup::Unsure
     }
 
     /// Changes a counter without the lock, if this is a plain hit: from its value, and the milliseconds that it has left,
@@ -82,7 +82,7 @@ impl Inner {
         role: WriteRole,
         mut next: impl FnMut(i64, Option<u64>) -> Option<i64>,
     ) -> Option<Counted> {
-        let Seen::Entry(reference, first) = self.look(key, hash) else { return None };
+        let Lookup::Entry(reference, first) = self.look(key, hash) else { return None };
         let cell = self.area.pair(reference);
         let incarnation = self.area.incarnation(reference);
         let degraded = role == WriteRole::Degraded || self.options.clustered && self.is_lease_status_lost();
@@ -125,9 +125,9 @@ impl Inner {
     #[inline]
     fn peek(&self, key: Key<'_>, hash: u64) -> Quick<(i64, Meta, u32)> {
         match self.look(key, hash) {
-            Seen::Nothing => Quick::Absent,
-            Seen::Unsure => Quick::Unsure,
-            Seen::Entry(reference, before) => {
+            Lookup::Nothing => Quick::Absent,
+            Lookup::Unsure => Quick::Unsure,
+            Lookup::Entry(reference, before) => {
                 fence(Ordering::Acquire);
                 let (value, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
                 if !meta.has(Meta::LIVE) || !same_generation(meta, before) {

@@ -4,7 +4,7 @@ use std::sync::atomic::{Ordering, fence};
 
 use super::layout::{Meta, Shape, entry_class, shard_of, tag_of, unpair};
 use super::shard::Locked;
-use super::{Fail, Inner, RequestId, TOMBSTONE_GRACE_MS};
+use super::{Fail, RequestId, StoreCore, TOMBSTONE_GRACE_MS};
 use crate::metrics::Lost;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
 
@@ -193,7 +193,7 @@ impl Item {
     }
 }
 
-impl Inner {
+impl StoreCore {
     pub(super) fn hlc(&self) -> u64 {
         self.area.segment().hlc(&self.clock)
     }

@@ -98,7 +98,7 @@ pub(super) struct Global {
 
 /// The applied ids of one stream.
 #[repr(C)]
-pub(super) struct Stream {
+pub(super) struct StreamIds {
     pub id: AtomicU64,
     pub last: AtomicU64,
     /// When it was last used; outside of transactions.
@@ -108,7 +108,7 @@ pub(super) struct Stream {
 
 /// The latest requests of a PHP process's stream.
 #[repr(C)]
-pub(super) struct Line {
+pub(super) struct ProcessStreamIds {
     pub id: AtomicU64,
     pub last: AtomicU64,
     /// Which of the last 64 were applied; the lowest bit is the last one's.
@@ -175,10 +175,10 @@ impl Area {
         let per_shard = (memory / 1024 / SHARDS).next_power_of_two();
         let streams = buckets + SHARDS * per_shard * 4;
         let stream_count = if memory < 16 << 20 { 256 } else { 1024 };
-        let lines = streams + stream_count * size_of::<Stream>();
+        let lines = streams + stream_count * size_of::<StreamIds>();
         // Every thread of every host that often asks another may have one to each.
         let line_count = 16 * stream_count;
-        let denied = (lines + line_count * size_of::<Line>()).next_multiple_of(128);
+        let denied = (lines + line_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
         let denied_count = (memory / 16_384).next_power_of_two();
         let pages = denied + denied_count * size_of::<Denied>();
         // Of what is left, each page takes itself, its bookkeeping and a bit; rounding is paid by three pages.
@@ -274,12 +274,12 @@ impl Area {
         (self.at(self.buckets + index / 2 * 8), (index as u32 & 1) * 32)
     }
 
-    pub fn stream(&self, index: usize) -> &Stream {
-        self.at(self.streams + index * size_of::<Stream>())
+    pub fn stream(&self, index: usize) -> &StreamIds {
+        self.at(self.streams + index * size_of::<StreamIds>())
     }
 
-    pub fn line(&self, index: usize) -> &Line {
-        self.at(self.lines + index * size_of::<Line>())
+    pub fn line(&self, index: usize) -> &ProcessStreamIds {
+        self.at(self.lines + index * size_of::<ProcessStreamIds>())
     }
 
     /// The place of what was denied to the key of `hash`.

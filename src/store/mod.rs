@@ -209,13 +209,13 @@ enum Fail {
     Handled,
 }
 
-struct Inner {
+struct StoreCore {
     area: Area,
     clock: Clock,
     options: StoreOptions,
     /// Per shard the requests applied since the last drain; pushed under the shard's lock.
     applied: [Mutex<Vec<(u64, u64)>>; SHARDS],
-    drain: Mutex<drain::Pass>,
+    drain: Mutex<drain::DrainPass>,
     replaced: Mutex<replaced::Replaced>,
     /// Guesses where a stream's applied ids lie.
     streams_seen: [AtomicU32; 64],
@@ -225,7 +225,7 @@ struct Inner {
 /// `drain` remember between each other is the process's.
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<Inner>,
+    inner: Arc<StoreCore>,
 }
 
 impl Store {
@@ -240,12 +240,12 @@ impl Store {
 
     /// Opens the store of `segment`. Errors: the kernel refuses locks, or another process is stopped in the set-up.
     pub fn try_open(segment: Arc<Segment>, clock: Clock, options: StoreOptions) -> Result<Self, SetupError> {
-        let inner = Inner {
+        let inner = StoreCore {
             area: Area::open(segment)?,
             clock,
             options,
             applied: std::array::from_fn(|_| Mutex::new(Vec::new())),
-            drain: Mutex::new(drain::Pass::default()),
+            drain: Mutex::new(drain::DrainPass::default()),
             replaced: Mutex::default(),
             streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
         };

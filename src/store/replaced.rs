@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::item::{Item, Kind};
 use super::shard::Locked;
-use super::{Inner, Store};
+use super::{Store, StoreCore};
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
 
 /// How long after it was replaced, or asked for: an owner looks for the bytes of a placeholder for half a minute before it goes
@@ -63,7 +63,7 @@ impl Replaced {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Forgets what has been kept for long enough.
     pub(super) fn forget_replaced(&self) {
         self.replaced.lock().drop_old(self.clock.now_ms());

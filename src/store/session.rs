@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use super::item::{Item, Kind};
 use super::layout::{Meta, SHARDS, Shape, unpair};
 use super::shard::Locked;
-use super::{Inner, Store, WriteRole};
+use super::{Store, StoreCore, WriteRole};
 use crate::error::Refusal;
 use crate::record::{Body, Incarnation, Key, State, canonical_integer};
 
@@ -111,7 +111,7 @@ impl Locked<'_> {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// The version of a write over the version `over`; `None`: of a new life.
     fn version_after(&self, over: Option<Incarnation>) -> Incarnation {
         let now = Incarnation { stamp: self.hlc(), origin: self.origin() };

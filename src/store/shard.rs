@@ -12,7 +12,7 @@
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
 
 use super::layout::{Area, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
-use super::{Fail, Inner};
+use super::{Fail, StoreCore};
 use crate::error::Refusal;
 use crate::segment::damage::Damaged;
 use crate::segment::mutex::{Busy, Guard, RobustMutex};
@@ -28,7 +28,7 @@ const TAGS: u64 = 7;
 
 /// A locked shard, clean when handed out, with the transaction being built.
 pub(super) struct Locked<'s> {
-    pub inner: &'s Inner,
+    pub inner: &'s StoreCore,
     pub area: &'s Area,
     pub shard: &'s Shard,
     pub index: usize,
@@ -37,7 +37,7 @@ pub(super) struct Locked<'s> {
     _guard: Guard<'s>,
 }
 
-impl Inner {
+impl StoreCore {
     fn take<'m>(&self, mutex: &'m RobustMutex) -> Result<(Guard<'m>, bool), Refusal> {
         if self.area.segment().is_damaged() {
             return Err(Refusal::Damaged);

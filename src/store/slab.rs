@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use super::layout::{ENTRY_CLASSES, PIECE_HEAD, PageState, class_size};
 use super::shard::Locked;
-use super::{Fail, Inner};
+use super::{Fail, StoreCore};
 use crate::error::Refusal;
 
 fn links(word: u64) -> (u32, u32) {
@@ -25,7 +25,7 @@ fn link_word(class: usize) -> usize {
     if class < ENTRY_CLASSES { 2 } else { 0 }
 }
 
-impl Inner {
+impl StoreCore {
     /// Pages that nobody has.
     pub(super) fn pages_free(&self) -> usize {
         self.area.global().pages_free.load(Ordering::Relaxed) as usize

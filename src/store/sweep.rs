@@ -6,7 +6,7 @@ use super::drain::Stuck;
 use super::item::{Item, is_end_marker};
 use super::layout::{ENTRY_CLASSES, Meta, Shape, unpair};
 use super::shard::Locked;
-use super::{Fail, Inner, Stats, Store, Swept, TOMBSTONE_GRACE_MS, WriteRole};
+use super::{Fail, Stats, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 use crate::error::Refusal;
 use crate::placement;
 use crate::record::Key;
@@ -260,7 +260,7 @@ impl Locked<'_> {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// How much earlier than their expiry says tombstones may go by now: it was set for the longest grace.
     fn tombstones_early_ms(&self) -> u64 {
         match self.area.segment().table().tombstone_grace_ms.load(Ordering::Relaxed) {

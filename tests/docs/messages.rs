@@ -9,7 +9,7 @@ const PAGE: &str = "docs/OPERATIONS.md";
 /// What begins a message for operators: the node's log, php's start-up warnings, refusals of operations.
 const SAY: [&str; 13] = [
     "LOG_WARNING,\n            format_args!(",
-    "|why| Text::new(format_args!(",
+    "|why| StackText::new(format_args!(",
     "log(libc::LOG_NOTICE, format_args!(",
     "log(libc::LOG_WARNING, format_args!(",
     "log_rarely(&TOLD, format_args!(",

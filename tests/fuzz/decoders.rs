@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use ephpm_kv::config::secret::SecretKey;
 use ephpm_kv::seal::Seals;
-use ephpm_kv::seal::channel::{ANSWER_LEN, OPENING_LEN, Opening, answer};
+use ephpm_kv::seal::channel::{ANSWER_LEN, Handshake, OPENING_LEN, answer};
 use ephpm_kv::seal::datagram::{Exchange, Opened};
 use ephpm_kv::wire::hello::{decode_answer, decode_hello, encode_answer, encode_hello};
 use ephpm_kv::wire::{Frame, decode_frame, decode_request, decode_response, encode_request, encode_response};
@@ -88,7 +88,7 @@ pub fn handshake(data: &[u8]) {
 pub fn channel(data: &[u8]) {
     let Some((honest, data)) = data.split_first() else { return };
     let keys = [SecretKey::of(b"hush"), SecretKey::of(b"before")];
-    let (opening, mut sent) = Opening::new(&keys[usize::from(honest >> 7)]);
+    let (opening, mut sent) = Handshake::new(&keys[usize::from(honest >> 7)]);
     if honest & 1 == 0 {
         sent.iter_mut().zip(data).for_each(|(sent, byte)| *sent ^= byte);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Known, Membership};
+use super::{KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
 use crate::cluster::{Phase, Vote, Voters};
 
@@ -101,19 +101,19 @@ impl Membership {
     }
 
     fn is_present(&self, node_id: &str) -> bool {
-        node_id == self.me.node_id || self.known.get(node_id).is_some_and(Known::in_view)
+        node_id == self.me.node_id || self.known.get(node_id).is_some_and(KnownNode::in_view)
     }
 
     fn default_voter(&self, now_ms: u64) -> BTreeSet<String> {
         let mine = (self.phase == Phase::Ready && !self.me.client).then_some(&self.me.node_id);
         let remembered =
-            |known: &&Known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
+            |known: &&KnownNode| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         let others = self.known.values().filter(|known| known.default_voter).filter(remembered);
         others.map(|known| &known.peer.info.node_id).chain(mine).cloned().collect()
     }
 }
 
-fn elector(known: &Known) -> Option<Elector<'_>> {
+fn elector(known: &KnownNode) -> Option<Elector<'_>> {
     let peer = &known.peer;
     Some(Elector {
         node_id: &peer.info.node_id,

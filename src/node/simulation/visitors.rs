@@ -20,7 +20,7 @@ use crate::error::{Refusal, SessionRefusal};
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf};
 use crate::segment::table::NodeState;
-use crate::session::{Calls, Opening, Session};
+use crate::session::{Opening, Session, SessionHost};
 use crate::store::{Op, Outcome, Store};
 use crate::wire::message::{Call, Reply, Request};
 
@@ -226,7 +226,7 @@ impl Thread {
     }
 }
 
-impl Calls for Thread {
+impl SessionHost for Thread {
     fn store(&self) -> &Store {
         &self.store
     }
