@@ -20,7 +20,7 @@ pub mod placement;
 pub mod ratelimit;
 pub mod record;
 pub mod replicator;
-pub mod requests;
+pub mod request_limits;
 pub mod router;
 pub mod seal;
 pub mod segment;

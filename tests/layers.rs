@@ -10,7 +10,7 @@ use sources::{files, root};
 /// Top-level modules by layer, lowest first. A module may import what stands in a lower layer.
 const LAYERS: [&[&str]; 10] = [
     &["record", "error", "clock", "log_throttle", "config", "metrics", "ratelimit"],
-    &["segment", "store", "placement", "wire", "seal", "requests"],
+    &["segment", "store", "placement", "wire", "seal", "request_limits"],
     &["cluster", "dataplane", "caller"],
     &["peers"],
     &["replicator"],
@@ -178,8 +178,8 @@ fn only_the_edges_touch_sockets() {
 #[test]
 fn the_pure_layers_never_await() {
     none("waiting in a pure layer", |line| {
-        let pure =
-            ["caller", "store", "placement", "ratelimit", "requests", "wire", "seal"].contains(&line.module.as_str());
+        let pure = ["caller", "store", "placement", "ratelimit", "request_limits", "wire", "seal"]
+            .contains(&line.module.as_str());
         pure && (line.text.contains(".await") || line.text.contains("async "))
     });
 }

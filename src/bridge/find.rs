@@ -12,8 +12,8 @@ use crate::dataplane::attach::{Attached, attach};
 use crate::error::SetupError;
 use crate::node::host_address;
 use crate::segment::Segment;
+use crate::segment::cgroup::memory_limit;
 use crate::segment::descriptors::Descriptors;
-use crate::segment::limit::memory_limit;
 
 /// How php-fpm's master tells its next self which descriptors are the segment's.
 pub(super) const HANDED_ON: &str = "EPHPM_KV_SEGMENT";

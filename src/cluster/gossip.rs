@@ -23,9 +23,9 @@ use crate::config::HostPort;
 use crate::error::SetupError;
 use crate::seal::Seals;
 
-mod life;
+mod task;
 
-use life::{Life, Seen};
+use task::{Life, Seen};
 
 /// Names of numbers are this long at most, in bytes, and ASCII.
 pub const NUMBER_NAME_MAX: usize = 32;
@@ -385,7 +385,7 @@ impl Supervisor {
                 }
             }
         }
-        let snapshot = life::snapshot(&self.cfg, &self.seen, self.seeds.are_me());
+        let snapshot = task::snapshot(&self.cfg, &self.seen, self.seeds.are_me());
         let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));
         self.publish.send_replace(Arc::new(Snapshot { seeds_silent, ..snapshot }));
     }

@@ -1,13 +1,13 @@
 //! The node: composition root of everything that runs in the background of a host. One per host segment.
 
-mod absence;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
+mod gossip_numbers;
 mod host_socket;
+mod isolation;
 mod leave;
-mod life;
+mod lifecycle;
 mod log;
-mod numbers;
 mod parts;
 mod serve;
 mod shutdown;
@@ -34,7 +34,7 @@ use crate::segment::table::NodeState;
 use crate::wire::message::Call;
 
 pub use host_socket::{calls_address, host_address};
-pub use life::{seals_of, settings_of};
+pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
 pub use shutdown::stop_signals;
 
@@ -193,7 +193,7 @@ fn run_runtime(start: Start) -> Result<(), SetupError> {
     let segment = start.segment.clone();
     runtime.block_on(async {
         tokio::select! {
-            () = life::live(start) => {}
+            () = lifecycle::live(start) => {}
             () = damaged(&segment) => {}
         }
     });

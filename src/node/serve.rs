@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::absence::was_connected;
+use super::isolation::was_connected;
 use super::parts::Node;
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-use super::absence::{self, Absence};
-use super::numbers::{PublishedNumbers, hear_numbers, is_in_minority, is_isolated};
+use super::gossip_numbers::{PublishedNumbers, hear_numbers, is_in_minority, is_isolated};
+use super::isolation::{self, Isolation};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
 use crate::cluster::{GossipHandle, Phase, Snapshot, View};
@@ -233,7 +233,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut warned = false;
     let mut member_since = started;
     let mut look_for_lost_at = 0;
-    let mut absence = Absence::new(before.me().info.client, started, node.store.clock().since_boot_ms());
+    let mut isolation = Isolation::new(before.me().info.client, started, node.store.clock().since_boot_ms());
     let mut told = PublishedNumbers::default();
     // Suspects with a ping under way.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
@@ -263,11 +263,11 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         };
         let table = node.segment.table();
         let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_anyone_behind();
-        table.tombstone_grace_ms.store(absence.grace_ms(anyone_away, now), Ordering::Relaxed);
+        table.tombstone_grace_ms.store(isolation.grace_ms(anyone_away, now), Ordering::Relaxed);
         let since_boot_ms = node.store.clock().since_boot_ms();
-        let strangers = absence.look(table, &view, since_boot_ms);
-        if !*node.leaving.borrow() && (!strangers.is_empty() || absence.keeps_still()) {
-            absence::host_socket(&node, gossip.as_ref(), &mut absence, strangers).await;
+        let strangers = isolation.look(table, &view, since_boot_ms);
+        if !*node.leaving.borrow() && (!strangers.is_empty() || isolation.keeps_still()) {
+            isolation::host_socket(&node, gossip.as_ref(), &mut isolation, strangers).await;
             view = node.membership.lock().view(now);
             (before, settled_since) = (node.peers.view(), now);
         }
@@ -311,11 +311,11 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         if view.me().phase == Phase::Joining
             && view.refused.is_none()
             && let_in
-            && !absence.keeps_still()
+            && !isolation.keeps_still()
             && may_be_ready(&node, &view, &snapshot, now - settled_since)
         {
-            absence::confirm(&node, &mut absence).await;
-            absence.joined(table, &view, is_isolated(&snapshot, &view));
+            isolation::confirm(&node, &mut isolation).await;
+            isolation.joined(table, &view, is_isolated(&snapshot, &view));
             node.membership.lock().set_phase(Phase::Ready);
             gossip.set_phase(Phase::Ready).await;
         }
@@ -332,7 +332,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         }
         warned &= !view.joined;
         if publish(&node, &view, let_in, now, now - member_since) {
-            absence.note_connected(table, &view, since_boot_ms);
+            isolation.note_connected(table, &view, since_boot_ms);
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::config::settings::{self, Setting};
 use crate::config::{Config, address, parse};
 use crate::log_throttle::LogThrottle;
 use crate::record::LIMIT_PREFIX;
-use crate::requests::settings::{self as limits, RequestLimitSettings};
+use crate::request_limits::settings::{self as limits, RequestLimitSettings};
 
 /// The entry of `ephpm_kv.` that may be set per fpm pool; all of `ephpm_ratelimit.` may be.
 const NAMESPACE: &str = "ephpm_kv.namespace";

@@ -13,7 +13,7 @@ mod info;
 mod ini;
 mod limit;
 mod multi;
-mod requests;
+mod request_limits;
 mod session;
 mod text;
 mod ttl;
@@ -78,7 +78,7 @@ fn guarded(body: impl FnOnce()) -> c_int {
 unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
     guarded(|| {
         limit::make_model();
-        requests::start();
+        request_limits::start();
         session::register();
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
@@ -113,13 +113,13 @@ unsafe extern "C" fn request_startup(_type: c_int, _module_number: c_int) -> c_i
     let is_real = !preloads && !is_asked;
     guarded(|| {
         host().request_start(is_real);
-        requests::begin(is_real && sapi_name() != "cli");
+        request_limits::begin(is_real && sapi_name() != "cli");
     })
 }
 
 unsafe extern "C" fn request_shutdown(_type: c_int, _module_number: c_int) -> c_int {
     guarded(|| {
-        requests::end();
+        request_limits::end();
         host().request_end();
         session::request_end();
     })

@@ -2,10 +2,10 @@
 
 pub mod annex;
 pub mod calls;
+pub mod cgroup;
 pub mod damage;
 pub mod descriptors;
 pub mod holder;
-pub mod limit;
 pub mod mailbox;
 pub mod mutex;
 pub mod published;

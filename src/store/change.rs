@@ -3,9 +3,9 @@
 use std::mem::MaybeUninit;
 use std::sync::atomic::Ordering;
 
-use super::hit::Quick;
 use super::item::{Content, Item, Kind, clamped};
 use super::layout::{Meta, Shape, shard_of};
+use super::lock_free::Quick;
 use super::shard::Locked;
 use super::sweep::Room;
 use super::{Counted, Fail, RequestId, Store, Ttl, Value, WriteRole, session};

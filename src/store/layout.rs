@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use portable_atomic::AtomicU128;
 
+pub(super) use super::bitfields::{Meta, PageState, Shape, pair, unpair};
 use super::denied::DeniedCell as Denied;
-pub(super) use super::words::{Meta, PageState, Shape, pair, unpair};
 use crate::error::SetupError;
 use crate::record::{Incarnation, Key};
 use crate::segment::Segment;

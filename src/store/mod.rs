@@ -8,29 +8,29 @@
 //! the entry, the others in a chain of pieces (`slab`). How two states of a key become one is `merge`'s business.
 
 mod applied;
+mod bitfields;
 mod change;
 mod compaction;
 mod conditional;
 mod denied;
 mod digest;
 mod drain;
-mod forget;
-mod hit;
 mod item;
 mod layout;
 mod limit;
+mod lock_free;
 mod merge;
 mod op;
 mod placeholders;
 mod replaced;
 mod replay;
 mod rescue;
+mod reset;
 mod session;
 mod shard;
 mod slab;
 mod sweep;
 mod verify;
-mod words;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

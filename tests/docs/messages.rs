@@ -25,7 +25,7 @@ const SAY: [&str; 13] = [
 
 /// Whose `#[error]` texts are warnings of PHP functions, and whose `reason` is logged.
 const REFUSALS: &str = "error.rs";
-const REASONS: [&str; 2] = ["node/life.rs", "bridge/launcher.rs"];
+const REASONS: [&str; 2] = ["node/lifecycle.rs", "bridge/launcher.rs"];
 
 /// Parts of messages shorter than this prove nothing.
 const TELLING: usize = 8;

@@ -1,7 +1,7 @@
 //! `docs/CONFIGURATION.md` is written from the tables of settings, and what other pages say of settings is true.
 
 use ephpm_kv::config::settings::{self, Setting};
-use ephpm_kv::requests::settings as limits;
+use ephpm_kv::request_limits::settings as limits;
 
 use crate::pages::{self, Page};
 use crate::sources::root;

@@ -3,10 +3,10 @@
 mod compaction;
 mod expiry;
 mod figures;
-mod forget;
 mod model;
 mod one_key;
 mod ops;
 mod placeholders;
+mod reset;
 mod shares;
 mod threads;

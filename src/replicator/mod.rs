@@ -3,10 +3,10 @@
 //! A batch is a cut: it holds the states and the ids of the requests whose effect they show. A receiver that sees a
 //! gap in a sender's numbers pulls the sender's keys anew, so a lost batch costs time, never truth.
 
+mod anti_entropy;
 mod applied_ids;
 mod catchup;
 mod commit;
-mod digest;
 mod pages;
 mod receivers;
 mod schedule;
@@ -87,8 +87,8 @@ pub struct Replicator {
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
     found: AtomicBool,
-    comparing: Mutex<digest::Comparing>,
-    hurry: digest::Hurry,
+    comparing: Mutex<anti_entropy::Comparing>,
+    hurry: anti_entropy::Hurry,
 }
 
 struct ReplicatorState {
@@ -196,7 +196,7 @@ impl Replicator {
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
-            hurry: digest::Hurry::default(),
+            hurry: anti_entropy::Hurry::default(),
         }
     }
 

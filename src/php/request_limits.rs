@@ -25,9 +25,9 @@ use super::text::{Shown, StackText};
 use super::{ffi, host, ini, log_rarely};
 use crate::error::Refusal;
 use crate::log_throttle::LogThrottle;
-use crate::requests::fields::{RateLimit, RateLimitPolicy, RetryAfter};
-use crate::requests::location::Location;
-use crate::requests::settings::{Degraded, Part};
+use crate::request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
+use crate::request_limits::location::Location;
+use crate::request_limits::settings::{Degraded, Part};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {

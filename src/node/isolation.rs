@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::numbers::ISOLATED;
+use super::gossip_numbers::ISOLATED;
 use super::parts::Node;
 use crate::cluster::membership::remember_ms;
 use crate::cluster::{GossipHandle, Member, Phase, View};
@@ -25,7 +25,7 @@ use crate::wire::message::{Request, Response};
 const ASK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// See the module's description.
-pub(super) struct Absence {
+pub(super) struct Isolation {
     grace_short_ms: u64,
     grace_long_ms: u64,
     /// Away for this long: apart.
@@ -44,7 +44,7 @@ pub(super) struct Absence {
     confirming: bool,
 }
 
-impl Absence {
+impl Isolation {
     /// Of a node that starts now.
     pub(super) fn new(client: bool, now_ms: u64, since_boot_ms: u64) -> Self {
         let grace_short_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS);
@@ -161,10 +161,10 @@ pub(super) fn was_connected(node: &Node) -> bool {
 pub(super) async fn host_socket(
     node: &Arc<Node>,
     gossip: &dyn GossipHandle,
-    absence: &mut Absence,
+    isolation: &mut Isolation,
     strangers: Vec<String>,
 ) {
-    if !std::mem::replace(&mut absence.still, true) {
+    if !std::mem::replace(&mut isolation.still, true) {
         keep_still(node, gossip).await;
     }
     let mut asked = tokio::task::JoinSet::new();
@@ -178,16 +178,18 @@ pub(super) async fn host_socket(
     let mut all_isolated = true;
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok((_, Ok(Response::WasConnected { connected: true }))) => return start_clean(node, gossip, absence).await,
+            Ok((_, Ok(Response::WasConnected { connected: true }))) => {
+                return start_clean(node, gossip, isolation).await;
+            }
             Ok((node_id, Ok(Response::WasConnected { connected: false }))) => {
-                absence.companions.insert(node_id);
+                isolation.companions.insert(node_id);
             }
             _ => all_isolated = false,
         }
     }
     if all_isolated {
         tracing::info!("away for long, and so were the others: going on together");
-        absence.go_on(node.segment.table(), &node.peers.view(), node.store.clock().since_boot_ms());
+        isolation.go_on(node.segment.table(), &node.peers.view(), node.store.clock().since_boot_ms());
         node.replicator.open();
     }
 }
@@ -216,7 +218,7 @@ async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
 }
 
 /// Drops what others may have deleted and forgotten, and catches up with them as if this node had just joined.
-async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, absence: &mut Absence) {
+async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
     tracing::warn!("away for so long that deletes were missed: dropping all copies, catching up anew");
     let mut page = Some(0);
@@ -226,16 +228,16 @@ async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, absence: &mut 
     }
     node.replicator.start_over();
     node.replicator.open();
-    absence.companions.clear();
-    (absence.still, absence.confirming) = (false, true);
+    isolation.companions.clear();
+    (isolation.still, isolation.confirming) = (false, true);
     table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
     table.set_isolated(false);
     gossip.set_number(ISOLATED, 0).await;
 }
 
 /// Before a node that started clean is ready: what it counted in incarnations that have ended meanwhile has ended, too.
-pub(super) async fn confirm(node: &Arc<Node>, absence: &mut Absence) {
-    let mut page = std::mem::take(&mut absence.confirming).then_some(0);
+pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
+    let mut page = std::mem::take(&mut isolation.confirming).then_some(0);
     while let Some(from) = page {
         page = node.store.end_unconfirmed(from);
         tokio::task::yield_now().await;
@@ -268,7 +270,7 @@ mod tests {
     struct Host {
         segment: Arc<Segment>,
         membership: Membership,
-        absence: Absence,
+        isolation: Isolation,
     }
 
     impl Host {
@@ -276,7 +278,7 @@ mod tests {
             let me = peer("b", Phase::Ready).info;
             let mut membership = Membership::new(me, true);
             membership.set_phase(Phase::Ready);
-            Self { segment: Segment::create(4 << 20).unwrap(), membership, absence: Absence::new(false, 0, 0) }
+            Self { segment: Segment::create(4 << 20).unwrap(), membership, isolation: Isolation::new(false, 0, 0) }
         }
 
         fn view(&mut self, others: &[(&str, Phase)], now: u64) -> Arc<View> {
@@ -290,12 +292,12 @@ mod tests {
 
         fn look(&mut self, others: &[(&str, Phase)], now: u64) -> Vec<String> {
             let view = self.view(others, now);
-            self.absence.look(self.segment.table(), &view, now)
+            self.isolation.look(self.segment.table(), &view, now)
         }
 
         fn note_connected(&mut self, others: &[(&str, Phase)], now: u64) {
             let view = self.view(others, now);
-            self.absence.note_connected(self.segment.table(), &view, now);
+            self.isolation.note_connected(self.segment.table(), &view, now);
         }
 
         fn is_isolated(&self) -> bool {
@@ -308,12 +310,12 @@ mod tests {
 
     #[test]
     fn tombstones_are_kept_while_somebody_is_away_and_until_it_has_taken_them() {
-        let mut absence = Absence::new(false, 0, 0);
-        assert_eq!(absence.grace_ms(false, 0), TOMBSTONE_GRACE_MS, "others may be away that it has not met");
-        assert_eq!(absence.grace_ms(false, TOMBSTONE_GRACE_SHORT_MS), TOMBSTONE_GRACE_SHORT_MS);
-        assert_eq!(absence.grace_ms(true, 100_000), TOMBSTONE_GRACE_MS);
-        assert_eq!(absence.grace_ms(false, 159_999), TOMBSTONE_GRACE_MS);
-        assert_eq!(absence.grace_ms(false, 160_000), TOMBSTONE_GRACE_SHORT_MS);
+        let mut isolation = Isolation::new(false, 0, 0);
+        assert_eq!(isolation.grace_ms(false, 0), TOMBSTONE_GRACE_MS, "others may be away that it has not met");
+        assert_eq!(isolation.grace_ms(false, TOMBSTONE_GRACE_SHORT_MS), TOMBSTONE_GRACE_SHORT_MS);
+        assert_eq!(isolation.grace_ms(true, 100_000), TOMBSTONE_GRACE_MS);
+        assert_eq!(isolation.grace_ms(false, 159_999), TOMBSTONE_GRACE_MS);
+        assert_eq!(isolation.grace_ms(false, 160_000), TOMBSTONE_GRACE_SHORT_MS);
     }
 
     #[test]
@@ -351,13 +353,13 @@ mod tests {
         let mut host = Host::new();
         host.note_connected(&[A, C], 1);
         assert_eq!(host.look(&[A], 1 + AWAY), ["a"]);
-        host.absence.still = true;
+        host.isolation.still = true;
         // Those that keep still, too, have become joining ones.
         assert_eq!(host.look(&[("a", Phase::Joining)], 2 + AWAY), ["a"]);
-        host.absence.companions.insert("a".to_string());
+        host.isolation.companions.insert("a".to_string());
         assert!(host.look(&[("a", Phase::Joining)], 3 + AWAY).is_empty());
         let view = host.view(&[("a", Phase::Joining)], 3 + AWAY);
-        host.absence.go_on(host.segment.table(), &view, 3 + AWAY);
-        assert!(!host.is_isolated() && !host.absence.keeps_still(), "two of three");
+        host.isolation.go_on(host.segment.table(), &view, 3 + AWAY);
+        assert!(!host.is_isolated() && !host.isolation.keeps_still(), "two of three");
     }
 }
