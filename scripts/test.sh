@@ -114,8 +114,8 @@ chaos)
     export EPHPM_KV_KILLS=${EPHPM_KV_KILLS:-1000} EPHPM_KV_RELOADS=${EPHPM_KV_RELOADS:-100} EPHPM_KV_STOPS=${EPHPM_KV_STOPS:-50}
     for ((round = 1; round <= EPHPM_KV_CHAOS_ROUNDS; round++)); do
         echo "round $round"
-        rust chaos --test cluster --test fpm --test servers --no-capture -- owner_killed timeout_safety disagreeing_views \
-            fork_and_exit members one_count create_with_expiry kill_storm reload orderly_end stop_and_start \
+        rust chaos --test cluster --test fpm --test servers --no-capture -- failover_after_kill timeout_safety gossip_partition \
+            fork_and_exit restart_and_takeover one_count create_with_expiry kill_storm reload graceful_shutdown restart \
             recycled_workers graceful_restarts
     done
     ;;
