@@ -324,14 +324,14 @@ impl Peers {
     pub fn timed_out(&self, index: u16) {
         let cell = self.table().member(index);
         if cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_TO_OPEN {
-            self.open(cell, "did not answer in time, three times in a row");
+            self.open(cell, "the peer timed out three times in a row");
         }
     }
 
     /// The connection to `node_id` was lost, or cannot be made.
     pub fn no_connection(&self, node_id: &str) {
         if let Some(cell) = self.cell(node_id) {
-            self.open(cell, "has no connection");
+            self.open(cell, "the connection to the peer is down");
         }
     }
 
@@ -454,7 +454,7 @@ fn publish(table: &Table, member: &Member) -> Option<u16> {
     let known = table.index_of(&member.info.node_id);
     let index = known.or_else(|| table.free_cell());
     let Some(index) = index else {
-        tracing::error!(peer = %member.info.node_id, max = MEMBERS_MAX, "more members than the table holds: not a member here");
+        tracing::error!(peer = %member.info.node_id, max = MEMBERS_MAX, "the member table is full: ignoring this peer");
         return None;
     };
     let cell = table.member(index);

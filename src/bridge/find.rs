@@ -75,7 +75,9 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
             match inherited.and_then(Segment::join) {
                 Ok(segment) => segment,
                 Err(error) => {
-                    warn(&format!("the counters from before the reload are gone, this start begins empty: {error}"));
+                    warn(&format!(
+                        "cannot reuse the segment from before the reload, starting with an empty store: {error}"
+                    ));
                     return None;
                 }
             }
@@ -83,13 +85,13 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
         (None, None) => return None,
     };
     if segment.is_damaged() {
-        warn("the host's shared memory was damaged: this start begins empty");
+        warn("the host's shared memory was damaged: starting with an empty store");
         return None;
     }
     let wanted = Segment::size_of(config.memory);
     if segment.size() != wanted {
         let had = segment.size();
-        warn(&format!("ephpm_kv.memory has changed ({had} bytes before, {wanted} now): this start begins empty"));
+        warn(&format!("ephpm_kv.memory has changed ({had} bytes before, {wanted} now): starting with an empty store"));
         make_room(&segment, Duration::from_millis(config.leave_timeout_ms));
         return None;
     }

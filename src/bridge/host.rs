@@ -225,7 +225,7 @@ fn settle_secret(
     if lacks_secret && had {
         let refusal = config.refusal.take().unwrap_or_default();
         if server {
-            warn(&format!("the secret from before stays in use: {refusal}"));
+            warn(&format!("keeping the previous secret: {refusal}"));
         }
     } else if config.refusal.is_none() && (source != SegmentSource::Node || server && !keyring.is_empty()) {
         segment.table().set_keyring(keyring);

@@ -81,9 +81,7 @@ impl NodeLauncher {
     pub(super) fn be_guest(&self, why: &str) {
         if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() {
             let _here = self.log.install();
-            tracing::warn!(
-                "this host's node serves other processes than this one, which takes part as a client: {why}"
-            );
+            tracing::warn!("cannot attach to this host's node, joining as a client: {why}");
         }
     }
 
@@ -147,7 +145,7 @@ impl NodeLauncher {
         let start = self.plan(RunsAs::Process);
         let title = format!("ephpm_kv: node {}", start.node_id);
         if let Err(error) = process::detach(&title, &keep, || node::run(start)) {
-            let reason = format!("the node process cannot be started, counting alone (degraded): {error}");
+            let reason = format!("cannot start the node process, counting alone (degraded): {error}");
             let _here = self.log.install();
             tracing::error!("{reason}");
             self.segment.table().reason.set(&reason);

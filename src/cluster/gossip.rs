@@ -233,7 +233,7 @@ impl Supervisor {
                 GossipEnd::Died(reason) => reason,
             };
             backoff = if born.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
-            tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip ended; starting it again");
+            tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip task ended; restarting it");
             life = loop {
                 if self.pause(backoff).await {
                     return;
@@ -242,7 +242,7 @@ impl Supervisor {
                 self.life_id = crate::clock::generation().max(self.life_id + 1);
                 match self.begin().await {
                     Ok(life) => break life,
-                    Err(error) => tracing::error!(%error, "the gossip cannot be started again yet"),
+                    Err(error) => tracing::error!(%error, "cannot restart the gossip task yet"),
                 }
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             };
@@ -334,7 +334,7 @@ impl Supervisor {
                     }
                     self.words.numbers.insert(name, value);
                 } else {
-                    tracing::error!(name, "a number does not fit what a node may publish");
+                    tracing::error!(name, "cannot publish a number: the gossip state is full");
                 }
                 let _ = done.send(());
             }

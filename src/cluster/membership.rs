@@ -207,7 +207,7 @@ impl Membership {
             });
             let moved = known.peer.info.address != chosen.info.address;
             if moved && known.in_view() {
-                tracing::warn!(node_id, from = %known.peer.info.address, to = %chosen.info.address, "a member has moved");
+                tracing::warn!(node_id, from = %known.peer.info.address, to = %chosen.info.address, "a member has changed its address");
             }
             known.learn(chosen, founding);
         }

@@ -160,7 +160,7 @@ impl Socket for GossipSocket {
         } else if let Err(error) = self.socket.send_to(&self.outgoing, to).await {
             // An unreachable peer is the failure detector's business; an error here would only be logged at each tick.
             bump(&self.stats.send_errors);
-            tracing::debug!(%to, %error, "a gossip datagram was not sent");
+            tracing::debug!(%to, %error, "cannot send a gossip datagram");
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Socket for GossipSocket {
                 Ok(received) => received,
                 Err(error) if errors < ERRORS_IN_A_ROW_MAX => {
                     errors += 1;
-                    tracing::debug!(%error, "receiving a gossip datagram failed");
+                    tracing::debug!(%error, "cannot receive a gossip datagram");
                     continue;
                 }
                 Err(error) => return Err(error.into()),
@@ -197,7 +197,7 @@ impl Socket for GossipSocket {
                 Err(why) => {
                     bump(&self.stats.unopened);
                     if self.unopened.due(from.ip()) {
-                        tracing::warn!(%from, "a gossip datagram is dropped: {why}");
+                        tracing::warn!(%from, "dropped a gossip datagram: {why}");
                     }
                     continue;
                 }

@@ -44,7 +44,7 @@ pub fn plan(
         if !address.ip().to_canonical().is_loopback() && !secret && !insecure {
             return Err(format!(
                 "{name} is {address}, beyond loopback, and there is no ephpm_kv.secret: set one, the same on every host \
-                 (or ephpm_kv.insecure=1 where nobody else can reach this port)"
+                 (or ephpm_kv.insecure=1 if only trusted hosts can reach this port)"
             ));
         }
     }

@@ -57,7 +57,7 @@ pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Res
         let caller = Credentials { uid: credentials.uid(), pid: credentials.pid().unwrap_or(0) };
         let answer = hand_out(caller);
         if let Err(reason) = &answer {
-            tracing::info!(user = caller.uid, pid = caller.pid, "a process is not attached: {reason}");
+            tracing::info!(user = caller.uid, pid = caller.pid, "refused to attach a process: {reason}");
         }
         // A fresh socket's buffer takes this at once; who has gone away needs no answer.
         let _ = send(stream.as_fd(), &answer);
@@ -121,7 +121,7 @@ fn ask(address: &UnixAddr, timeout: Duration) -> io::Result<Attached> {
         .flatten()
         .collect();
     let Some(text) = bytes[..received.bytes].strip_prefix(&MAGIC) else {
-        return Ok(Attached::Refused(format!("what serves at {address} is no node of this kind")));
+        return Ok(Attached::Refused(format!("the listener at {address} is not an ephpm_kv node")));
     };
     // Robust locks name their holders by numbers of the pid namespace.
     if super::peer_pid(socket.as_fd())? == 0 {

@@ -32,7 +32,7 @@ pub(super) enum End {
     #[error("{0}")]
     Broken(#[from] Broken),
     /// The peer does not read its answers.
-    #[error("cut off: the peer does not read what is written to it")]
+    #[error("closed the connection: the peer does not read its responses")]
     SlowReader,
     /// A later answer panicked; which request's it was is lost.
     #[error("a request's task panicked")]

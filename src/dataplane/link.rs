@@ -408,7 +408,7 @@ fn deliver(read: &mut BytesMut, ages: &mut Ages, shared: &LinkShared) -> Result<
             // The caller may have given up; its request is answered all the same.
             (Some(reply), response) => drop(reply.send(Ok(response))),
             (None, Response::Error(text)) => tracing::warn!("the peer could not read what was sent to it: {text}"),
-            (None, _) => tracing::debug!(id, "a response to no request"),
+            (None, _) => tracing::debug!(id, "received a response without a request"),
         }
     }
     Ok(())

@@ -265,7 +265,7 @@ async fn attend<S: Stream>(
     };
     if judged.is_ok() && !local && hello.is_process() && !pass.is_process() {
         // No reason to complain: it asks through its host's node then.
-        let reason = "enough processes ask for themselves".to_string();
+        let reason = "too many direct connections from PHP processes".to_string();
         connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::NotAdmitted, reason }), out));
         return connection.close().await;
     }

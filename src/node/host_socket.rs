@@ -75,7 +75,7 @@ fn duplicate(segment: &Segment, own_process: bool) -> std::io::Result<Descriptor
 /// Who may have the segment: root, its owner, this node's user, and users whose PHP processes have it anyway.
 fn admit(segment: &Segment, caller: Credentials) -> Result<(), String> {
     if caller.pid == 0 {
-        return Err("it is in another pid namespace, and locks are held by numbers of this one".to_string());
+        return Err("it is in another pid namespace, and the locks use thread ids of this one".to_string());
     }
     let me = rustix::process::geteuid().as_raw();
     let owner = segment.descriptors().owner().unwrap_or(me);

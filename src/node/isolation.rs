@@ -188,7 +188,7 @@ pub(super) async fn host_socket(
         }
     }
     if all_isolated {
-        tracing::info!("away for long, and so were the others: going on together");
+        tracing::info!("all members were isolated for a long time: keeping the copies");
         isolation.go_on(node.segment.table(), &node.peers.view(), node.store.clock().since_boot_ms());
         node.replicator.open();
     }
@@ -203,7 +203,10 @@ async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
         membership.set_phase(Phase::Joining);
         membership.view(node.now_ms())
     };
-    table.set_state(NodeState::Joining, "back after a long absence: asking the others");
+    table.set_state(
+        NodeState::Joining,
+        "reconnected after a long isolation: asking whether the other members stayed connected",
+    );
     let before = node.peers.view();
     node.replicator.close();
     // Reads of others' keys are theirs to answer until everything has been pulled again.
@@ -220,7 +223,7 @@ async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
 /// Drops what others may have deleted and forgotten, and catches up with them as if this node had just joined.
 async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
-    tracing::warn!("away for so long that deletes were missed: dropping all copies, catching up anew");
+    tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
     let mut page = Some(0);
     while let Some(from) = page {
         page = node.store.forget_copies(from);

@@ -58,7 +58,7 @@ pub(super) async fn live(start: Start) {
     let begun = Instant::now();
     let mut shutdown = match Shutdown::new(runs_as, &segment, &config, config_hash) {
         Ok(shutdown) => shutdown,
-        Err(error) => return tracing::error!(%error, "no way to be told to stop"),
+        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
     };
     let mut host_sockets = None;
     if let Some(address) = host_address(&config) {
@@ -70,11 +70,11 @@ pub(super) async fn live(start: Start) {
                 // Somebody was faster: this segment's processes move there.
                 Err(_) if !segment.table().has_had_node() && is_served(&address) => return,
                 Err(error) if is_served(&address) => {
-                    tracing::warn!(%address, %error, "another segment of this host has its place: taking part as a client");
+                    tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
                     (node_role, client, node_id) = (NodeRole::Guest, true, guest_id);
                 }
                 Err(error) => {
-                    tracing::error!(%address, %error, "no socket (ephpm_kv.socket) for the host's other processes: they are not attached");
+                    tracing::error!(%address, %error, "cannot listen on the host socket (ephpm_kv.socket): other processes cannot attach");
                 }
             }
         }
@@ -143,7 +143,7 @@ pub(super) async fn live(start: Start) {
         }
     };
     node.segment.table().set_state(NodeState::Joining, "looking for the cluster");
-    tracing::info!("rate limits hold for all hosts of the cluster together");
+    tracing::info!("rate limits apply to the whole cluster");
     let (stop_serving, stopped) = watch::channel(false);
     let peer_handler = PeerHandler(node.clone());
     #[cfg(feature = "testing")]
@@ -283,7 +283,7 @@ async fn calls_listener(segment: &Segment) -> Option<server::HostListener> {
     match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
         Ok(listener) => Some(listener),
         Err(error) => {
-            tracing::error!(%error, "no socket for the host's other processes: they count in this host's share");
+            tracing::error!(%error, "cannot listen for calls of PHP processes: they count locally (degraded)");
             None
         }
     }

@@ -95,7 +95,7 @@ impl Node {
             None => match request_in(message) {
                 Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
                 Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),
-                _ => tracing::error!("a message of a PHP process makes no sense"),
+                _ => tracing::error!("cannot decode a message from a PHP process"),
             },
         });
     }

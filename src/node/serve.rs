@@ -94,7 +94,7 @@ impl PeerHandler {
                         node.handoff.take(foreign);
                         Response::Done
                     } else {
-                        Response::Error("slots are changing hands".to_string())
+                        Response::Error("slots are changing their owner".to_string())
                     }
                 }))
             }
@@ -107,7 +107,7 @@ impl PeerHandler {
 fn to_the_end(answer: impl Future<Output = Response> + Send + 'static) -> Answer {
     let answered = tokio::spawn(answer);
     Answer::Later(Box::pin(async move {
-        answered.await.unwrap_or_else(|_| Response::Error("the node is ending".to_string()))
+        answered.await.unwrap_or_else(|_| Response::Error("the node is shutting down".to_string()))
     }))
 }
 
@@ -120,7 +120,9 @@ impl Handler for HostHandler {
         let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: true }),
-            _ if node.closing.load(Ordering::Relaxed) => Answer::Now(Response::Error("the node is ending".to_string())),
+            _ if node.closing.load(Ordering::Relaxed) => {
+                Answer::Now(Response::Error("the node is shutting down".to_string()))
+            }
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();
                 node.submit(
@@ -132,7 +134,7 @@ impl Handler for HostHandler {
                 Answer::Later(Box::pin(async move {
                     match reply.await {
                         Ok(reply) => Response::Reply(reply),
-                        Err(_) => Response::Error("the node is ending".to_string()),
+                        Err(_) => Response::Error("the node is shutting down".to_string()),
                     }
                 }))
             }
@@ -140,7 +142,7 @@ impl Handler for HostHandler {
                 if node.flush_everywhere(namespace.to_vec(), deadline).await {
                     Response::Done
                 } else {
-                    Response::Error("an owner is out of reach".to_string())
+                    Response::Error("an owner is unreachable".to_string())
                 }
             })),
             Request::Reconcile(key) => Answer::Later(Box::pin(async move {

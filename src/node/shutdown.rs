@@ -98,7 +98,7 @@ impl Shutdown {
         tokio::select! {
             timeout = told => timeout,
             () = is_free(host) => {
-                tracing::info!("the host's node is gone: ending, so that this segment's takes its place");
+                tracing::info!("the host's node has exited: exiting so that this segment's next node can replace it");
                 *leave_timeout
             }
         }
@@ -146,13 +146,13 @@ impl ProcessWatch {
                 },
                 () = deadline => return,
                 () = told(signals) => if stop_at.is_none() {
-                    tracing::info!("told by a signal to end");
+                    tracing::info!("received a termination signal");
                     *stop_at = Some(Instant::now() + SIGNAL_TIMEOUT);
                 },
                 _ = looks.tick() => {
                     let wanted = segment.table().wanted_config_hash.load(Ordering::Acquire);
                     if wanted != 0 && wanted != *config_hash {
-                        tracing::info!("the settings or the module have changed: making room for another node");
+                        tracing::info!("the settings or the module have changed: exiting so that a new node can start");
                         return;
                     }
                 }

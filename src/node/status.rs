@@ -29,7 +29,7 @@ fn behind(node: &Node, view: &View) -> String {
     let no_room =
         |member: &&Member| node.replicator.synced(&member.info.node_id, member.info.generation) == Synced::NoRoom;
     if let Some(member) = awaited(node, view).find(no_room) {
-        return format!(": no room for what {} owns, raise ephpm_kv.memory", member.info.node_id);
+        return format!(": no memory for the keys of {}, raise ephpm_kv.memory", member.info.node_id);
     }
     let waits_for: Vec<&str> = awaited(node, view).map(|member| member.info.node_id.as_str()).collect();
     if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
@@ -116,9 +116,10 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
             format!("less than half of the members can be seen; answers are degraded{}", missing(node)),
         ),
         (None, true) if foreign.is_some() => (NodeState::Ready, foreign.clone().unwrap_or_default()),
-        (None, true) if !holds_lease => {
-            (NodeState::Ready, "asking the members who owns what; answers are degraded until then".to_string())
-        }
+        (None, true) if !holds_lease => (
+            NodeState::Ready,
+            "confirming slot ownership with the members; answers are degraded until then".to_string(),
+        ),
         (None, true) => (NodeState::Ready, String::new()),
     };
     let lease = if holds_lease && foreign.is_none() { lease_until } else { 0 };

@@ -210,7 +210,7 @@ impl Ownership {
     /// `peer` owns the slots since `term`. With no slots it asks what this node owns.
     pub fn take_announcement(self: &Arc<Self>, peer: &Peer, ranges: &[SlotRange], term: u64) -> Response {
         let Some(index) = self.peers.index_of_life(peer) else {
-            return Response::Error("not in the view yet: tell me later".to_string());
+            return Response::Error("the sender is not in the view: retry later".to_string());
         };
         if ranges.is_empty() {
             self.tell_back(&peer.node_id);
@@ -242,7 +242,7 @@ impl Ownership {
         }
         if !superseded.is_empty() {
             // We did not know that we had been replaced: what we counted meanwhile goes home.
-            tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of ours");
+            tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
             let ownership = self.clone();
             tokio::spawn(async move {
                 let origin = ownership.store.segment().origin();

@@ -315,7 +315,7 @@ impl Ownership {
         for slot in &slots {
             table.set_owner(*slot, Owner::Member(index), term);
         }
-        tracing::info!(slots = slots.len(), term = term >> 32, "owner of slots");
+        tracing::info!(slots = slots.len(), term = term >> 32, "took ownership of slots");
         for member in view.members.iter().filter(|member| !member.is_me) {
             self.announce(&member.info.node_id, &ranges, term);
         }

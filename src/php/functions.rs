@@ -235,7 +235,7 @@ functions! {
     fn forget(args, result) {
         let forgotten = host().forget(node_ids(args.table()?)?);
         result.set_bool(forgotten.is_ok());
-        if let Err(why) = forgotten.map_err(|why| StackText::new(format_args!("no host is forgotten: {why}"))) {
+        if let Err(why) = forgotten.map_err(|why| StackText::new(format_args!("removed no voter: {why}"))) {
             emit(&why);
         }
     }

@@ -120,7 +120,7 @@ fn limited(item: &ArrayElement<'_>) -> Parsed<Limited> {
         unsafe { ffi::zend_argument_value_error(1, c"%s".as_ptr(), text.as_ptr()) };
         Thrown
     };
-    let Some(rule) = item.value.dereference().array() else { return Err(wrong("is no array")) };
+    let Some(rule) = item.value.dereference().array() else { return Err(wrong("is not an array")) };
     let field = |index: i64, name: &str| rule.get_index(index).or_else(|| rule.get(name)).map(Zval::dereference);
     let key = field(0, "key").and_then(Zval::zend_str).ok_or_else(|| wrong("has no string as its key"))?.as_bytes();
     let limit = field(1, "limit").and_then(Zval::long).ok_or_else(|| wrong("has no int as its limit"))?;

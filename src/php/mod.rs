@@ -83,7 +83,10 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
         if alone && ini::request_limits().limit > 0 {
-            log(libc::LOG_NOTICE, format_args!("ephpm_ratelimit.limit holds for this host alone: no ephpm_kv.bind"));
+            log(
+                libc::LOG_NOTICE,
+                format_args!("ephpm_ratelimit.limit applies to this host only: ephpm_kv.bind is not set"),
+            );
         }
         let host = if config.enabled {
             let sapi = Sapi::new(sapi_name(), PHP_ZTS);

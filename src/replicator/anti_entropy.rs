@@ -155,7 +155,7 @@ impl Replicator {
             }
         }
         if compacted > 0 {
-            tracing::debug!(keys = compacted, "folded what segments have counted that are gone");
+            tracing::debug!(keys = compacted, "compacted the shares of departed segments");
         }
     }
 
@@ -297,7 +297,7 @@ impl Replicator {
         }
         self.store.segment().metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
         if self.comparing.lock().repaired_told.due() {
-            tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "copies differed from their owner's: put right");
+            tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "repaired copies that differed from their owner's");
         }
     }
 

@@ -311,7 +311,7 @@ impl Replicator {
     /// A batch from `peer`.
     pub fn take_batch(self: &Arc<Self>, peer: &Peer, batch: Batch) -> Response {
         if !self.peers.is_member(peer) {
-            return Response::Error("not in the view: tell me later".to_string());
+            return Response::Error("the sender is not in the view: retry later".to_string());
         }
         if self.is_overtaken(peer, &batch) {
             // What it tells has changed, or ended, and left nothing here to compare with.
@@ -408,7 +408,7 @@ impl Replicator {
             let Some((wanted, cursor, slots)) = self.plan_pull(&node_id, generation) else { return };
             let pulled = self.pull_from(&node_id, cursor, slots, true, Some(wanted.to_wire())).await;
             if pulled == Pulled::NoRoom && self.inner.lock().no_room_told.due() {
-                tracing::error!(peer = %node_id, "no room for what peer owns: ephpm_kv.memory is smaller than on others");
+                tracing::error!(peer = %node_id, "no memory for the keys of a peer: ephpm_kv.memory is smaller than on other hosts");
             }
             match self.pulled(&node_id, generation, wanted, pulled) {
                 Some(true) => {

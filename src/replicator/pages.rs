@@ -52,7 +52,7 @@ impl Replicator {
         wants: Option<Wants>,
     ) -> Response {
         if self.closed.load(Ordering::Acquire) {
-            return Response::Error("away for too long: nothing to pull here".into());
+            return Response::Error("this node was isolated for too long and serves no copies".into());
         }
         let (scope, no_room, whole) = {
             let mut inner = self.inner.lock();
@@ -70,7 +70,7 @@ impl Replicator {
         };
         // What this host owns no more is missing for another reason than that it has ended.
         if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.owns(slot)) {
-            return Response::Error("slots are changing hands".into());
+            return Response::Error("slots are changing their owner".into());
         }
         let me = self.peers.view().me().info.node_id.clone();
         let wanted = (!slots.is_empty()).then(|| SlotSet::of(slots));

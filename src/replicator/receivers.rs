@@ -243,7 +243,7 @@ impl Replicator {
         let elsewhere: Vec<&KeyBuf> = full.iter().filter_map(|place| large.get(place)).collect();
         let mut inner = self.inner.lock();
         if inner.full_told.due() {
-            tracing::warn!(peer = %node_id, copies = full.len(), "peer has no room for copies (ephpm_kv.memory)");
+            tracing::warn!(peer = %node_id, copies = full.len(), "a peer has no memory for copies (ephpm_kv.memory)");
         }
         if !elsewhere.is_empty()
             && let Some(receiver) = inner.receivers.get_mut(node_id)

@@ -165,7 +165,7 @@ impl Router {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
                     self.complete(&call.key, slot, deadline).await;
                     if self.lacks_bytes(&call) && !self.owner_may_come(deadline).await {
-                        return self.degrade(&call, "the bytes of the value cannot be had");
+                        return self.degrade(&call, "no reachable member has the bytes of the value");
                     }
                 }
                 Target::Here(term) if call.op.is_conditional() => {

@@ -122,7 +122,7 @@ impl Segment {
         let refuse = |why: String| SetupError::new("host segment of another process", why);
         let size = descriptors.trusted_size().map_err(refuse)?;
         if !(MEMORY_MIN..=MEMORY_MAX).contains(&size) || size % 0x1_0000 != 0 {
-            return Err(refuse(format!("{size} bytes is no size of a segment")));
+            return Err(refuse(format!("{size} bytes is not a valid segment size")));
         }
         let segment = Self::map(descriptors, size as usize)?;
         let header = segment.header();

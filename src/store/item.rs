@@ -262,7 +262,7 @@ impl Locked<'_> {
             if next == 0 {
                 return None;
             }
-            self.area.expect(left != 0, "a chain of entries without an end");
+            self.area.expect(left != 0, "a cycle in a chain of entries");
             left -= 1;
             let (reference, word) = (next, self.area.word(next, 2).load(Ordering::Acquire));
             next = word as u32;
@@ -336,7 +336,7 @@ impl Locked<'_> {
         let (value, _) = unpair(self.area.pair(reference).load(Ordering::Acquire));
         let skip = shares_before(value) * SHARE_LEN;
         let all = skip + len as usize;
-        self.area.expect(all as u64 <= self.shard.used.load(Ordering::Relaxed), "a value longer than all there are");
+        self.area.expect(all as u64 <= self.shard.used.load(Ordering::Relaxed), "a value longer than the store");
         let mut bytes = Vec::with_capacity(all);
         self.read_chain(shape.chain, all, &mut bytes);
         self.area.expect(bytes.len() == all, "a value of another length");

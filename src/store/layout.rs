@@ -289,7 +289,7 @@ impl Area {
     }
 
     pub fn page(&self, index: usize) -> &Page {
-        self.expect(index < self.page_count, "a page that there is not");
+        self.expect(index < self.page_count, "a page number out of range");
         self.at(self.pages + index * size_of::<Page>())
     }
 
@@ -345,7 +345,7 @@ impl Area {
     }
 
     pub fn page_of(&self, reference: u32) -> usize {
-        self.expect(self.in_arena(reference), "a reference leads nowhere");
+        self.expect(self.in_arena(reference), "a reference out of range");
         (reference as usize * 16 - self.arena) >> self.page_shift
     }
 
@@ -374,7 +374,7 @@ impl Area {
     /// Word `index` of the object at `reference`; of an entry, words 0 and 1 are the pair's, and to be written with it only.
     #[inline]
     pub fn word(&self, reference: u32, index: usize) -> &AtomicU64 {
-        self.expect(self.in_arena(reference), "a reference leads nowhere");
+        self.expect(self.in_arena(reference), "a reference out of range");
         self.word_of(reference, index)
     }
 
@@ -387,7 +387,7 @@ impl Area {
 
     #[inline]
     pub fn pair(&self, reference: u32) -> &AtomicU128 {
-        self.expect(self.in_arena(reference), "a reference leads nowhere");
+        self.expect(self.in_arena(reference), "a reference out of range");
         self.at(reference as usize * 16)
     }
 

@@ -113,7 +113,7 @@ impl LocalHello {
         }
         if peer.node_id == self.node_id {
             let address = self.address.map_or_else(String::new, |address| format!(" at {address}"));
-            let reason = format!("node id \"{}\" is mine{address}: node ids must differ", self.node_id);
+            let reason = format!("node id \"{}\" is already in use{address}: node ids must differ", self.node_id);
             return Err(HelloRefused { code: RefusalCode::NodeId, reason });
         }
         let (mine, theirs) = (&self.settings, &peer.settings);
@@ -442,7 +442,7 @@ mod tests {
         assert_eq!(refused.reason, "cluster id \"shop\" here, \"bank\" at b");
         let refused = refusal(|hello| hello.node_id = "a".into());
         assert_eq!(refused.code, RefusalCode::NodeId);
-        assert_eq!(refused.reason, "node id \"a\" is mine at [::1]:7946: node ids must differ");
+        assert_eq!(refused.reason, "node id \"a\" is already in use at [::1]:7946: node ids must differ");
         let refused = refusal(|hello| hello.settings.replicas = 3);
         assert_eq!(refused.code, RefusalCode::Settings);
         assert_eq!(refused.reason, "ephpm_kv.replicas must agree: 2 at a, 3 at b");

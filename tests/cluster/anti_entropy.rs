@@ -59,7 +59,7 @@ fn copies_that_were_lost_on_the_way_are_put_right_everywhere() {
     println!("repairs: {repairs:?}");
     assert!(repairs[0] == 0.0 && repairs[1] > 0.0 && repairs[2] > 0.0, "{repairs:?}");
     let log = cluster.hosts[1].spec.stderr();
-    assert_eq!(log.matches("copies differed from their owner's").count(), 1, "once a minute at the most: {log}");
+    assert_eq!(log.matches("repaired copies").count(), 1, "once a minute at the most: {log}");
     cluster.quit();
 }
 

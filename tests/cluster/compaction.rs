@@ -40,7 +40,7 @@ fn counters_that_many_hosts_have_owned_keep_their_count_when_shares_are_compacte
     let specs: Vec<_> = cluster.hosts.iter().map(|host| host.spec.clone()).collect();
     poll("shares are folded", Duration::from_secs(30), || {
         let log: String = specs.iter().map(|spec| spec.stderr()).collect();
-        if log.contains("folded what segments have counted") { Ok(()) } else { Err("not yet".into()) }
+        if log.contains("compacted the shares") { Ok(()) } else { Err("not yet".into()) }
     });
     std::thread::sleep(Duration::from_secs(4));
     for key in &keys {

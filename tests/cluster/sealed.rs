@@ -41,7 +41,7 @@ fn who_lacks_the_secret_counts_alone_and_is_told_of_once() {
     for (host, expected) in cluster.hosts.iter_mut().zip(2..) {
         assert_eq!((host.info().members, host.incr("stranger", 1)), (3, (expected, false)));
         let log = host.spec.stderr();
-        assert_eq!(log.matches("a gossip datagram is dropped: it was sealed with another").count(), 1, "{log}");
+        assert_eq!(log.matches("dropped a gossip datagram: it was sealed with another").count(), 1, "{log}");
     }
     for stranger in strangers {
         assert!(stranger.quit().success());

@@ -398,7 +398,7 @@ fn a_host_too_small_for_what_its_peers_hold_says_so_and_its_calls_are_right() {
     });
     println!("{reason}");
     assert!(small.metric("ephpm_kv_memory_full_total") > 0.0);
-    assert!(specs[2].stderr().contains("no room for what peer owns"), "{}", specs[2].stderr());
+    assert!(specs[2].stderr().contains("no memory for the keys of a peer"), "{}", specs[2].stderr());
     // Its own calls go to the owners, as soon as it has met them.
     let probe = "$reached = 0; for ($i = 0; $i < 20; $i++) { ephpm_kv_get(\"probe:$i\"); $reached += (int)!ephpm_kv_degraded(); } echo $reached;";
     poll("the small host reaches the owners", SOON, || match small.run(probe) {

@@ -82,7 +82,7 @@ fn a_slip_in_the_secret_takes_no_host_out_of_its_cluster() {
     load.stop().one_count(&clients);
     assert_eq!((clients[0].info().node_pid, clients[0].info().epoch), (before.node_pid, before.epoch));
     let log = hosts[0].fpm_log() + &hosts[0].log();
-    assert!(log.contains("the secret from before stays in use") && !log.contains("old,,new"), "{log}");
+    assert!(log.contains("keeping the previous secret") && !log.contains("old,,new"), "{log}");
     for host in hosts {
         host.stop(libc::SIGQUIT);
     }

@@ -12,7 +12,7 @@ $info = ephpm_kv_info();
 var_dump($info["state"], str_contains($info["reason"], "ephpm_kv.secret"));
 ?>
 --EXPECT--
-Warning: PHP Startup: no cluster is started, this host counts alone: ephpm_kv.bind is 192.0.2.1:7946, beyond loopback, and there is no ephpm_kv.secret: set one, the same on every host (or ephpm_kv.insecure=1 where nobody else can reach this port) in Unknown on line 0
+Warning: PHP Startup: no cluster is started, this host counts alone: ephpm_kv.bind is 192.0.2.1:7946, beyond loopback, and there is no ephpm_kv.secret: set one, the same on every host (or ephpm_kv.insecure=1 if only trusted hosts can reach this port) in Unknown on line 0
 int(1)
 bool(true)
 int(6)

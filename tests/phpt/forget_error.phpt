@@ -20,5 +20,5 @@ ephpm_kv_forget(): Argument #1 ($node_ids) must contain 1 to 256 strings of 1 to
 ephpm_kv_forget(): Argument #1 ($node_ids) must contain 1 to 256 strings of 1 to 64 bytes
 ephpm_kv_forget(): Argument #1 ($node_ids) must contain 1 to 256 strings of 1 to 64 bytes
 
-Warning: ephpm_kv_forget(): no host is forgotten: no cluster is configured in %s on line %d
+Warning: ephpm_kv_forget(): removed no voter: no cluster is configured in %s on line %d
 bool(false)

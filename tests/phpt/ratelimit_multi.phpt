@@ -47,7 +47,7 @@ no 0/2 retry 60: {"address":"no 0\/2","7":"yes 1\/3"}
 1 left: the last one was not counted
 no 0/3 retry 4800: ["yes 1\/3","no 0\/3"]
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have 1 to 64 elements
-ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" is no array
+ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" is not an array
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" has no int as its limit
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" has no number as its window
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" has no string as its key

@@ -96,7 +96,7 @@ final class Limits
     {
         $wrong = static fn(string $what) => $call->fail('rules', 'must have limits only: "' . Fault::shown($name) . "\" $what");
         if (!is_array($rule)) {
-            $wrong('is no array');
+            $wrong('is not an array');
         }
         $types = ['key' => 'string', 'limit' => 'int', 'window' => 'number', 'cost' => 'int', 'policy' => 'string'];
         foreach (array_keys($types) as $number => $argument) {

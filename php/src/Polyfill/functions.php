@@ -159,7 +159,7 @@ function ephpm_kv_forget(array $node_ids): bool
         $call->fail('node_ids', 'must contain 1 to 256 strings of 1 to 64 bytes');
     }
     $why = Host::here()->enabled ? 'no cluster is configured' : 'ephpm_kv is disabled';
-    trigger_error("ephpm_kv_forget(): no host is forgotten: $why", E_USER_WARNING);
+    trigger_error("ephpm_kv_forget(): removed no voter: $why", E_USER_WARNING);
     return false;
 }
 
