@@ -1,11 +1,18 @@
-//! Nothing drifts: owners tell the others what each slot of theirs comes to, and what differs twice is put right.
+//! Anti-entropy: owners send a digest of each slot, and a host repairs the slots that differ twice.
 //!
-//! The two sides never look at the same moment, so one difference means nothing. But if both have the same digests when
-//! they look again after that, nothing has changed in between; a copy that differs both times has missed something, or
-//! has something that it should not. It pulls the slot anew. What it has and the owner has not: if this very owner (by its
-//! term) has written it, it has ended it since; else the owner has never heard of it, and is offered it. So it is with
-//! a state that comes after the owner's, and with what a host that is gone has counted: the owner may have taken over
-//! from it while the one that had a copy was away.
+//! The two sides never scan at the same moment, so one difference means nothing. If a later scan on both sides gives
+//! the same two digests, nothing has changed in between and the copy is wrong. The host then pulls the slot again:
+//!
+//! - If the owner lacks a key whose copy has the owner's term, the owner has ended it. The host drops the copy.
+//! - If the owner lacks a key of another term, it never received the key. The host offers it, unless it is a
+//!   placeholder.
+//! - If a state or tombstone is newer than the owner's, the host offers it.
+//! - If a counter has a departed host's share that the owner lacks, the host offers it. The takeover may have happened
+//!   while this host was absent or paused.
+//! - The owner's own share of a former incarnation follows the owner's state. If the owner lacks it, it has ended.
+//!
+//! A digest is the sum of a hash of each live entry (key, value, term, stamp, incarnation). Pages without entries cost
+//! nothing to scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,100 +39,102 @@ use crate::wire::message::{Request, Response};
 /// Time between two comparisons.
 const COMPARE_EVERY_MS: u64 = 10_000;
 
-/// And for so long after a peer has been out of reach: copies must agree soon after a cut, also about what has expired
-/// meanwhile, of which no batch and no pull tells.
-const HURRY_EVERY: Duration = Duration::from_secs(1);
-const HURRY_FOR: Duration = Duration::from_secs(6);
+/// The same interval during `FAST_FOR` after a peer was unreachable. Copies must agree soon after a partition, and no
+/// batch or pull reports the keys that expired during it.
+const FAST_EVERY: Duration = Duration::from_secs(1);
+const FAST_FOR: Duration = Duration::from_secs(6);
 
-/// Pages of the store looked at in one go.
+/// Pages of the store that one step scans.
 const PAGES_PER_STEP: usize = 4;
 
-/// The shortest pause between two of them; and so many times as long as they took: about 1% of a processor, or 10% where
-/// comparisons follow each other closely.
+/// The shortest pause between two steps. Above it, a pause is the step's duration times a factor. A scan thus uses
+/// about 1% of a processor, or 10% in fast mode.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_FACTOR: u32 = 100;
-const PAUSE_FACTOR_IN_A_HURRY: u32 = 10;
+const PAUSE_FACTOR_FAST: u32 = 10;
 
-/// Deadline of a digest.
-const TELL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for sending digests.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Most slots that are put right at a time; the others wait for the next comparison.
+/// Most slots of one owner that are repaired at a time; the others wait for the next comparison.
 const REPAIRS_MAX: usize = 256;
 
-/// The digests of what an owner owns.
+/// The digests of one owner's slots.
 struct OwnerDigests {
     at: Instant,
     small_max: u32,
     slots: Vec<(u16, u64)>,
 }
 
-/// What has been told to this host, and what it made of it.
+/// The digests that this host has received, and the results of comparing them.
 #[derive(Default)]
 pub(super) struct Comparing {
-    /// By owner: what it has told last since the last pass began.
-    told: BTreeMap<String, OwnerDigests>,
-    /// By owner and slot: the owner's digest and this host's when they differed, and when the pass that showed so had
-    /// ended.
+    /// By owner: its latest digests, if they arrived after the last scan began.
+    received: BTreeMap<String, OwnerDigests>,
+    /// By owner and slot: the two digests that differed (the owner's first), and when the scan that found this ended.
     differed: BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>,
-    repaired_told: LogThrottle,
-    /// Segments that a member has, or had and may bring back.
+    repaired_log: LogThrottle,
+    /// Origins of the members that are present or may return.
     remembered: BTreeSet<u64>,
-    /// Segments with shares here that nobody remembers, and since when.
+    /// Origins that have shares here and belong to no remembered member, and since when.
     gone: BTreeMap<u64, Instant>,
 }
 
-/// Comparisons follow each other closely for a while.
+/// A period of frequent comparisons.
 #[derive(Default)]
-pub(super) struct Hurry {
+pub(super) struct FastMode {
     until: Mutex<Option<Instant>>,
     begun: Notify,
 }
 
-impl Hurry {
-    /// From now on.
+impl FastMode {
+    /// Starts or extends the period.
     pub(super) fn begin(&self) {
-        *self.until.lock() = Some(Instant::now() + HURRY_FOR);
+        *self.until.lock() = Some(Instant::now() + FAST_FOR);
         self.begun.notify_one();
     }
 
-    fn lasts(&self) -> bool {
+    fn is_active(&self) -> bool {
         self.until.lock().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Until the next comparison is due.
+    /// Waits until the next comparison is due.
     async fn pause(&self, every: Duration) {
-        if !self.lasts() {
+        if !self.is_active() {
             tokio::select! {
                 biased;
                 () = self.begun.notified() => {}
                 () = tokio::time::sleep(every) => return,
             }
         }
-        tokio::time::sleep(HURRY_EVERY.min(every)).await;
+        tokio::time::sleep(FAST_EVERY.min(every)).await;
     }
 }
 
 impl Replicator {
-    /// `peer` tells what it owns.
+    /// Stores the digests of `peer`'s slots for the next comparison.
     pub fn take_digest(&self, peer: &Peer, small_max: u32, slots: Vec<(u16, u64)>) {
-        self.comparing.lock().told.insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), small_max, slots });
+        self.comparing
+            .lock()
+            .received
+            .insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), small_max, slots });
     }
 
-    /// Compares, again and again.
+    /// Runs the anti-entropy loop: scan, compare, send digests, repair, compact.
     pub async fn compare_forever(self: Arc<Self>, small_max: u32) {
         let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
         loop {
-            self.hurry.pause(every).await;
-            // What is told from now on is compared with the next pass, which will have begun after that was sent.
-            let told = std::mem::take(&mut self.comparing.lock().told);
+            self.fast_mode.pause(every).await;
+            // Digests that arrive from now on wait for the next scan, which begins after they were sent.
+            let received = std::mem::take(&mut self.comparing.lock().received);
             let begun = Instant::now();
-            let digests = self.pass(small_max).await;
+            let digests = self.scan(small_max).await;
             if digests.missed() {
                 continue;
             }
-            let repairs = self.judge(told, &digests, begun.elapsed());
-            // At once: others take it for what was there just now.
-            self.tell(&digests);
+            let repairs = self.slots_to_repair(received, &digests, begun.elapsed());
+            // Send before repairing: peers assume that the digests are current.
+            self.send_digests(&digests);
             for (owner, slots) in repairs {
                 self.repair(&owner, &slots).await;
             }
@@ -133,12 +142,12 @@ impl Replicator {
         }
     }
 
-    /// The segments of all members that are there, or that may come back.
+    /// Sets the origins of all members that are present or may return.
     pub fn remember(&self, origins: BTreeSet<u64>) {
         self.comparing.lock().remembered = origins;
     }
 
-    /// Makes what segments have counted that are gone for good part of this host's share of the keys that it owns.
+    /// In the keys that this host owns, compacts the shares of departed segments into its own share.
     async fn compact(&self, digests: &Digests) {
         let table = self.peers.table();
         let gone = self.gone(digests);
@@ -159,7 +168,7 @@ impl Replicator {
         }
     }
 
-    /// Segments with shares here that have been in nobody's memory for as long as members are remembered.
+    /// Origins with shares here that have belonged to no remembered member for `remember_ms`.
     fn gone(&self, digests: &Digests) -> BTreeSet<u64> {
         let mut comparing = self.comparing.lock();
         let Comparing { remembered, gone, .. } = &mut *comparing;
@@ -176,7 +185,7 @@ impl Replicator {
         gone.iter().filter(|(_, since)| long(since)).map(|(origin, _)| *origin).collect()
     }
 
-    async fn pass(&self, small_max: u32) -> Digests {
+    async fn scan(&self, small_max: u32) -> Digests {
         let remembered = self.comparing.lock().remembered.clone();
         let mut digests = Digests::new(small_max, remembered);
         loop {
@@ -184,13 +193,13 @@ impl Replicator {
             if self.store.digest(&mut digests, PAGES_PER_STEP) {
                 return digests;
             }
-            let factor = if self.hurry.lasts() { PAUSE_FACTOR_IN_A_HURRY } else { PAUSE_FACTOR };
+            let factor = if self.fast_mode.is_active() { PAUSE_FACTOR_FAST } else { PAUSE_FACTOR };
             tokio::time::sleep((begun.elapsed() * factor).max(PAUSE_MIN)).await;
         }
     }
 
-    /// Tells every peer that keeps copies of everything what this host's slots come to.
-    fn tell(self: &Arc<Self>, digests: &Digests) {
+    /// Sends the digests of this host's slots to every peer that keeps copies and is not behind.
+    fn send_digests(self: &Arc<Self>, digests: &Digests) {
         let table = self.peers.table();
         if !table.holds_lease(self.store.clock().now_ms()) {
             return;
@@ -212,25 +221,25 @@ impl Replicator {
         for node_id in receivers {
             let request = Request::Digest { small_max: digests.small_max(), slots: slots.clone() };
             let replicator = self.clone();
-            tokio::spawn(async move { drop(replicator.peers.ask(&node_id, request, TELL_TIMEOUT).await) });
+            tokio::spawn(async move { drop(replicator.peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
         }
     }
 
-    /// The slots that have differed twice, by owner, after a pass that took `took`.
-    fn judge(
+    /// Returns the slots that have differed twice, by owner. `took` is the duration of this host's scan.
+    fn slots_to_repair(
         &self,
-        told: BTreeMap<String, OwnerDigests>,
+        received: BTreeMap<String, OwnerDigests>,
         digests: &Digests,
         took: Duration,
     ) -> BTreeMap<String, Vec<u16>> {
-        // An owner's pass takes about as long as this host's, and has to have begun after the difference was seen; but after a
-        // cut rather one repair too many than one too late.
-        let wait = if self.hurry.lasts() { Duration::ZERO } else { took };
+        // The owner's scan must have begun after the difference was seen, and takes about as long as this host's. After
+        // a partition, a needless repair is better than a late one.
+        let wait = if self.fast_mode.is_active() { Duration::ZERO } else { took };
         let mut repairs: BTreeMap<String, Vec<u16>> = BTreeMap::new();
         let mut comparing = self.comparing.lock();
         let mut before = std::mem::take(&mut comparing.differed);
-        for (owner, OwnerDigests { at, small_max, slots }) in told {
-            let Some(have) = self.follows(&owner).filter(|_| small_max == digests.small_max()) else { continue };
+        for (owner, OwnerDigests { at, small_max, slots }) in received {
+            let Some(have) = self.synced_part(&owner).filter(|_| small_max == digests.small_max()) else { continue };
             let (last, mut differ, mut due) = (before.remove(&owner).unwrap_or_default(), BTreeMap::new(), Vec::new());
             for (slot, digest) in slots {
                 let not_ours = matches!(&have, Wanted::Slots(set) if !set.contains(slot));
@@ -250,34 +259,35 @@ impl Replicator {
             }
             comparing.differed.insert(owner, differ);
         }
-        // Those who have told nothing meanwhile.
-        before.retain(|owner, _| self.follows(owner).is_some());
+        // Keep the differences of owners that have sent no new digests.
+        before.retain(|owner, _| self.synced_part(owner).is_some());
         comparing.differed.append(&mut before);
         repairs.values_mut().for_each(|slots| slots.sort_unstable());
         repairs
     }
 
-    /// What this host has of `owner`'s, if everything of that has come, so that what differs is not simply on its way.
-    fn follows(&self, owner: &str) -> Option<Wanted> {
+    /// The part of `owner`'s keys that this host has pulled without a gap since. `None`: a difference may be in
+    /// transit.
+    fn synced_part(&self, owner: &str) -> Option<Wanted> {
         let generation = self.peers.view().member(owner).map(|member| member.info.generation)?;
         let inner = self.inner.lock();
         inner.senders.get(owner).filter(|sender| sender.generation == generation)?.have.clone()
     }
 
-    /// Makes this host's copies of the slots what `owner` has.
+    /// Pulls the slots from `owner`, repairs this host's copies, and offers the states that the owner lacks.
     async fn repair(&self, owner: &str, slots: &[u16]) {
         let (mut known, mut offers, mut repaired, mut cursor) = (BTreeSet::new(), Vec::new(), 0, 0);
         let Some(origin) = self.peers.view().member(owner).map(|member| member.info.origin) else { return };
-        let told_by = [self.store.segment().origin(), origin];
+        let live_origins = [self.store.segment().origin(), origin];
         loop {
             let request = Request::Sync { cursor, slots: ranges_of(slots), owned: true, wants: None };
             let Ok(Response::Page { copies, next }) = self.peers.ask(owner, request, PAGE_TIMEOUT).await else {
                 return;
             };
             for copy in copies {
-                repaired += u64::from(self.put_right(&copy, origin));
+                repaired += u64::from(self.repair_copy(&copy, origin));
                 let term = self.peers.table().term(placement::slot(copy.key.as_key().name));
-                let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, &told_by));
+                let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, &live_origins));
                 if let Some(state) = more {
                     offers.push(KeyState { key: copy.key.clone(), state });
                 }
@@ -288,7 +298,7 @@ impl Replicator {
                 None => break,
             }
         }
-        repaired += self.part_with(slots, &known, &mut offers).await + offers.len() as u64;
+        repaired += self.drop_or_offer(slots, &known, &mut offers).await + offers.len() as u64;
         for offer in offers {
             drop(self.peers.ask(owner, Request::Offer(vec![offer]), CHANGE_AGE_MAX).await);
         }
@@ -296,13 +306,14 @@ impl Replicator {
             return;
         }
         self.store.segment().metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
-        if self.comparing.lock().repaired_told.due() {
+        if self.comparing.lock().repaired_log.due() {
             tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "repaired copies that differed from their owner's");
         }
     }
 
-    /// Whether the copy was not as its owner has it, beyond what is on its way in a batch.
-    fn put_right(&self, copy: &KeyState, owner: u64) -> bool {
+    /// Applies the owner's state. Returns whether that was a repair, and not just a change that a batch is about to
+    /// bring.
+    fn repair_copy(&self, copy: &KeyState, owner: u64) -> bool {
         let fresh = self.store.changed_within(&copy.state, CHANGE_AGE_MAX.as_millis() as u64);
         let contradicted = self.store.contradicts(copy, owner);
         if contradicted {
@@ -311,8 +322,9 @@ impl Replicator {
         self.store.apply_copy(copy, true) == Applied::Stored && (contradicted || !fresh)
     }
 
-    /// What this host has in the slots and the owner has not: ended there and dropped (how often), or never heard of.
-    async fn part_with(&self, slots: &[u16], known: &BTreeSet<KeyBuf>, offers: &mut Vec<KeyState>) -> u64 {
+    /// Handles the keys in `slots` that the owner lacks: drops those that it has ended, and adds the others to
+    /// `offers`. Returns how many it dropped.
+    async fn drop_or_offer(&self, slots: &[u16], known: &BTreeSet<KeyBuf>, offers: &mut Vec<KeyState>) -> u64 {
         let table = self.peers.table();
         let unknown = |key: Key<'_>| {
             slots.binary_search(&placement::slot(key.name)).is_ok() && !known.contains(&KeyBuf::new(key))
@@ -322,11 +334,11 @@ impl Replicator {
             let (copies, next) = self.store.scan(from, BATCH_BYTES_MAX, &unknown);
             for copy in copies {
                 let key = copy.key.as_key();
-                // What is this host's alone finds its way home by itself.
+                // Hinted handoff delivers this host's own shares and diverged writes.
                 if matches!(copy.state.body, Body::Tombstone(_)) || self.store.has_own_business(key) {
                     continue;
                 }
-                // Whoever has the bytes of a placeholder offers them.
+                // A placeholder is not offered: a host with the bytes offers those.
                 let is_placeholder = matches!(copy.state.body, Body::Placeholder { .. });
                 if is_placeholder || copy.state.term == table.term(placement::slot(key.name)) {
                     dropped += u64::from(self.store.drop_copy(key));
@@ -340,8 +352,8 @@ impl Replicator {
         dropped
     }
 
-    /// Merges another host's copy of a session, whichever host owns it; whether it did. An old copy of a session that has
-    /// ended here is left out.
+    /// Merges another host's copy of a session, whichever host owns it, and returns whether it did. Ignores an old copy
+    /// of a session that has ended here.
     pub fn take_session(&self, copy: &KeyState) -> bool {
         let key = copy.key.as_key();
         // A new host pulls from live owners only.
@@ -352,8 +364,7 @@ impl Replicator {
         takes && self.store.apply_copy(copy, false) != Applied::Full
     }
 
-    /// A peer has copies of keys of this host's that this host did not show it, or not with all that was counted, or
-    /// that come after what it showed.
+    /// Merges the copies that a peer offers: keys that this owner lacks, counters with more shares, and newer states.
     pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
         let table = self.peers.table();
         let holds_lease = table.holds_lease(self.store.clock().now_ms());
@@ -367,7 +378,7 @@ impl Replicator {
             if !(holds_lease && whole && self.owns(slot)) || copy.state.term > table.term(slot) {
                 continue;
             }
-            // As changed: everybody gets it.
+            // These calls mark the key as changed, so that it is replicated to all peers.
             match self.store.state(key) {
                 None if matches!(copy.state.body, Body::Tombstone(_)) => {}
                 None => _ = self.store.apply_copy(&copy, false),

@@ -1,47 +1,46 @@
-//! After a pull: which requests show their effect in what was pulled.
+//! Sends the recently applied request ids to a peer that has finished a pull.
 //!
-//! Changes travel in batches with the ids of the requests that made them, but a pull brings copies only. A host that is
-//! asked what became of a request would deny what its own copy shows. So once a peer has pulled to the end, it is told
-//! which requests have been applied here lately: in a batch after everything that had changed by then, so never before a
-//! state that shows their effect.
+//! A batch carries changes with the ids of the requests that made them, but a pull brings only copies. Without the ids,
+//! the peer would report a request as not applied although its copy shows the effect. The ids follow all earlier
+//! changes, so they never arrive before the state that shows their effect.
 
 use std::sync::Arc;
 
 use super::Replicator;
 use crate::wire::message::{AppliedIds, Batch};
 
-/// Ids of each stream that are told, at the most: more than are on their way at a time. Those before them were answered.
-const IDS_TOLD: u64 = 256;
+/// Most ids sent for each stream. Fewer are in flight at a time, so older requests have been answered.
+const IDS_PER_STREAM: u64 = 256;
 
 /// Ids in one batch.
 const IDS_PER_BATCH: usize = 8_192;
 
 impl Replicator {
-    /// `node_id` has pulled what this host has.
+    /// Notes that `node_id` has finished a pull and needs the applied request ids.
     pub(super) fn owe_applied_ids(&self, node_id: &str) {
         if let Some(receiver) = self.inner.lock().receivers.get_mut(node_id) {
             receiver.owed_applied_ids = true;
         }
     }
 
-    /// What is to be told once all that has changed up to now is sent; `None`: nothing is owed, or a pass that began
-    /// before is still under way.
+    /// The ids to send after all changes up to now. `None`: no peer needs them, or an earlier pass is still running.
     pub(super) fn owed_applied_ids(&self) -> Option<Vec<AppliedIds>> {
         let inner = self.inner.lock();
         let due = inner.all_drained && inner.receivers.values().any(|receiver| receiver.owed_applied_ids);
         drop(inner);
-        let applied_ids = due.then(|| self.store.applied_lately(IDS_TOLD)).flatten()?;
+        let applied_ids = due.then(|| self.store.applied_lately(IDS_PER_STREAM)).flatten()?;
         Some(applied_ids.into_iter().map(|(stream, ids)| AppliedIds { stream, ids }).collect())
     }
 
-    /// Tells those who have pulled. `applied_ids`: what was owed before a pass began that handed out everything.
+    /// Sends the ids to the peers that have pulled. The caller must have read `applied_ids` before a pass that drained
+    /// every change.
     pub(super) fn send_applied_ids(self: &Arc<Self>, applied_ids: Vec<AppliedIds>) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         for (node_id, receiver) in inner.receivers.iter_mut().filter(|(_, receiver)| receiver.owed_applied_ids) {
             receiver.owed_applied_ids = false;
             for applied in in_batches(&applied_ids) {
-                // Whoever has missed something pulls again.
+                // A receiver that is behind will pull again.
                 if receiver.behind {
                     break;
                 }

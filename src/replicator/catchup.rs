@@ -1,4 +1,4 @@
-//! Who lacks what: positions that gossip tells of, receivers that are behind, and starting over.
+//! Detects missing batches, from gossiped positions and late acknowledgements, and restarts pulls.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,20 +8,21 @@ use tokio::time::Instant;
 
 use super::Replicator;
 
-/// How long a sender's position may be ahead of what has come from it before it is pulled.
+/// How long a sender's gossiped position may be ahead of its received batches before this host pulls.
 const AHEAD_FOR: Duration = Duration::from_secs(1);
 
 /// How long a batch may wait for its acknowledgement before its receiver counts as behind.
 const BEHIND_AFTER: Duration = Duration::from_secs(10);
 
 impl Replicator {
-    /// Number of the last batch: published, so that receivers see what they lack.
+    /// Number of the last batch. The node gossips it, at most once a second, so that receivers can detect missing
+    /// batches.
     pub fn position(&self) -> u64 {
         self.inner.lock().position
     }
 
-    /// Gossip says that this life of `node_id` has sent batches up to `position`. When that stays ahead of what has
-    /// come while the link stands, batches were lost that the sender believes to have delivered: it is pulled.
+    /// Gossip reports that this generation of `node_id` has sent batches up to `position`. If that stays ahead of the
+    /// received batches while the link is up, the sender has not noticed a loss, and this host pulls.
     pub fn heard_position(self: &Arc<Self>, node_id: &str, generation: u64, position: u64) {
         let mut inner = self.inner.lock();
         let Some(sender) = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation) else {
@@ -31,7 +32,7 @@ impl Replicator {
             sender.ahead_since = None;
         } else if sender.ahead_since.get_or_insert_with(Instant::now).elapsed() >= AHEAD_FOR {
             sender.ahead_since = None;
-            // What the pull brings is at least as new as that.
+            // The pull brings states that are at least as new as `position`.
             sender.next = position + 1;
             tracing::debug!(peer = %node_id, position, "batches are missing");
             self.begin_pull(node_id, sender);
@@ -48,17 +49,17 @@ impl Replicator {
             .any(|receiver| receiver.behind || receiver.unacked.front().is_some_and(|(_, at)| late(at)))
     }
 
-    /// Nobody may pull from this host until [`Replicator::open`]: its copies may have to be dropped.
+    /// Refuses pulls until [`Replicator::open`], because this host may have to drop its copies.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }
 
-    /// Its copies are good again.
+    /// Serves pulls again.
     pub fn open(&self) {
         self.closed.store(false, Ordering::Release);
     }
 
-    /// This host has dropped its copies: everything is pulled anew.
+    /// Pulls from every sender again, after this host has dropped its copies.
     pub fn start_over(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         let node_ids: Vec<String> = inner.senders.keys().cloned().collect();

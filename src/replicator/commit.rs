@@ -1,4 +1,4 @@
-//! Making sure of a change before it is answered: when a quorum has it, every successor will find it.
+//! Waits until a quorum has a change, so that every later owner will find it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::record::{Key, KeyState};
 use crate::segment::table::Owner;
 use crate::wire::message::Batch;
 
-/// Passes that are asked for and made.
+/// Counts the immediate replication passes that commits have requested, and those that are done.
 #[derive(Default)]
 pub(super) struct Commits {
     asked: AtomicU64,
@@ -24,13 +24,13 @@ pub(super) struct Commits {
 }
 
 impl Replicator {
-    /// Waits until somebody cannot wait for the next tick.
+    /// Waits until a commit requests a pass before the next tick.
     pub async fn urgent(&self) {
         self.commits.wanted.notified().await;
     }
 
-    /// Sends everything that changed, to all and at once, if somebody waits for that. Returns what
-    /// [`Replicator::tick`] does.
+    /// If a commit is waiting, sends all changes to all peers at once. Returns the same entries as
+    /// [`Replicator::tick`].
     pub async fn hurry_along(self: &Arc<Self>) -> Vec<KeyState> {
         let asked = self.commits.asked.load(Ordering::Acquire);
         if asked == self.commits.made.load(Ordering::Acquire) {
@@ -51,9 +51,9 @@ impl Replicator {
         foreign
     }
 
-    /// Waits until what this host has changed of `key` since its [position](Replicator::position) was `begun` cannot be
-    /// missed by a successor: a quorum of the members has it, and of a large value one of its keepers; or where only some
-    /// keep it, all of those. `false`: not within `timeout`.
+    /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
+    /// quorum of the voters must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
+    /// all replicas of the slot must have them. Returns `false` if `timeout` passes first.
     pub async fn commit(&self, key: Key<'_>, begun: u64, timeout: Duration) -> bool {
         let pass = self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1;
         self.commits.wanted.notify_one();
@@ -62,7 +62,7 @@ impl Replicator {
             loop {
                 let acked = self.acked.notified();
                 tokio::pin!(acked);
-                // From here on nothing is missed.
+                // Register before checking, so that no notification is missed.
                 acked.as_mut().enable();
                 if end.is_none() && self.commits.made.load(Ordering::Acquire) >= pass {
                     end = Some(self.position());
@@ -77,8 +77,8 @@ impl Replicator {
             || end.is_some_and(|end| self.is_safe(key, begun, end))
     }
 
-    /// One of two hosts is a quorum alone, but the other goes on from its own copy when this one dies. So a commit waits for
-    /// that copy while the other host takes calls.
+    /// One of two hosts can be a quorum alone, but the other continues from its own copy if this one dies. So a commit
+    /// waits for that copy while the other host is reachable.
     fn has_second_copy(&self, begun: u64, end: u64) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id)) {
@@ -99,16 +99,16 @@ impl Replicator {
         if !inner.scope.copies_all() {
             return keepers().iter().all(|node_id| has(node_id));
         }
-        // The others have a placeholder of it.
+        // Members other than the replicas have only a placeholder of a large value.
         let is_large = value.is_some_and(|value| inner.scope.is_large(value.len as usize));
-        // Who keeps them by now may have been sent a placeholder.
+        // If the replicas have changed, a new replica may have received only a placeholder.
         let same_keepers = inner.keepers_since <= begun;
         let is_kept = || keepers().is_empty() || same_keepers && keepers().iter().any(|node_id| has(node_id));
         view.voters.is_quorum(|node_id| view.is_me(node_id) || has(node_id)) && (!is_large || is_kept())
     }
 
-    /// Whether this host may say to `peer` that it has the batch: as long as it would object to a takeover of what is in
-    /// it.
+    /// Whether this host's acknowledgement of the batch may count towards `peer`'s quorum. It counts only while this
+    /// host would object to a takeover of the batch's slots.
     pub(super) fn vouches_for(&self, peer: &Peer, batch: &Batch) -> bool {
         let Some(index) = self.peers.index_of_life(peer).filter(|_| self.peers.vouches_for(peer)) else { return false };
         let table = self.peers.table();
@@ -120,7 +120,7 @@ impl Replicator {
 }
 
 impl Receiver {
-    /// Whether it has taken, and vouched for, every batch after position `begun` up to `end`.
+    /// Whether the receiver has acknowledged, and vouched for, every batch after position `begun` up to `end`.
     fn has_all(&self, begun: u64, end: u64) -> bool {
         !self.behind
             && self.complete_since <= begun

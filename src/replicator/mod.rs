@@ -1,7 +1,11 @@
-//! Owner to copies: the latest state of each changed key, in numbered and acknowledged batches.
+//! Replication: an owner sends the latest state of each changed key, in numbered and acknowledged batches.
 //!
-//! A batch is a cut: it holds the states and the ids of the requests whose effect they show. A receiver that sees a
-//! gap in a sender's numbers pulls the sender's keys anew, so a lost batch costs time, never truth.
+//! A batch holds states and the ids of the requests whose effect they show. If a receiver sees a gap in a sender's
+//! numbers, it pulls the sender's keys again. So a lost batch only delays the copies. See `docs/design/replication.md`.
+//!
+//! A joining node may own slots once it has pulled from every ready member without a gap and can call all of them. It
+//! reports `ready` when the slots have moved, it is a voter, and every owner has answered a read under its lease. It
+//! waits at most 2 s for slots and owners, and 5 s for its vote.
 
 mod anti_entropy;
 mod applied_ids;
@@ -38,7 +42,7 @@ pub use receivers::BATCH_BYTES_MAX;
 /// Most entries taken from the store at a time.
 const DRAIN_MAX: usize = 1_024;
 
-/// Deadline of a page of a pull.
+/// Timeout for one page of a pull.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between two attempts to pull.
@@ -47,35 +51,35 @@ const PULL_RETRY: Duration = Duration::from_millis(100);
 /// Times between attempts to pull into a segment that was full: the first, and the longest.
 const NO_ROOM_RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
-/// Cursor of a page that is behind all others: for a pull that only says what is wanted.
-const BEYOND_ALL: u64 = u64::MAX;
+/// A cursor past the last page, for a pull that only tells the sender which slots this host wants.
+const CURSOR_END: u64 = u64::MAX;
 
-/// Time between two pulls of what was dropped to make room.
+/// Time between two pulls of copies that were evicted.
 const DROPPED_RETRY: Duration = Duration::from_secs(60);
 
-/// What a pull came to.
+/// The result of a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pulled {
-    /// Every page was taken.
+    /// Every page was stored.
     All,
     /// The peer stopped answering.
     Interrupted,
-    /// Every page came, but not everything found room.
+    /// Some copies did not fit in memory.
     NoRoom,
 }
 
-/// How far this host is with what a peer owns.
+/// Whether this host has caught up with a peer's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Synced {
-    /// It has all that it wants.
+    /// This host has all the keys that it wants.
     Yes,
-    /// It is pulling, or was never told of anything.
+    /// This host is pulling, or has received no batch yet.
     NotYet,
-    /// There was no room for it.
+    /// The keys did not fit in memory.
     NoRoom,
 }
 
-/// Sends this host's changes to its peers and takes theirs.
+/// Sends this host's changes to its peers and applies theirs.
 pub struct Replicator {
     store: Store,
     peers: Arc<Peers>,
@@ -88,43 +92,43 @@ pub struct Replicator {
     /// See [`Replicator::found_changes`].
     found: AtomicBool,
     comparing: Mutex<anti_entropy::Comparing>,
-    hurry: anti_entropy::Hurry,
+    fast_mode: anti_entropy::FastMode,
 }
 
 struct ReplicatorState {
-    /// Who should have what by the view in force.
+    /// Which host keeps which copies, in the current view.
     scope: Arc<Scope>,
-    /// What this host wants by it.
+    /// The copies that this host wants under `scope`.
     wanted: Wanted,
     position: u64,
     /// Position since which the same members keep the bytes of large values.
     keepers_since: u64,
-    /// Counts the ticks, for whose turn it is.
+    /// Counts the ticks for the batch schedule.
     tick: usize,
-    /// The last tick handed out everything that had changed before it.
+    /// The last tick drained all earlier changes from the store.
     all_drained: bool,
     receivers: BTreeMap<String, Receiver>,
     senders: BTreeMap<String, Sender>,
-    /// Bytes that their owners do not count on any more.
+    /// Large values of which this host is no longer a replica.
     unneeded: pages::Unneeded,
-    full_told: LogThrottle,
-    no_room_told: LogThrottle,
+    full_log: LogThrottle,
+    no_room_log: LogThrottle,
 }
 
-/// A peer whose batches we take.
+/// A peer that sends batches to this host.
 struct Sender {
     generation: u64,
     next: u64,
-    /// What of it has been pulled whole, with no gap since.
+    /// The part of its keys that this host has pulled completely, with no gap since.
     have: Option<Wanted>,
     pulling: bool,
     /// The last pull found no room.
     no_room: bool,
     /// A gap was seen since the pull under way began.
     gap: bool,
-    /// Since when gossip has told of batches that have not come.
+    /// Since when its gossiped position has been ahead of the received batches.
     ahead_since: Option<Instant>,
-    /// Copies dropped to make room up to the last pull that began, and when that was.
+    /// The count of evicted copies when the last pull began, and the time of that pull.
     dropped: u32,
     pulled_at: Instant,
 }
@@ -145,22 +149,22 @@ impl Sender {
     }
 }
 
-/// What one look at the store came to.
+/// The result of draining the store once.
 struct Step {
-    /// Entries that are not this host's to replicate.
+    /// Changed entries that this host does not own.
     foreign: Vec<KeyState>,
     /// See [`Drained`].
     ended: bool,
     resumed: bool,
     missed: bool,
-    /// Some of what was found is to be sent once more.
+    /// Some entries were changed by `Store::settle_own` and must be sent again.
     settled: bool,
 }
 
-/// What became of a copy here.
+/// The result of storing a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored {
-    /// It is here, or was not news.
+    /// The copy was stored, or held nothing new.
     Whole,
     /// There was room for a placeholder only.
     AsPlaceholder,
@@ -169,7 +173,7 @@ enum Stored {
 }
 
 impl Replicator {
-    /// Over this host's store and its peers.
+    /// Creates a replicator for this host's store and peers.
     pub fn new(store: Store, peers: Arc<Peers>, rules: Rules) -> Self {
         let scope = Arc::new(Scope::of(&peers.view(), rules));
         peers.table().set_copies_all(scope.copies_all());
@@ -183,8 +187,8 @@ impl Replicator {
             receivers: BTreeMap::new(),
             senders: BTreeMap::new(),
             unneeded: pages::Unneeded::default(),
-            full_told: LogThrottle::default(),
-            no_room_told: LogThrottle::default(),
+            full_log: LogThrottle::default(),
+            no_room_log: LogThrottle::default(),
         };
         Self {
             store,
@@ -196,11 +200,11 @@ impl Replicator {
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
-            hurry: anti_entropy::Hurry::default(),
+            fast_mode: anti_entropy::FastMode::default(),
         }
     }
 
-    /// Forgets peers that left the view; what others are to be sent, and this host wants, follows it.
+    /// Applies the current view: forgets departed peers, and recomputes which host keeps which copies.
     pub fn set_view(self: &Arc<Self>) {
         let view = self.peers.view();
         let mut inner = self.inner.lock();
@@ -222,26 +226,26 @@ impl Replicator {
         self.acked.notify_waiters();
     }
 
-    /// A connection to `node_id` stands: what was sent on the one before may be lost. Or one from it: it may have
-    /// taken this node into its view only now, and forgotten what it knew of our batches before.
+    /// Marks `node_id` as behind when a connection opens in either direction. Batches on the previous connection to it
+    /// may be lost. If it dialled, it may have just added this node to its view and forgotten the earlier batches.
     pub fn connected(&self, node_id: &str) {
         if self.peers.view().member(node_id).is_some() {
             let mut inner = self.inner.lock();
             let position = inner.position;
             inner.receiver(node_id, position).behind = true;
             drop(inner);
-            self.hurry.begin();
+            self.fast_mode.begin();
         }
     }
 
-    /// Sends some of what changed; returns the entries that are not this host's to replicate (its shares of others'
-    /// keys), and whether there is more.
+    /// Sends some of the changes. Returns the changed entries that this host does not own (for hinted handoff), and
+    /// whether more changes remain.
     pub fn tick(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let step = self.step();
         (step.foreign, !step.ended || step.resumed || step.settled)
     }
 
-    /// Whether anything had changed here since this was asked last.
+    /// Whether a tick has found changes since the last call.
     pub fn found_changes(&self) -> bool {
         self.found.swap(false, Ordering::Relaxed)
     }
@@ -262,7 +266,7 @@ impl Replicator {
                     continue;
                 }
                 if (item.pending || item.copy.state.diverged.is_some()) && self.holds_lease() {
-                    // Changed, or counted, while this owner did not hold the lease: that counts from now on.
+                    // The entry changed while this owner had no lease. Make it a regular write of the owner.
                     step.settled |= self.store.settle_own(item.copy.key.as_key(), self.peers.table().term(slot), true);
                 }
                 own.push(item.copy);
@@ -275,20 +279,20 @@ impl Replicator {
             self.send_applied_ids(applied_ids);
         }
         self.send_scheduled();
-        self.nudge();
+        self.send_positions();
         self.publish_lag();
-        self.let_go();
+        self.drop_unneeded();
         step
     }
 
-    /// Sends everything that had changed before; processes that go on changing things do not keep it for ever. Returns what
-    /// [`Replicator::tick`] does, and whether that is all.
+    /// Sends all earlier changes. The number of steps is bounded, so concurrent writers cannot keep it running. Returns
+    /// the same entries as [`Replicator::tick`], and whether all changes were drained.
     async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let (mut foreign, mut begun) = (Vec::new(), false);
         for _ in 0..2 * (self.store.stats().entries as usize / DRAIN_MAX) + 6 {
             let mut step = self.step();
             foreign.append(&mut step.foreign);
-            // A pass that had begun before has not seen what changed behind it.
+            // A resumed pass misses changes in the part that it has already scanned.
             begun |= !step.resumed;
             if begun && step.ended && !step.settled {
                 return (foreign, !step.missed);
@@ -308,13 +312,13 @@ impl Replicator {
         table.owns(slot) || table.owner(slot) == Owner::Frozen
     }
 
-    /// A batch from `peer`.
+    /// Applies a batch from `peer` and acknowledges it. Starts a pull if there is a gap.
     pub fn take_batch(self: &Arc<Self>, peer: &Peer, batch: Batch) -> Response {
         if !self.peers.is_member(peer) {
             return Response::Error("the sender is not in the view: retry later".to_string());
         }
         if self.is_overtaken(peer, &batch) {
-            // What it tells has changed, or ended, and left nothing here to compare with.
+            // Skip the stale states: their keys may have ended since and left no tombstone to compare with.
             for ids in &batch.applied {
                 self.store.merge_applied(ids.stream, &ids.ids);
             }
@@ -341,8 +345,7 @@ impl Replicator {
         let Some(sender) = inner.senders.get_mut(&peer.node_id) else {
             return Response::Error("no such sender".into());
         };
-        // What a sender holds when it is first met came by no batch.
-        // A copy that found no room is as good as missed.
+        // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
         let gap = !known || batch.after != sender.next.saturating_sub(1) || no_room;
         sender.next = batch.position + 1;
         if gap {
@@ -351,8 +354,8 @@ impl Replicator {
         Response::Acked { position: batch.position, full, vouches }
     }
 
-    /// Whether a later batch of this life of the sender was here before, on another connection: then there was a gap, and
-    /// the pull that it began brings all that this batch has.
+    /// Whether a later batch of the same generation has already arrived on another connection. That batch showed a gap
+    /// and started a pull, which covers this batch.
     fn is_overtaken(&self, peer: &Peer, batch: &Batch) -> bool {
         let inner = self.inner.lock();
         let sender = inner.senders.get(&peer.node_id).filter(|sender| sender.generation == peer.generation);
@@ -361,14 +364,14 @@ impl Replicator {
         sender.is_some_and(|sender| batch.position + u64::from(repeats) < sender.next)
     }
 
-    /// Applies one copy; bytes that find no room leave a placeholder.
+    /// Applies one copy. If its bytes do not fit, stores a placeholder.
     fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Stored {
         let slot = placement::slot(copy.key.as_key().name);
         self.peers.note_copy_term(slot, copy.state.term);
         if sender_owns && self.owns(slot) {
             let term = self.peers.table().term(slot);
             if copy.state.term <= term {
-                // From one who does not know yet that we own it: its shares come home, the rest is ours.
+                // The sender does not know yet that this host owns the slot. Merge only its shares.
                 let full = matches!(copy.state.body, Body::Counter(_))
                     && matches!(self.store.merge_handoff(copy, term), Joined::Full);
                 return if full { Stored::NoRoom } else { Stored::Whole };
@@ -389,12 +392,12 @@ impl Replicator {
     fn begin_pull(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
         sender.have = None;
         sender.gap = true;
-        self.hurry.begin();
+        self.fast_mode.begin();
         self.peers.table().set_complete(false, self.peers.table().copies_dropped());
         self.keep_pulling(node_id, sender);
     }
 
-    /// Pulls until this host has what it wants of `node_id`.
+    /// Starts a task that pulls until this host has caught up with `node_id`, unless one is running.
     fn keep_pulling(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
         if !std::mem::replace(&mut sender.pulling, true) {
             let (replicator, node_id, generation) = (self.clone(), node_id.to_string(), sender.generation);
@@ -407,7 +410,7 @@ impl Replicator {
         loop {
             let Some((wanted, cursor, slots)) = self.plan_pull(&node_id, generation) else { return };
             let pulled = self.pull_from(&node_id, cursor, slots, true, Some(wanted.to_wire())).await;
-            if pulled == Pulled::NoRoom && self.inner.lock().no_room_told.due() {
+            if pulled == Pulled::NoRoom && self.inner.lock().no_room_log.due() {
                 tracing::error!(peer = %node_id, "no memory for the keys of a peer: ephpm_kv.memory is smaller than on other hosts");
             }
             match self.pulled(&node_id, generation, wanted, pulled) {
@@ -425,7 +428,7 @@ impl Replicator {
         }
     }
 
-    /// What to pull of this life of `node_id`: what this host wants, and from which cursor of which slots it comes.
+    /// Plans a pull from this generation of `node_id`: the wanted copies, the first cursor and the slots to request.
     /// `None`: that sender is gone.
     fn plan_pull(&self, node_id: &str, generation: u64) -> Option<(Wanted, u64, Vec<SlotRange>)> {
         let dropped = self.peers.table().copies_dropped();
@@ -436,14 +439,14 @@ impl Replicator {
         let lacking = match (&sender.have, &wanted) {
             (_, Wanted::All) => return Some((wanted, 0, Vec::new())),
             (Some(Wanted::Slots(have)), Wanted::Slots(set)) => set.minus(have),
-            // Of all, large values are placeholders.
+            // Under `Wanted::All`, large values may have come as placeholders.
             (Some(Wanted::All) | None, Wanted::Slots(set)) => set.clone(),
         };
-        let cursor = if lacking.is_empty() { BEYOND_ALL } else { 0 };
+        let cursor = if lacking.is_empty() { CURSOR_END } else { 0 };
         Some((wanted, cursor, ranges_of(&lacking.iter().collect::<Vec<u16>>())))
     }
 
-    /// Whether a pull that ended brought all that is wanted; `None`: that sender is gone.
+    /// Records the result of a pull and returns whether this host has caught up. `None`: that sender is gone.
     fn pulled(&self, node_id: &str, generation: u64, wanted: Wanted, pulled: Pulled) -> Option<bool> {
         let mut inner = self.inner.lock();
         let still_wanted = inner.wanted == wanted;
@@ -457,7 +460,7 @@ impl Replicator {
         Some(synced)
     }
 
-    /// Pulls all pages of what `node_id` has in `slots`, whoever owns them; large values come as placeholders.
+    /// Pulls all entries that `node_id` has in `slots`, whichever host owns them. Large values come as placeholders.
     pub async fn pull(&self, node_id: &str, slots: Vec<SlotRange>) -> Pulled {
         self.pull_from(node_id, 0, slots, false, None).await
     }
@@ -480,7 +483,7 @@ impl Replicator {
                 room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
             }
             if !room && sender_owns {
-                // Looking for room for all the others would take long and find none.
+                // Stop early: searching for memory for the remaining pages would be slow and would fail.
                 return Pulled::NoRoom;
             }
             match next {
@@ -490,15 +493,15 @@ impl Replicator {
         }
     }
 
-    /// Position up to which everything that this life of `node_id` owned has reached this host; `None`: not all has.
-    /// Of what it owns in `slots`.
+    /// The position up to which this host has every key in `slots` that this generation of `node_id` owns. `None`: some
+    /// may be missing.
     pub fn synced_to(&self, node_id: &str, generation: u64, slots: &[SlotRange]) -> Option<u64> {
         let inner = self.inner.lock();
         let sender = inner.senders.get(node_id).filter(|sender| sender.generation == generation)?;
         sender.have.as_ref().is_some_and(|have| have.covers(slots)).then_some(sender.next - 1)
     }
 
-    /// Whether this host has what it wants of this life of `node_id`.
+    /// Whether this host has caught up with this generation of `node_id`.
     pub fn synced(&self, node_id: &str, generation: u64) -> Synced {
         let inner = self.inner.lock();
         match inner.senders.get(node_id).filter(|sender| sender.generation == generation) {
@@ -527,7 +530,7 @@ pub fn ranges_of(slots: &[u16]) -> Vec<SlotRange> {
     ranges
 }
 
-/// About as many bytes as a copy takes on the wire.
+/// The approximate size of a copy on the wire, in bytes.
 pub fn weight(copy: &KeyState) -> usize {
     let body = match &copy.state.body {
         Body::Bytes(bytes) => bytes.len(),

@@ -1,4 +1,4 @@
-//! What this host hands out when it is asked, and what it keeps of others' keys.
+//! Serves pulls and fetches, and decides which bytes of other owners' keys this host keeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,33 +16,33 @@ use crate::record::{Body, Key, KeyBuf, KeyState};
 use crate::store::{Held, Stats};
 use crate::wire::message::{Response, SlotRange, Wants};
 
-/// How long bytes are kept that their owner does not count on any more: the hosts it counts on may not have them yet.
+/// How long a former replica keeps the bytes of a value. The new replicas may not have them yet.
 const KEEP_FOR: Duration = Duration::from_secs(2);
 
-/// Most keys with such bytes that are remembered; beyond that the bytes stay until the key changes.
+/// Most keys that wait for their bytes to be dropped. Further keys keep their bytes until they change.
 const UNNEEDED_MAX: usize = 10_000;
 
 /// Longest session that every member keeps, in bytes.
 const SPARE_SESSION_MAX: u32 = 64 * 1024;
 
-/// Bytes to be let go, and when.
+/// The values whose bytes will be dropped, and when.
 #[derive(Default)]
 pub(super) struct Unneeded(BTreeMap<KeyBuf, (Instant, Held)>);
 
-/// What of a key's bytes this host keeps as a copy.
+/// How much of another owner's key this host keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeps {
-    /// All of them.
+    /// The state with its bytes.
     Whole,
-    /// That they exist.
+    /// The state without its bytes.
     Placeholder,
     /// Nothing.
     Nothing,
 }
 
 impl Replicator {
-    /// One page for `node_id`, which pulls: of `slots` (empty: all), those that this host owns or all that it has in
-    /// them. What the peer says it wants goes for the batches from now on.
+    /// Serves one page of a pull by `node_id`: the entries in `slots` (empty: all slots). With `owned`, only entries
+    /// that this host owns. `wants` applies to all later batches for the peer.
     pub fn page(
         self: &Arc<Self>,
         node_id: &str,
@@ -68,7 +68,7 @@ impl Replicator {
             );
             (inner.scope.clone(), inner.without_room(), whole)
         };
-        // What this host owns no more is missing for another reason than that it has ended.
+        // The peer would mistake the keys of a slot that has moved for keys that have ended.
         if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.owns(slot)) {
             return Response::Error("slots are changing their owner".into());
         }
@@ -79,7 +79,7 @@ impl Replicator {
         let whole_max = |key: Key<'_>, slot: u16| match owned {
             true if whole || scope.keepers(slot, &me, &no_room).contains(&node_id) => u32::MAX,
             true if takes_spares => scope.small_value_max().max(self.spare_copy_max(key)),
-            // Whoever collects copies fetches the bytes that it lacks, once.
+            // A node that collects copies fetches the missing bytes later, from one host.
             _ => scope.small_value_max(),
         };
         let (copies, next) = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
@@ -93,7 +93,8 @@ impl Replicator {
         Response::Page { copies, next }
     }
 
-    /// The bytes of `keys` that this host has, as many as fit; with `older`, of a placeholder those that it has replaced here.
+    /// Returns this host's whole states of `keys`, as many as fit in a page. With `older`, a placeholder is answered
+    /// with the value that it replaced here.
     pub fn fetch(&self, keys: &[KeyBuf], older: bool) -> Response {
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for (looked_at, key) in keys.iter().enumerate() {
@@ -113,14 +114,14 @@ impl Replicator {
         Response::Page { copies, next: None }
     }
 
-    /// Up to how many bytes members other than the keepers get a large value whole. A member that is cut off must still open
-    /// sessions. These spare copies stop when memory is half full, so that they do not displace values.
+    /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must
+    /// still open sessions. These spare copies stop when memory is half full, so that they do not displace values.
     pub(super) fn spare_copy_max(&self, key: Key<'_>) -> u32 {
         let has_room = |stats: Stats| stats.bytes_used < stats.bytes_total / 2;
         if key.is_session() && has_room(self.store.stats()) { SPARE_SESSION_MAX } else { 0 }
     }
 
-    /// What this host keeps of a value of `len` bytes (`None`: a counter) of another owner's.
+    /// How much this host keeps of another owner's value of `len` bytes (`None`: a counter).
     pub fn keeps(&self, key: Key<'_>, len: Option<usize>) -> Keeps {
         let slot = placement::slot(key.name);
         let inner = self.inner.lock();
@@ -136,8 +137,8 @@ impl Replicator {
         }
     }
 
-    /// Members that may have the bytes of `slot`'s values, the likeliest first; this node is none of them.
-    pub fn may_have(&self, slot: u16) -> Vec<String> {
+    /// The other members that may have the bytes of `slot`'s values, replicas first.
+    pub fn likely_holders(&self, slot: u16) -> Vec<String> {
         let view = self.peers.view();
         let scope = self.inner.lock().scope.clone();
         let owner = self.peers.owner_of(slot).unwrap_or_default();
@@ -153,7 +154,7 @@ impl Replicator {
         all
     }
 
-    /// A placeholder from an owner that has the bytes: those that are here will not be needed.
+    /// If the owner sent a placeholder of a value that is whole here, schedules the bytes to be dropped.
     pub(super) fn note_unneeded(&self, copy: &KeyState) {
         let mut inner = self.inner.lock();
         if !matches!(copy.state.body, Body::Placeholder { .. }) {
@@ -166,8 +167,8 @@ impl Replicator {
         }
     }
 
-    /// Lets go of bytes whose time has come, unless this host owns them by now.
-    pub(super) fn let_go(&self) {
+    /// Drops the unneeded bytes that are due, unless this host now owns their keys.
+    pub(super) fn drop_unneeded(&self) {
         let due: Vec<Held> = {
             let mut inner = self.inner.lock();
             if inner.unneeded.0.is_empty() {
@@ -189,8 +190,8 @@ impl Replicator {
         }
     }
 
-    /// Publishes whether this host has every key of the cluster: what it does not find then is not there. What it
-    /// dropped for want of room it pulls again now and then.
+    /// Publishes whether this host has every key of the cluster, so that a local miss means that the key does not
+    /// exist. Also pulls evicted copies again, every `DROPPED_RETRY`.
     pub fn publish_complete(self: &Arc<Self>) {
         let table = self.peers.table();
         let (view, dropped) = (self.peers.view(), table.copies_dropped());

@@ -1,4 +1,4 @@
-//! What goes to whom: batches of what changed, each receiver's part of them, and where receivers have come to.
+//! Builds each receiver's batches from the changes, sends them and tracks the acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,40 +17,40 @@ use crate::wire::message::{AppliedIds, Batch, Request, Response};
 /// Most bytes of keys and values in a batch or page (a single larger value travels alone).
 pub const BATCH_BYTES_MAX: usize = 256 * 1024;
 
-/// Batches on their way to one peer; more, and the peer is left behind to pull later.
+/// Most unacknowledged batches for one peer. Beyond that, the peer is marked as behind and pulls later.
 const UNACKED_MAX: usize = 64;
 
-/// How long a peer that had no room for the bytes of a value is passed over as a replica.
+/// How long a peer is skipped as a replica after it had no memory for a value.
 const NO_ROOM_FOR: Duration = Duration::from_secs(10);
 
-/// How long a receiver that nothing was sent to goes without being told our position.
-const TELL_EVERY: Duration = Duration::from_millis(500);
+/// Interval at which a receiver that gets no batches is sent this host's position.
+const POSITION_EVERY: Duration = Duration::from_millis(500);
 
-/// Passes over the store whose request ids may show the effect of a copy: the one that sent it and the next.
-const PASSES_TO_TELL: u8 = 2;
+/// Passes over the store that may yield the request ids of a copy: the pass that sent the copy, and the next.
+const PASSES_WITH_IDS: u8 = 2;
 
-/// A peer that takes our batches.
+/// A peer that receives this host's batches.
 #[derive(Default)]
 pub(super) struct Receiver {
     pub unacked: VecDeque<(u64, Instant)>,
-    /// What is to be sent to it when its turn comes.
+    /// Batches that wait for its next scheduled tick.
     pub waiting: Waiting,
-    /// It missed a batch, or may have: it is told our number so that it sees the gap.
+    /// It may have missed a batch. It will be sent this host's position, so that it sees the gap.
     pub behind: bool,
-    /// Every batch after this position that is for it was sent to it.
+    /// It was sent all of its batches after this position.
     pub complete_since: u64,
-    /// Position of the last batch that it took, but without vouching for this host, or without room for all of it.
+    /// Position of the last batch that it failed to acknowledge, to vouch for or to store.
     pub unvouched: u64,
-    /// Position of the last batch that was sent to it, or waits for its turn, and when it was sent one.
+    /// Position of the last batch that was sent or queued for it, and the time of the last send.
     pub last: u64,
-    told: Option<Instant>,
-    /// What it has asked for; `None`: nothing yet.
+    sent_at: Option<Instant>,
+    /// The copies that it has asked for; `None`: it has not asked yet.
     pub wants: Option<Wanted>,
-    /// Request ids are its business for so many more passes.
+    /// It gets applied request ids for this many more passes.
     ids_for: u8,
-    /// It has pulled, and is to be told of the requests whose effect that shows.
+    /// It has finished a pull and needs the applied request ids.
     pub owed_applied_ids: bool,
-    /// Until then it is no replica for large values.
+    /// Until then it is skipped as a replica of large values.
     no_room_until: Option<Instant>,
 }
 
@@ -59,7 +59,7 @@ impl Receiver {
         Self { complete_since: position, last: position, ..Self::default() }
     }
 
-    /// Its part of `copies`; `keepers` says of the large ones who keeps their bytes.
+    /// This receiver's part of `copies`. The last argument lists, for each large value, the members that get its bytes.
     fn part_of(&self, node_id: &str, copies: &[KeyState], keepers: &[Option<Vec<&str>>]) -> Vec<KeyState> {
         match &self.wants {
             Some(Wanted::Slots(set)) => {
@@ -87,18 +87,18 @@ pub(super) fn as_placeholder(copy: &KeyState) -> KeyState {
     KeyState { key: copy.key.clone(), state }
 }
 
-/// The bytes of a large value, if these are.
+/// Whether `copy` holds the bytes of a large value.
 pub(super) fn is_large(scope: &Scope, copy: &KeyState) -> bool {
     matches!(&copy.state.body, Body::Bytes(bytes) if scope.is_large(bytes.len()))
 }
 
 impl ReplicatorState {
-    /// The receiver of this name, made anew if need be: it does not know what was sent up to `position`.
+    /// Finds or creates the receiver for `node_id`. A new one has none of the batches up to `position`.
     pub(super) fn receiver(&mut self, node_id: &str, position: u64) -> &mut Receiver {
         self.receivers.entry(node_id.to_string()).or_insert_with(|| Receiver::at(position))
     }
 
-    /// Peers that are passed over as replicas.
+    /// Peers that are skipped as replicas for lack of memory.
     pub(super) fn without_room(&self) -> BTreeSet<String> {
         let now = Instant::now();
         let full = |receiver: &Receiver| receiver.no_room_until.is_some_and(|until| now < until);
@@ -108,7 +108,7 @@ impl ReplicatorState {
 
 impl Replicator {
     pub(super) fn send(self: &Arc<Self>, mut copies: Vec<KeyState>, applied: Vec<(u64, u64)>) {
-        // Without its bytes an owner has nothing to send yet; whoever has them keeps them.
+        // An owner that lacks a value's bytes sends no state of it, so that other hosts keep their bytes.
         copies.retain(|copy| !matches!(copy.state.body, Body::Placeholder { .. }));
         if copies.is_empty() && !applied.is_empty() {
             self.send_batch(Vec::new(), by_stream(&applied));
@@ -160,7 +160,7 @@ impl Replicator {
             }
             let part = receiver.part_of(&member.info.node_id, &copies, &keepers);
             if !part.is_empty() {
-                receiver.ids_for = PASSES_TO_TELL;
+                receiver.ids_for = PASSES_WITH_IDS;
             }
             let all = matches!(receiver.wants, None | Some(Wanted::All));
             let ids = if all || receiver.ids_for > 0 { applied.clone() } else { Vec::new() };
@@ -173,8 +173,9 @@ impl Replicator {
         }
     }
 
-    /// Tells peers that may have missed something where we are, and those for whom there was nothing.
-    pub(super) fn nudge(self: &Arc<Self>) {
+    /// Sends an empty batch with this host's position to peers that are behind, or whose part of the last batches was
+    /// empty.
+    pub(super) fn send_positions(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         let (position, scope) = (inner.position, inner.scope.clone());
         for (node_id, receiver) in inner.receivers.iter_mut() {
@@ -183,12 +184,12 @@ impl Replicator {
             }
             let quiet = receiver.last < position
                 && receiver.waiting.since().is_none()
-                && receiver.told.is_none_or(|at| at.elapsed() >= TELL_EVERY);
+                && receiver.sent_at.is_none_or(|at| at.elapsed() >= POSITION_EVERY);
             let after = if receiver.behind {
-                // It pulls, and what waits is in that.
+                // The receiver will pull, and the pull covers the queued batches.
                 receiver.waiting = Waiting::default();
                 (receiver.behind, receiver.complete_since) = (false, position);
-                // One that has not said what it wants has to say so, even if it lacks nothing.
+                // Force a gap if the receiver has not yet named the slots that it wants: its pull names them.
                 if receiver.wants.is_none() && !scope.copies_all() { u64::MAX } else { position }
             } else if quiet {
                 receiver.last
@@ -208,7 +209,7 @@ impl Replicator {
             receiver.behind = true;
             return;
         };
-        (receiver.last, receiver.told) = (position, Some(sent));
+        (receiver.last, receiver.sent_at) = (position, Some(sent));
         receiver.unacked.push_back((position, sent));
         let (replicator, node_id) = (self.clone(), node_id.to_string());
         tokio::spawn(async move {
@@ -219,7 +220,7 @@ impl Replicator {
                     replicator.peers.note_answer(&node_id, sent);
                 }
                 replicator.refused(&node_id, &full, &large);
-                // Of a large value whose bytes found no room it has the placeholder.
+                // If only the bytes of a large value did not fit, the receiver has the placeholder.
                 (acked, vouched) = (true, vouches && full.iter().all(|place| large.contains_key(place)));
             }
             let mut inner = replicator.inner.lock();
@@ -235,14 +236,14 @@ impl Replicator {
         });
     }
 
-    /// `node_id` had no room for some copies. Of `large` ones it has a placeholder: the next member keeps their bytes.
+    /// Handles the copies for which `node_id` had no memory. The `large` ones are sent again, to the next member.
     fn refused(&self, node_id: &str, full: &[u32], large: &BTreeMap<u32, KeyBuf>) {
         if full.is_empty() {
             return;
         }
         let elsewhere: Vec<&KeyBuf> = full.iter().filter_map(|place| large.get(place)).collect();
         let mut inner = self.inner.lock();
-        if inner.full_told.due() {
+        if inner.full_log.due() {
             tracing::warn!(peer = %node_id, copies = full.len(), "a peer has no memory for copies (ephpm_kv.memory)");
         }
         if !elsewhere.is_empty()
@@ -265,20 +266,20 @@ impl Replicator {
         self.peers.table().replication_lag_ms.store(lag_ms, Ordering::Relaxed);
     }
 
-    /// Whether `node_id` has acknowledged everything, the requests included whose effect it has pulled.
+    /// Whether `node_id` has acknowledged all changes and applied request ids, including the ids that follow a pull.
     pub fn has_told(&self, node_id: &str) -> bool {
         let inner = self.inner.lock();
         let all = |receiver: &Receiver| {
             let sent = receiver.unacked.is_empty() && receiver.waiting.since().is_none();
             sent && !receiver.behind && !receiver.owed_applied_ids
         };
-        // Requests in a shard that a stopped process holds are kept back.
+        // If a paused process holds a shard, the request ids in that shard are not drained.
         inner.all_drained && inner.receivers.get(node_id).is_some_and(all)
     }
 
-    /// Sends everything that changed and waits until `node_id` has acknowledged it; `false`: not within `timeout`, or
-    /// not everything could be sent, or it lacks batches after `synced_to`, up to which it says to have everything. The second part of the answer is
-    /// what [`Replicator::tick`] returns.
+    /// Sends all changes and waits until `node_id` has acknowledged them. The peer reports having everything up to
+    /// `synced_to`. Returns `false` on timeout, if some changes could not be sent, or if the peer lacks batches after
+    /// `synced_to`. Also returns the same entries as [`Replicator::tick`].
     pub async fn flush_to(self: &Arc<Self>, node_id: &str, synced_to: u64, timeout: Duration) -> (bool, Vec<KeyState>) {
         let (foreign, all) = self.drain_all().await;
         {
@@ -300,7 +301,7 @@ impl Replicator {
                 };
                 match state {
                     Some((false, true)) => return true,
-                    // It has to pull first.
+                    // The peer has to pull first.
                     Some((true, _)) | None => return false,
                     Some(_) => acked.await,
                 }
@@ -309,8 +310,8 @@ impl Replicator {
         (tokio::time::timeout_at(deadline, done).await.unwrap_or(false) && all, foreign)
     }
 
-    /// Who keeps the bytes of large values has changed: those of this host's keys that gain or lose a keeper travel
-    /// once more, whole to the one and as a placeholder to the other.
+    /// Resends this host's large values whose replicas have changed. A new replica gets the bytes, and a former one
+    /// gets a placeholder.
     pub(super) async fn keepers_changed(self: Arc<Self>, before: Arc<Scope>, after: Arc<Scope>) {
         let me = self.peers.view().me().info.node_id.clone();
         let nobody = BTreeSet::new();

@@ -1,10 +1,10 @@
-//! Whose turn it is: with few peers, each gets a batch at every tick; with more, they take turns.
+//! The batch schedule: with few peers, each gets a batch at every tick; with more, they are served round-robin.
 //!
-//! What a batch costs is mostly that it wakes two processes, however little is in it. So what has changed waits for a
-//! receiver's turn and travels as one batch, the latest state of each key. The turns are spread so that every change
-//! is with some member one tick after it was made: a successor asks all members, so what a killed owner had
-//! acknowledged is lost no sooner than if all had got it at once. What only some keep (large values, and everything
-//! in a cluster in which not everyone gets everything) goes to them at once.
+//! The main cost of a batch, whatever its size, is waking two processes. So changes wait for the receiver's tick and
+//! are merged into one batch. Every change reaches some member within one tick, and a takeover asks all members. So a
+//! killed owner loses no more writes than if it sent to all peers at once.
+//!
+//! Large values do not wait, and nothing waits above `copy_all_max`, because only the replicas get that data.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::cluster::View;
 use crate::record::KeyBuf;
 use crate::wire::message::Batch;
 
-/// Peers that get a batch at each tick; more where otherwise not all would have had their turn in time.
+/// Peers that get a batch at each tick, unless [`TICKS_MAX`] requires more.
 const PEERS_PER_TICK: usize = 2;
 
-/// Each peer has its turn at the latest after so many ticks.
+/// Most ticks between two batches for one peer.
 const TICKS_MAX: usize = 5;
 
-/// What waits for a receiver's turn: batches, and since when each waits.
+/// The batches queued for one receiver, each with the time when it was queued.
 #[derive(Default)]
 pub(super) struct Waiting {
     batches: Vec<(Instant, Batch)>,
@@ -37,17 +37,18 @@ impl Waiting {
         self.bytes += bytes;
     }
 
-    /// When the oldest of it began to wait.
+    /// When the oldest batch was queued.
     pub(super) fn since(&self) -> Option<Instant> {
         self.batches.first().map(|(since, _)| *since)
     }
 
-    /// Whether nothing of it has a position up to `position`.
+    /// Whether all queued batches come after `position`.
     pub(super) fn begins_after(&self, position: u64) -> bool {
         self.batches.first().is_none_or(|(_, batch)| batch.position > position)
     }
 
-    /// All of it as one batch, with the latest copy of each key; the time a copy has waited is taken off its TTL.
+    /// Merges the queue into one batch with the latest copy of each key. Subtracts each copy's waiting time from its
+    /// TTL.
     fn into_batch(self, now: Instant) -> Option<Batch> {
         let mut batches = self.batches.into_iter().map(|(since, mut batch)| {
             let waited = now.saturating_duration_since(since).as_millis() as u64;
@@ -70,8 +71,8 @@ impl Waiting {
     }
 }
 
-/// The peers whose turn it is at a tick: one group of the members and one of the clients, so that the members, which
-/// may have to succeed this node, are spread evenly.
+/// The peers that get a batch at `tick`. Members and clients are grouped separately, so that the members, which may
+/// have to take over, are spread evenly over the ticks.
 fn due(view: &View, tick: usize) -> impl Iterator<Item = &str> {
     let peers = view.members.len().saturating_sub(1);
     let group = |client: bool| {
@@ -87,7 +88,7 @@ fn groups(peers: usize) -> usize {
 }
 
 impl Replicator {
-    /// Keeps a batch for the receiver's turn, if it may wait.
+    /// Queues a batch for the receiver's tick, or sends it now if it must not wait.
     pub(super) fn schedule(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
         let bytes = batch.copies.iter().map(weight).sum();
         let at_once = !scope.copies_all() || batch.copies.iter().any(|copy| is_large(scope, copy));
@@ -101,14 +102,14 @@ impl Replicator {
         }
     }
 
-    /// Sends what waits for one receiver, whoever's turn it is.
+    /// Sends one receiver's queue now, regardless of the schedule.
     pub(super) fn post_waiting(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str) {
         if let Some(batch) = std::mem::take(&mut receiver.waiting).into_batch(Instant::now()) {
             self.post(scope, receiver, node_id, batch);
         }
     }
 
-    /// Sends what waits for those whose turn it is.
+    /// Advances the schedule and sends the queues that are due.
     pub(super) fn send_scheduled(self: &Arc<Self>) {
         let view = self.peers.view();
         let mut inner = self.inner.lock();
@@ -141,12 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn few_peers_have_their_turn_at_every_tick_and_many_within_five() {
+    fn few_peers_get_a_batch_at_every_tick_and_many_within_five() {
         assert_eq!([0, 1, 2, 3, 4, 6, 9, 11, 49].map(groups), [1, 1, 1, 2, 2, 3, 5, 5, 5]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_waits_goes_as_one_batch_with_the_latest_of_each_key() {
+    async fn queued_batches_merge_with_the_latest_state_of_each_key() {
         let mut waiting = Waiting::default();
         assert!(waiting.since().is_none());
         waiting.add(batch(5, 3, vec![copy("a", 1, None), copy("b", 1, Some(1_000))]), 2);

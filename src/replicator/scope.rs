@@ -1,4 +1,4 @@
-//! Who should have what: everyone everything or replicas their slots, and who keeps the bytes of a large value.
+//! Computes which hosts keep copies of a slot, and which of them keep the bytes of its large values.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,19 @@ use crate::config::Config;
 use crate::placement::{Order, SLOTS};
 use crate::wire::message::{SlotRange, Wants};
 
-/// The settings that say who gets copies.
+/// The settings that decide which hosts get copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// Hosts other than the owner that keep the bytes of a large value.
     pub replicas: usize,
-    /// Up to this many members everyone has every key.
+    /// Up to this many members, every host has every key.
     pub copy_all_max: usize,
     /// Longest value that is not large, in bytes.
     pub small_value_max: u32,
 }
 
 impl Rules {
-    /// As configured.
+    /// Reads the rules from the configuration.
     pub fn of(config: &Config) -> Self {
         Self {
             replicas: config.replicas as usize,
@@ -34,12 +34,12 @@ impl Rules {
 pub struct SlotSet(Vec<u64>);
 
 impl SlotSet {
-    /// Without any.
+    /// An empty set.
     pub fn new() -> Self {
         Self(vec![0; SLOTS / 64])
     }
 
-    /// Those in `ranges`; slots that do not exist are left out.
+    /// The slots in `ranges`, without those that do not exist.
     pub fn of(ranges: &[SlotRange]) -> Self {
         let mut set = Self::new();
         let slots = ranges.iter().flat_map(|range| (0..range.count).map(|offset| range.first.saturating_add(offset)));
@@ -47,27 +47,27 @@ impl SlotSet {
         set
     }
 
-    /// Adds one.
+    /// Adds `slot`.
     pub fn insert(&mut self, slot: u16) {
         self.0[usize::from(slot) / 64] |= 1 << (slot % 64);
     }
 
-    /// Whether it is there.
+    /// Whether the set has `slot`.
     pub fn contains(&self, slot: u16) -> bool {
         self.0[usize::from(slot) / 64] & 1 << (slot % 64) != 0
     }
 
-    /// Those of this set that are not in `other`.
+    /// The slots of this set that are not in `other`.
     pub fn minus(&self, other: &Self) -> Self {
         Self(self.0.iter().zip(&other.0).map(|(mine, theirs)| mine & !theirs).collect())
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// All of them, ascending.
+    /// The slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         (0..SLOTS as u16).filter(|slot| self.contains(*slot))
     }
@@ -79,17 +79,17 @@ impl Default for SlotSet {
     }
 }
 
-/// What a host wants of the owners.
+/// The copies that a host wants from the owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// Every key; large values that it does not back up as placeholders.
+    /// Every key. Large values come as placeholders, unless the host is their replica.
     All,
-    /// What is in these slots, whole.
+    /// The keys in these slots, with their bytes.
     Slots(SlotSet),
 }
 
 impl Wanted {
-    /// As it is asked for.
+    /// Converts to the wire form.
     pub fn to_wire(&self) -> Wants {
         match self {
             Self::All => Wants::All,
@@ -97,7 +97,7 @@ impl Wanted {
         }
     }
 
-    /// The reverse.
+    /// Converts from the wire form.
     pub fn from_wire(wants: &Wants) -> Self {
         match wants {
             Wants::All => Self::All,
@@ -105,7 +105,7 @@ impl Wanted {
         }
     }
 
-    /// Whether it has all of these slots.
+    /// Whether all of these slots are included.
     pub fn covers(&self, ranges: &[SlotRange]) -> bool {
         match self {
             Self::All => true,
@@ -114,7 +114,7 @@ impl Wanted {
     }
 }
 
-/// Who should have what by one view.
+/// Which host keeps which copies, in one view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scope {
     rules: Rules,
@@ -124,7 +124,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// By `view`. A node that is joining counts itself as the member that it is about to be.
+    /// The scope for `view`. A joining node already counts itself as a member.
     pub fn of(view: &View, rules: Rules) -> Self {
         let me = view.me();
         let mut members: Vec<&str> =
@@ -151,16 +151,16 @@ impl Scope {
         self.rules.small_value_max
     }
 
-    /// The members that keep the bytes of `slot`'s large values next to `owner`: its replicas, those in `no_room` left
-    /// out for the next ones, and the one that should own it if `owner` should not.
+    /// The members other than `owner` that keep the bytes of `slot`'s large values: the first in placement order,
+    /// skipping those in `no_room`. If placement prefers another owner, that member is included.
     pub fn keepers(&self, slot: u16, owner: &str, no_room: &BTreeSet<String>) -> Vec<&str> {
         let first = self.order.first(slot, (self.rules.replicas + 1).max(1) + no_room.len());
         let may = |id: &&&str| **id != owner && !no_room.contains(**id);
         let mut keepers: Vec<&str> = first.iter().filter(may).take(self.rules.replicas).copied().collect();
-        if let Some(heir) = first.first().filter(may)
-            && !keepers.contains(heir)
+        if let Some(preferred_owner) = first.first().filter(may)
+            && !keepers.contains(preferred_owner)
         {
-            keepers.push(heir);
+            keepers.push(preferred_owner);
         }
         keepers
     }
@@ -170,7 +170,7 @@ impl Scope {
         self.member.as_deref().is_some_and(|me| self.keepers(slot, owner, &BTreeSet::new()).contains(&me))
     }
 
-    /// What this node wants of the owners.
+    /// The copies that this node wants from the owners.
     pub fn wanted(&self) -> Wanted {
         if self.copies_all() {
             return Wanted::All;
@@ -183,7 +183,7 @@ impl Scope {
         Wanted::Slots(set)
     }
 
-    /// Whether the same members keep the same things in both.
+    /// Whether both scopes have the same members and rules.
     pub fn same_members(&self, other: &Self) -> bool {
         self.order == other.order && self.rules == other.rules
     }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn more_replicas_than_members_are_everyone_and_none_still_leave_an_heir() {
+    fn replicas_are_capped_by_the_members_and_include_the_preferred_owner() {
         let many = scope(&["a", "b", "c"], "a", 10, 16);
         let none = scope(&["a", "b", "c"], "a", 0, 16);
         for slot in (0..SLOTS as u16).step_by(97) {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn above_the_limit_each_wants_what_it_owns_or_backs_up() {
+    fn above_copy_all_max_a_member_wants_only_owned_and_replicated_slots() {
         let members = ["a", "b", "c", "d"];
         assert_eq!(scope(&members, "a", 1, 4).wanted(), Wanted::All);
         let sets: Vec<SlotSet> = members
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wanted_survives_the_wire() {
+    fn wanted_slots_round_trip() {
         let mut set = SlotSet::new();
         [0, 1, 63, 64, 9_000, 16_383].into_iter().for_each(|slot| set.insert(slot));
         for wanted in [Wanted::All, Wanted::Slots(SlotSet::new()), Wanted::Slots(set.clone())] {
