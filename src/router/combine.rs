@@ -1,4 +1,4 @@
-//! Waiting increments of one key travel as one frame.
+//! Combines waiting increments of one key into one frame.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ struct Waiter {
     done: Done,
 }
 
-/// Per group with a frame on its way: those that wait for the next frame.
+/// For each group with a frame in flight: the increments that wait for the next frame.
 #[derive(Default)]
 pub(super) struct Combiner {
     waiting: Mutex<BTreeMap<Group, Vec<Waiter>>>,
 }
 
 impl Router {
-    /// The first of a group goes at once; those that come while it is on its way leave together when it is back.
+    /// Sends a group's first increment at once. Increments that arrive before its reply are sent together afterwards.
     pub(super) fn submit_combined(self: &Arc<Self>, group: Group, call: Call, deadline: Instant, done: Done) {
         let Op::Incr { deltas, .. } = call.op else { return };
         let waiter = Waiter { delta: deltas[0], deadline, done };
@@ -51,7 +51,7 @@ impl Router {
         });
     }
 
-    /// Those that wait, up to a frame's worth; when nobody does, the group is forgotten.
+    /// Takes as many waiters as fit in a frame. If there are none, removes the group.
     fn next_batch(&self, group: &Group) -> Vec<Waiter> {
         let mut waiting = self.combine.waiting.lock();
         let Some(queue) = waiting.get_mut(group) else { return Vec::new() };
@@ -65,7 +65,7 @@ impl Router {
 
     async fn decide_together(self: &Arc<Self>, group: &Group, batch: Vec<Waiter>) {
         let deltas: Vec<i64> = batch.iter().map(|waiter| waiter.delta).collect();
-        // The latest: those whose own deadline comes first give up by themselves, and what they are told then is safe.
+        // Use the latest deadline. A caller with an earlier one times out by itself and does not count the call again.
         let deadline = batch.iter().map(|waiter| waiter.deadline).max().unwrap_or_else(Instant::now);
 
         let reply = self.decide(group.call(deltas), deadline).await;

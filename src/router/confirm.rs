@@ -1,6 +1,7 @@
-//! Operations that must have one outcome for the whole cluster. An owner that is being cut off may decide one and be
-//! superseded before another host has heard of it. So the answer waits until a successor cannot miss the change. A change
-//! that is not confirmed in time is undone.
+//! Confirms conditional operations (`setnx`, `cas`, `append`), which must have one outcome in the whole cluster.
+//!
+//! At the start of a partition, an owner may apply one and be replaced before another host has the change. So the reply
+//! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
 
 use super::{NEIGHBOURS_MAX, Router, is_unlock};
 use crate::placement;
@@ -9,7 +10,7 @@ use crate::segment::table::Owner;
 use crate::store::Outcome;
 use crate::wire::message::{Call, Receipt, Reply, Request};
 
-/// A conditional operation, before it is decided.
+/// The state from just before a conditional operation is applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Begun {
     request: RequestId,
@@ -17,19 +18,19 @@ pub(super) struct Begun {
     /// Position of the replicator.
     position: u64,
     before: WriteId,
-    /// Remaining time of the value that is there.
+    /// Remaining TTL of the previous value.
     ttl_ms: Option<u64>,
 }
 
 impl Router {
-    /// To be called before the owner of `term` decides `call`.
+    /// Records the state before the owner of `term` applies `call`.
     pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Begun {
         let state = self.store.state_up_to(call.key.as_key(), 0);
         let (before, ttl_ms) = state.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
         Begun { request, term, position: self.replicator.position(), before, ttl_ms }
     }
 
-    /// To be called right after the decision, so that no batch with the change leaves before its receipt.
+    /// Sends the receipt to the members. Call it right after applying, so that no batch with the change leaves first.
     pub(super) fn send_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) {
         if !changes(outcome) || is_unlock(call) {
             return;
@@ -40,20 +41,20 @@ impl Router {
             return;
         }
         self.take_receipt(receipt);
-        for node_id in self.replicator.may_have(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
+        for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
             let _ = self.peers.send(node_id, Request::Receipt(receipt));
         }
     }
 
-    /// The answer to `call`, which was decided with `reply`, once its change cannot be lost; or else a refusal.
+    /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
     pub(super) async fn confirm(&self, call: &Call, begun: Begun, reply: Reply) -> Reply {
         if !changes(&reply.outcome) {
             return reply;
         }
         let slot = placement::slot(call.key.as_key().name);
-        // So that the caller, which waits a little longer, hears of a refusal.
+        // Wait less than the caller does, so that a refusal still reaches it.
         let committed = self.replicator.commit(call.key.as_key(), begun.position, self.call_timeout * 3 / 4).await;
-        // A slot that has changed hands since may have done so with the change or without.
+        // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, begun.term) {
             return reply;
         }

@@ -1,4 +1,4 @@
-//! The locks of this host's processes. The node deletes a lock when its process has ended, or could not release it.
+//! Tracks the locks of this host's processes, and deletes a lock when its process has ended or could not release it.
 //!
 //! Every host can wait for a lock, but only the holder's host can see that the holder is gone.
 
@@ -17,19 +17,19 @@ use crate::segment::holder::{Holder, Process};
 use crate::store::{Op, Outcome};
 use crate::wire::message::{Call, Reply, Request, Response};
 
-/// Locks that are remembered of a process: its last ones. Each of its threads has one session open at a time.
+/// Most locks tracked for one process; the oldest are forgotten. Each thread has one session open at a time.
 const LOCKS_MAX: usize = 4_096;
 
-/// Locks that are deleted at a time.
-const AT_ONCE: usize = 200;
+/// Most locks that are deleted at a time.
+const DELETES_MAX: usize = 200;
 
-/// Locks that wait for an owner to delete them.
+/// Most locks that wait for an owner to delete them.
 const ORPHANS_MAX: usize = 20_000;
 
-/// Time between two looks at a process that holds a lock.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Time between two checks that a lock's process is alive.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// A host that is silent for so long, and for two deadlines of a call, loses a session lock that a request waits for.
+/// If a request waits for a session lock, the holder's host loses it after this much silence plus two call timeouts.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ struct WatchedLock {
 /// The locks that a process holds or asks for, oldest first, with their expiry.
 struct ProcessLocks {
     locks: Vec<(WatchedLock, Option<Instant>)>,
-    looked: Instant,
+    checked_at: Instant,
 }
 
 /// Locks of this host's processes.
@@ -58,7 +58,7 @@ pub(super) struct Locks {
 impl Locks {
     fn remember(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
         let (now, mut all) = (Instant::now(), self.taken.lock());
-        let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), looked: now }).locks;
+        let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), checked_at: now }).locks;
         locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
         locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
     }
@@ -93,49 +93,51 @@ impl Router {
     }
 
     /// The lock that `call` asks for, with its TTL.
-    fn asked_for(&self, call: &Call) -> Option<(WatchedLock, Option<u64>)> {
+    fn requested_lock(&self, call: &Call) -> Option<(WatchedLock, Option<u64>)> {
         let (Op::SetNx { value, ttl_ms } | Op::Cas { new: Some(value), ttl_ms, .. }) = &call.op else { return None };
         Some((self.own_lock(&call.key, value)?, *ttl_ms))
     }
 
-    /// The lock that `call` ends or replaces.
-    fn given_up(&self, call: &Call) -> Option<WatchedLock> {
+    /// The lock that `call` releases or replaces.
+    fn released_lock(&self, call: &Call) -> Option<WatchedLock> {
         let Op::Cas { expected: Some(value), .. } = &call.op else { return None };
         self.own_lock(&call.key, value)
     }
 
-    /// Before a conditional call: another host can see a session lock, and ask after it, before its answer is here.
+    /// Tracks a session lock before the call that takes it. Another host may see the lock and ask about it before the
+    /// reply arrives here.
     pub(super) fn expect_lock(&self, call: &Call) {
-        if let Some((lock, ttl_ms)) = self.asked_for(call).filter(|_| call.key.as_key().is_session_lock()) {
+        if let Some((lock, ttl_ms)) = self.requested_lock(call).filter(|_| call.key.as_key().is_session_lock()) {
             self.locks.remember(lock, ttl_ms);
         }
     }
 
-    /// After a conditional call: keeps track of the locks that it has taken and ended.
+    /// Records the locks that a finished conditional call has taken and released.
     pub(super) fn note_lock(self: &Arc<Self>, call: &Call, reply: &Reply) {
         if reply.degraded {
             return self.release_session_lock(call);
         }
-        let (done, asked_for) = (reply.outcome == Outcome::Done(true), self.asked_for(call));
-        self.given_up(call).iter().for_each(|lock| self.locks.forget(lock));
-        let Some((lock, ttl_ms)) = asked_for else { return };
+        let (done, requested_lock) = (reply.outcome == Outcome::Done(true), self.requested_lock(call));
+        self.released_lock(call).iter().for_each(|lock| self.locks.forget(lock));
+        let Some((lock, ttl_ms)) = requested_lock else { return };
         if done || call.key.as_key().is_session_lock() {
             self.locks.forget(&lock);
         }
-        if done { self.locks.remember(lock, ttl_ms) } else { self.wait_for(&call.key, reply) }
+        if done { self.locks.remember(lock, ttl_ms) } else { self.check_holder(&call.key, reply) }
     }
 
-    /// A request takes a call on its session lock as failed, and goes on without that lock.
+    /// Schedules the session lock of `call` for deletion. The request treats the call as failed and continues without
+    /// it.
     pub fn release_session_lock(&self, call: &Call) {
-        let lock = self.asked_for(call).map(|(lock, _)| lock).or_else(|| self.given_up(call));
+        let lock = self.requested_lock(call).map(|(lock, _)| lock).or_else(|| self.released_lock(call));
         if let Some(lock) = lock.filter(|_| call.key.as_key().is_session_lock()) {
             self.locks.forget(&lock);
             self.locks.orphan(lock);
         }
     }
 
-    /// A process has found this lock taken: deletes it if its holder is gone.
-    fn wait_for(self: &Arc<Self>, key: &KeyBuf, reply: &Reply) {
+    /// A process has found this lock taken. Deletes the lock if its holder is gone.
+    fn check_holder(self: &Arc<Self>, key: &KeyBuf, reply: &Reply) {
         let state = reply.state.clone().or_else(|| self.store.state(key.as_key()));
         let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
         let Some(holder) = Holder::parse(&value) else { return };
@@ -143,22 +145,22 @@ impl Router {
         if self.locks.wanted.lock().insert(lock.clone()) {
             tokio::spawn(async move {
                 if router.holder_is_gone(holder, &lock).await {
-                    router.clone().let_go(lock.clone()).await;
+                    router.clone().delete_lock(lock.clone()).await;
                 }
                 router.locks.wanted.lock().remove(&lock);
             });
         }
     }
 
-    /// Asks the holder's node. Silence proves no death, so it ends only the lock of a session: a request that has lost that
-    /// lock does not write over a newer session.
+    /// Asks the holder's node. A silent node may be alive, so silence ends only a session lock. That is safe because a
+    /// request that has lost its lock does not overwrite a newer session.
     async fn holder_is_gone(&self, holder: Holder, lock: &WatchedLock) -> bool {
         let view = self.peers.view();
         let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else { return false };
         if member.is_me {
             return self.is_orphan(&lock.key, &lock.value);
         }
-        // Twice, since this node may be the one that has stood still.
+        // Ask twice, because this node itself may have been paused.
         for timeout in [SILENCE_MAX, 2 * self.call_timeout] {
             let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
             match self.peers.ask(&member.info.node_id, wanted, timeout).await {
@@ -169,8 +171,8 @@ impl Router {
         lock.key.as_key().is_session_lock()
     }
 
-    /// Whether this lock names a process of this host that does not hold it. A session lock from before this node's start
-    /// counts as such: the node before may have known that it has ended.
+    /// Whether this lock names a process of this host that does not hold it. A session lock from before this node's
+    /// start is an orphan, too: the previous node may have known that it was released.
     pub fn is_orphan(&self, key: &KeyBuf, value: &[u8]) -> bool {
         let unknown = self.own_lock(key, value).filter(|lock| !self.locks.is_taken(lock));
         unknown.is_some_and(|lock| key.as_key().is_session_lock() || lock.process.is_gone())
@@ -179,9 +181,9 @@ impl Router {
     /// Deletes the locks that no process holds any more, where an owner can be reached.
     pub fn release_locks(self: &Arc<Self>) {
         let now = Instant::now();
-        self.locks.taken.lock().retain(|process, ProcessLocks { locks, looked }| {
-            if now >= *looked + LOOK_EVERY {
-                *looked = now;
+        self.locks.taken.lock().retain(|process, ProcessLocks { locks, checked_at }| {
+            if now >= *checked_at + CHECK_EVERY {
+                *checked_at = now;
                 locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
                 if !locks.is_empty() && process.is_gone() {
                     locks.drain(..).for_each(|(lock, _)| self.locks.orphan(lock));
@@ -196,24 +198,30 @@ impl Router {
             matches!(self.target(placement::slot(lock.key.as_key().name)), Target::Here(_) | Target::Peer(_))
         };
         let mut orphans = self.locks.orphans.lock();
-        let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(AT_ONCE).cloned().collect();
+        let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(DELETES_MAX).cloned().collect();
         for lock in due {
             orphans.remove(&lock);
-            tokio::spawn(self.clone().let_go(lock));
+            tokio::spawn(self.clone().delete_lock(lock));
         }
     }
 
-    /// The node ends: deletes the locks of processes that have ended, and those of its own. No later node knows of them.
+    /// At shutdown, deletes the locks of ended processes and of the node's own process. The next node will not know
+    /// them.
     pub async fn release_last_locks(self: &Arc<Self>) {
         let mut ended = std::mem::take(&mut *self.locks.orphans.lock());
         for (_, taken) in self.locks.taken.lock().iter().filter(|(process, _)| process.is_own() || process.is_gone()) {
             ended.extend(taken.locks.iter().map(|(lock, _)| lock.clone()));
         }
-        ended.into_iter().map(|lock| self.clone().let_go(lock)).collect::<tokio::task::JoinSet<()>>().join_all().await;
+        ended
+            .into_iter()
+            .map(|lock| self.clone().delete_lock(lock))
+            .collect::<tokio::task::JoinSet<()>>()
+            .join_all()
+            .await;
     }
 
-    /// Deletes a lock, unless it is another's by now. Its value is never used again, so that this can be repeated.
-    async fn let_go(self: Arc<Self>, lock: WatchedLock) {
+    /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
+    async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };
         let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.call_timeout).await;
         if reply.degraded {

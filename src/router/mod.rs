@@ -1,7 +1,7 @@
-//! Who answers an operation: this host, the owner, or this host without the owner (degraded).
+//! Routes a call: applies it here as the owner, sends it to the owner, or applies it here without the owner (degraded).
 //!
-//! A call that reached the router is decided here and nowhere else: it is applied by the owner, or counted in this
-//! host's share, or (unresolved and nobody can tell) counted as lost. Never two of these.
+//! Only the router decides a call that has reached it. Exactly one thing happens to an increment: the owner applies it,
+//! this host counts it in its share, or it is counted as lost. See `docs/design/calls.md`.
 
 mod combine;
 mod confirm;
@@ -39,13 +39,13 @@ pub use undo::is_unlock;
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;
 
-/// How long a call waits before it looks again for an owner that is being established.
+/// Time between two checks for the new owner of a slot that is moving.
 const OWNER_POLL: Duration = Duration::from_millis(2);
 
-/// Most members that get a receipt, or exchange a session: the keepers first.
+/// Most members that get a receipt or exchange a session. Replicas come first.
 const NEIGHBOURS_MAX: usize = 16;
 
-/// Routes calls whose key this host does not own inline.
+/// Routes the calls that PHP threads cannot run inline.
 pub struct Router {
     store: Store,
     peers: Arc<Peers>,
@@ -59,32 +59,32 @@ pub struct Router {
     call_timeout: Duration,
     /// Calls that are being decided.
     open: AtomicU64,
-    /// The node ends: what is unresolved has been booked as lost.
+    /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
-    /// The last streams of PHP processes that had no answer.
+    /// Recent streams of PHP processes on which a call timed out.
     silent: [AtomicU64; 16],
 }
 
-/// Who should get a call next.
+/// Where a call goes next.
 enum Target {
     Here(u64),
     Peer(u16),
-    NobodyYet,
+    NoOwnerYet,
     Unreachable,
 }
 
-/// A request whose fate is open.
+/// A request whose result is unknown.
 struct Pending {
     node_id: String,
     origin: u64,
     stream: u64,
     id: u64,
-    /// Still connected: the late reply may come.
+    /// Set while the connection is open and a late reply may arrive.
     reply: Option<oneshot::Receiver<CallResult<Response>>>,
 }
 
 impl Router {
-    /// A router over this host's store, its peers and what is copied between them. Callers wait for `call_timeout`.
+    /// Creates a router. Callers wait for at most `call_timeout`.
     pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, call_timeout: Duration) -> Self {
         Self {
             store,
@@ -106,7 +106,7 @@ impl Router {
         self.open.load(Ordering::Relaxed) == 0
     }
 
-    /// The node ends: nobody will ask any more what became of the calls that are unresolved.
+    /// At shutdown, counts all unresolved calls as lost.
     pub fn give_up(&self) {
         self.gave_up.store(true, Ordering::Relaxed);
         let amount = self.peers.table().unresolved.swap(0, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl Router {
     }
 
     /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
-    /// `ticket` is the caller's name for the call, see [`Router::abandon`].
+    /// `ticket` is the caller's id for the call, see [`Router::abandon`].
     pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
         match Group::of(&call) {
             Some(group) => self.submit_combined(group, call, deadline, done),
@@ -129,7 +129,7 @@ impl Router {
         }
     }
 
-    /// Decides the call of a PHP thread, and keeps what is needed if the thread ends or stops waiting.
+    /// Decides a PHP thread's call. Records its lock and its success, in case the thread ends or stops waiting.
     async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
         if can_be_abandoned(&call) && self.is_abandoned(ticket) {
             self.release_session_lock(&call);
@@ -153,7 +153,7 @@ impl Router {
         self.decide_as(&mut None, call, deadline).await
     }
 
-    /// The same; `request` gets the name that the owner knows the call by.
+    /// Like [`Self::decide`], and sets `request` to the id under which the owner knows the call.
     async fn decide_as(self: &Arc<Self>, request: &mut Option<RequestId>, call: Call, deadline: Instant) -> Reply {
         if matches!(call.op, Op::Get { .. }) {
             return self.read(call, deadline).await;
@@ -163,8 +163,8 @@ impl Router {
         loop {
             match self.target(slot) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
-                    self.complete(&call.key, slot, deadline).await;
-                    if self.lacks_bytes(&call) && !self.owner_may_come(deadline).await {
+                    self.fetch_missing_bytes(&call.key, slot, deadline).await;
+                    if self.lacks_bytes(&call) && !self.wait_for_owner(deadline).await {
                         return self.degrade(&call, "no reachable member has the bytes of the value");
                     }
                 }
@@ -186,31 +186,31 @@ impl Router {
                             return self.leave_unresolved(call, pending);
                         }
                         (Err(NotApplied(Cause::Redirected)), _) if redirects < REDIRECTS_MAX => redirects += 1,
-                        (Err(NotApplied(Cause::SlotMoving)), _) if self.owner_may_come(deadline).await => {}
+                        (Err(NotApplied(Cause::SlotMoving)), _) if self.wait_for_owner(deadline).await => {}
                         (Err(why), _) => return self.degrade(&call, why),
                     }
                 }
-                Target::NobodyYet if !self.owner_may_come(deadline).await => {
+                Target::NoOwnerYet if !self.wait_for_owner(deadline).await => {
                     return self.degrade(&call, "the slot has no owner yet");
                 }
-                Target::NobodyYet => {}
+                Target::NoOwnerYet => {}
                 Target::Unreachable => return self.degrade(&call, "the owner cannot be reached"),
             }
         }
     }
 
-    /// A name for a call that travels on no connection.
+    /// A request id for a call that this node applies itself.
     fn own_request(&self) -> RequestId {
         let stream = self.store.segment().origin() ^ self.peers.table().generation.load(Ordering::Relaxed);
         RequestId { stream, id: self.own_calls.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Waits a moment for news of owners; `false`: no time is left for that.
-    async fn owner_may_come(&self, deadline: Instant) -> bool {
+    /// Waits briefly for a change of owners. Returns `false` if the deadline is too close.
+    async fn wait_for_owner(&self, deadline: Instant) -> bool {
         if Instant::now() + OWNER_POLL >= deadline {
             return false;
         }
-        // Woken by a change of owners; the poll covers changes that nobody gave notice of.
+        // A change of owners ends the wait; the timeout covers changes without a notification.
         let _ = tokio::time::timeout(OWNER_POLL, self.peers.changed.notified()).await;
         true
     }
@@ -218,7 +218,7 @@ impl Router {
     fn target(&self, slot: u16) -> Target {
         let table = self.peers.table();
         match table.owner(slot) {
-            Owner::Nobody | Owner::Frozen => Target::NobodyYet,
+            Owner::Nobody | Owner::Frozen => Target::NoOwnerYet,
             owner if table.is_self(owner) => Target::Here(table.term(slot)),
             Owner::Member(index) => {
                 if table.member(index).takes_calls() {
@@ -230,7 +230,8 @@ impl Router {
         }
     }
 
-    /// Sends `call` to the member at `index`, once. `sent` gets the request, so that an unknown result can be resolved later.
+    /// Sends `call` to the member at `index`, once. Stores the request in `sent`, for resolving an unknown result
+    /// later.
     async fn attempt(
         self: &Arc<Self>,
         index: u16,
@@ -244,13 +245,13 @@ impl Router {
         let (stream, id, mut reply) = (in_flight.stream, in_flight.id, in_flight.reply);
 
         let cell = self.peers.table().member(index);
-        // As they are now: when the answer is overdue the cell may be another life's, or another node's.
+        // Read these now: after a timeout the cell may belong to another generation or another node.
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
         let pending = sent.insert(Pending { node_id, origin, stream, id, reply: None });
         match tokio::time::timeout_at(deadline, &mut reply).await {
             Ok(Ok(Ok(response))) => {
                 self.peers.answered(index);
-                let attempt = self.understand(response, slot, call);
+                let attempt = self.handle_response(response, slot, call);
                 if let Ok(reply) = &attempt
                     && !reply.degraded
                 {
@@ -267,8 +268,8 @@ impl Router {
         }
     }
 
-    /// What a peer's response to a call means.
-    fn understand(&self, response: Response, slot: u16, call: &Call) -> CallResult<Reply> {
+    /// Turns a peer's response into the call's result. Stores the state or the new owner that it reports.
+    fn handle_response(&self, response: Response, slot: u16, call: &Call) -> CallResult<Reply> {
         match response {
             Response::Reply(reply) => {
                 self.keep_copy(call, &reply);
@@ -289,14 +290,14 @@ impl Router {
         let mut state = state.clone();
         let len = state.byte_len().map(|len| len as usize);
         match (self.replicator.keeps(call.key.as_key(), len), len) {
-            // A read changes nothing, and what is not replicated to this host would grow stale here.
+            // A key that is not replicated to this host would become stale here.
             (Keeps::Nothing, _) => return,
             (Keeps::Placeholder, Some(len)) => state.body = Body::Placeholder { len: len as u32 },
             (Keeps::Whole, Some(len)) => {
                 if let (Op::Set { value, .. }, Body::Placeholder { .. }) = (&call.op, &state.body)
                     && len == value.len()
                 {
-                    // The owner does not send back what it was sent.
+                    // The owner does not echo the bytes of a `set`.
                     state.body = Body::Bytes(value.clone());
                 }
             }
@@ -305,7 +306,7 @@ impl Router {
         self.store.apply_copy(&KeyState { key: call.key.clone(), state }, true);
     }
 
-    /// This host owns the key (by now): the same as an inline operation.
+    /// Applies a call to a key that this host now owns, like an inline operation.
     fn apply_here(&self, call: &Call, term: u64) -> Reply {
         let holds_lease = || self.peers.table().holds_lease(self.store.clock().now_ms());
         if !holds_lease() && call.op.is_conditional() {
@@ -316,19 +317,19 @@ impl Router {
         Reply { outcome, state: incarnation_state(&self.store, call), degraded }
     }
 
-    /// Whether this host has spoken for the slot, as its owner of `term`, until now.
+    /// Whether this host still owns the slot in `term` and holds the lease.
     fn still_holds_lease(&self, slot: u16, term: u64) -> bool {
         still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
     }
 
-    /// No owner to be had: counted in this host's share.
+    /// Applies the call on this host without an owner, and logs the cause.
     fn degrade(&self, call: &Call, why: impl std::fmt::Display) -> Reply {
         tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
         count_here(&self.store, call)
     }
 }
 
-/// As whom the owner of `term` carries out an operation.
+/// The role in which the owner of `term` applies an operation.
 fn role_of(op: &Op, term: u64, holds_lease: bool) -> WriteRole {
     let owner = WriteRole::Owner { term };
     match op {

@@ -1,4 +1,4 @@
-//! Reads of what this host does not have, or not whole: from the owner, or from whoever else has it.
+//! Reads keys or bytes that this host lacks: from the owner, or else from another member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::replicator::Keeps;
 use crate::store::Outcome;
 use crate::wire::message::{Call, Reply, Request, Response};
 
-/// What the owner leaves of the time for asking others: one part in so many.
+/// One part in this many of a read's time is reserved for asking members other than the owner.
 const PART_FOR_OTHERS: u32 = 4;
 
 /// Most members that are asked for a key's bytes one after the other.
 const ASKED_MAX: usize = 8;
 
-/// The answer to a read that found this.
+/// The reply to a read that found `state`.
 pub(super) fn read_reply(state: Option<State>, degraded: bool) -> Reply {
     let there = matches!(&state, Some(state) if !matches!(state.body, Body::Tombstone(_)));
     Reply { outcome: Outcome::Done(there), state, degraded }
@@ -41,9 +41,9 @@ impl Router {
             match self.target(slot) {
                 Target::Here(_) => {
                     if call.op.needs_bytes() {
-                        self.complete(&call.key, slot, deadline).await;
+                        self.fetch_missing_bytes(&call.key, slot, deadline).await;
                     }
-                    let state = self.look_here(&call);
+                    let state = self.local_state(&call);
                     if is_placeholder(&state) && call.op.needs_bytes() {
                         return read_reply(None, true);
                     }
@@ -53,19 +53,19 @@ impl Router {
                 Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
                     Ok(reply) => return reply,
                     Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
-                    Err(NotApplied(Cause::SlotMoving)) if self.owner_may_come(for_owner).await => {}
+                    Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(for_owner).await => {}
                     _ => return self.read_without_owner(&call, slot, deadline).await,
                 },
-                Target::NobodyYet if self.owner_may_come(for_owner).await => {}
-                Target::NobodyYet | Target::Unreachable => {
+                Target::NoOwnerYet if self.wait_for_owner(for_owner).await => {}
+                Target::NoOwnerYet | Target::Unreachable => {
                     return self.read_without_owner(&call, slot, deadline).await;
                 }
             }
         }
     }
 
-    /// What this host has.
-    pub(super) fn look_here(&self, call: &Call) -> Option<State> {
+    /// This host's state of the key, with its bytes if the operation needs them.
+    pub(super) fn local_state(&self, call: &Call) -> Option<State> {
         let whole_max = if call.op.needs_bytes() { u32::MAX } else { 0 };
         self.store.state_up_to(call.key.as_key(), whole_max)
     }
@@ -75,18 +75,18 @@ impl Router {
         call.op.needs_bytes() && self.store.held(call.key.as_key()).is_some_and(|held| !held.whole)
     }
 
-    /// This host's copy where it keeps one, or that of a replica.
+    /// Reads this host's copy if that suffices, or else a replica's. The reply is degraded.
     async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
-        let here = self.look_here(call);
+        let here = self.local_state(call);
         let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
         let enough = here.is_some() && (!is_placeholder(&here) || !call.op.needs_bytes());
         if kept && (enough || self.peers.table().is_complete() && here.is_none()) {
             return read_reply(here, true);
         }
         let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
-        for node_id in self.replicator.may_have(slot).into_iter().take(ASKED_MAX) {
+        for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, &call.key, deadline).await else { continue };
-            // A value before the one whose bytes are wanted.
+            // Skip a value that is older than the placeholder.
             let wanted =
                 |placeholder: &State| placeholder.has_same_bytes(&copy.state) || copy.state.comes_after(placeholder);
             if !placeholder.as_ref().is_none_or(wanted) {
@@ -102,14 +102,14 @@ impl Router {
         read_reply(best, true)
     }
 
-    /// This host owns the key: it gets the bytes of a placeholder from whoever has them.
-    pub(super) async fn complete(&self, key: &KeyBuf, slot: u16, deadline: Instant) {
+    /// As the owner, fetches the bytes of a placeholder from a member that has them.
+    pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, slot: u16, deadline: Instant) {
         if self.store.held(key.as_key()).is_none_or(|held| held.whole) {
             return;
         }
-        for node_id in self.replicator.may_have(slot).into_iter().take(ASKED_MAX) {
+        for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, key, deadline).await else { continue };
-            // What has ended meanwhile must not begin anew.
+            // If the key has ended meanwhile, the copy must not bring it back.
             if self.store.held(key.as_key()).is_some_and(|held| !held.whole) {
                 self.store.apply_copy(&copy, false);
             }

@@ -20,7 +20,7 @@ impl<K: Ord + Copy, V> Recent<K, V> {
         Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, age_max }
     }
 
-    /// Adds an entry whose value points to `heap_bytes` more. The newest entry stays, whatever its size.
+    /// Adds an entry whose value owns `heap_bytes` on the heap. The newest entry stays, whatever its size.
     pub fn insert(&mut self, key: K, value: V, heap_bytes: usize) {
         self.trim();
         if self.entries.insert(key, value).is_none() {
@@ -38,7 +38,7 @@ impl<K: Ord + Copy, V> Recent<K, V> {
         self.order.iter().rev().filter_map(|(key, ..)| self.entries.get_key_value(key))
     }
 
-    /// Forgets what is too old, or too much.
+    /// Removes the oldest entries until the age and size limits hold.
     pub fn trim(&mut self) {
         while let Some(&(key, at, bytes)) = self.order.front()
             && (self.bytes > self.bytes_max || at.elapsed() >= self.age_max)

@@ -1,5 +1,5 @@
-//! Sessions without an owner: the hosts that reach each other exchange their copies, so that a request sees what the one
-//! before it has written on another host.
+//! Exchanges copies of a session between reachable hosts while it has no owner. A request then sees the previous
+//! request's write, even if that ran on another host.
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ impl Router {
         if let Some((copy, owner)) =
             ours.as_ref().filter(|copy| copy.state.awaits_replay()).zip(self.peers.owner_of(slot))
         {
-            // An owner of an earlier release takes no offer of it, and must have it before the lock ends.
+            // An owner of an earlier release ignores the offer, but needs the write before the lock is released.
             let _ = self.peers.send(&owner, Request::Replay(vec![copy.clone()]));
         }
-        for node_id in self.replicator.may_have(slot).into_iter().take(NEIGHBOURS_MAX) {
+        for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {
-                // To a silent member, too: a host that is paused reads it when it wakes.
+                // Send to a silent member, too: a paused host reads the offer when it resumes.
                 let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
             }
             if self.peers.is_reachable(&node_id) {

@@ -1,4 +1,4 @@
-//! This host as the owner: calls applied to the store, for its own threads and for peers.
+//! The owner's side of a call: applies calls from peers and flushes to the store.
 
 use super::Router;
 use super::confirm::Begun;
@@ -14,11 +14,11 @@ use crate::wire::message::{Call, Reply, Response};
 /// Bytes that a flush scans before it yields.
 const SCAN_BYTES: usize = 256 * 1024;
 
-/// What this host has done as the owner of a key.
+/// The result of serving a call as the owner.
 pub struct Served {
     /// The answer.
     pub response: Response,
-    /// A conditional operation's, if it was decided: it must be confirmed.
+    /// Set if a conditional operation was decided and must be confirmed.
     begun: Option<Begun>,
 }
 
@@ -29,7 +29,7 @@ impl From<Response> for Served {
 }
 
 impl Router {
-    /// A peer believes that this host owns the key.
+    /// Applies a peer's call, or answers `NotOwner`.
     pub fn serve(&self, peer: &Peer, id: u64, call: &Call) -> Served {
         let slot = placement::slot(call.key.as_key().name);
         let table = self.peers.table();
@@ -44,20 +44,20 @@ impl Router {
         let request = RequestId { stream: peer.stream, id };
         let degraded = !table.holds_lease(self.store.clock().now_ms());
         if self.lacks_bytes(call) {
-            // They are on their way here.
+            // This host is still fetching the bytes. The caller retries.
             return Response::NotOwner { owner: None, term }.into();
         }
         if let Op::LimitAll(calls) = &call.op {
             if calls.iter().any(|call| placement::slot(call.key.as_key().name) != slot) {
                 return Response::Error("limits of several slots".to_string()).into();
             }
-            // Not marked as applied: nobody asks after hits.
+            // The request id is not recorded, because callers never resolve hits on limits.
             let outcome = limit_all(&self.store, calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
             let degraded = degraded || !self.still_holds_lease(slot, term);
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
         }
         if matches!(call.op, Op::Get { .. }) {
-            return Response::Reply(super::read::read_reply(self.look_here(call), degraded)).into();
+            return Response::Reply(super::read::read_reply(self.local_state(call), degraded)).into();
         }
         let conditional = call.op.is_conditional();
         if degraded && conditional {
@@ -71,7 +71,7 @@ impl Router {
                     self.send_receipt(call, begun, &outcome);
                 }
 
-                // This process may have been stopped meanwhile; what is conditional is confirmed, or refused, anyway.
+                // This process may have been paused meanwhile. `confirm` does this check for conditional operations.
                 let late = begun.is_none() && !self.still_holds_lease(slot, term);
                 Served { response: Response::Reply(Reply { outcome, state, degraded: degraded || late }), begun }
             }
@@ -79,7 +79,7 @@ impl Router {
         }
     }
 
-    /// Ends every incarnation of `namespace` in the slots this host owns. `false`: some are changing hands.
+    /// Deletes every key of `namespace` in the slots that this host owns. `false`: some slots are in a handover.
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
         let mut cursor = Some(0);
@@ -94,13 +94,13 @@ impl Router {
                 }
             }
             cursor = next;
-            // Everything else of the node runs on this thread, too.
+            // The node's other tasks run on this thread, too.
             tokio::task::yield_now().await;
         }
         (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
     }
 
-    /// The answer to a conditional operation, when it may be given.
+    /// Returns the response to a conditional operation after it is confirmed or refused.
     pub async fn confirm_served(&self, call: &Call, served: Served) -> Response {
         match (served.response, served.begun) {
             (Response::Reply(reply), Some(begun)) => Response::Reply(self.confirm(call, begun, reply).await),
@@ -109,7 +109,7 @@ impl Router {
     }
 }
 
-/// Hits that are all of one slot.
+/// Applies hits on several limits of one slot.
 fn limit_all(store: &Store, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Outcome {
     store.limit_all(calls, role).map_or_else(Outcome::Refused, Outcome::DecidedAll)
 }

@@ -1,9 +1,9 @@
 //! Undoes a `setnx`, `cas` or `append` whose caller got `false`.
 //!
-//! The owner sends the members a [`Receipt`] before it sends them the change. The node that answers `false` without
-//! knowing that nothing changed asks all members to undo the call. Each does so in its own copy, if that still is the
-//! receipt's write: an owner under its lease as a write, any other host as a change to be replayed. So the undo needs no
-//! particular owner, and it yields to a later write.
+//! The owner sends the members a [`Receipt`] before the change. If a node answers `false` although the call may have
+//! been applied, it asks all members to undo the call. A member does so if its copy is still the receipt's write. An
+//! owner with the lease makes a regular write; any other host makes a diverged write. So the undo needs no particular
+//! owner, and a later write wins over it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::wire::message::{Call, Receipt, Request};
 /// How long a host looks for the write of a refused call: the write or its receipt may still be on the way.
 const WATCH_FOR: Duration = Duration::from_secs(10);
 
-/// Bytes of each list here. That is some 16,000 receipts.
+/// Most bytes in each of the [`Lists`]: about 16,000 receipts.
 const BYTES_MAX: usize = 2 << 20;
 
-/// Time between two attempts to reach a member, and the deadline of one.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+/// Time between two attempts to reach a member, and the timeout of each.
+const RETRY_EVERY: Duration = Duration::from_millis(200);
 
-/// Bytes of the undo requests that wait for a member.
+/// Most bytes of undo requests that wait for delivery.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// A waiting request counts as at least so many bytes, which limits their number.
@@ -45,10 +45,10 @@ pub(super) struct Undos {
 struct Lists {
     receipts: Recent<RequestId, (Receipt, Instant)>,
     refused: Recent<RequestId, Call>,
-    /// By a write that an undo has restored in a new incarnation: the write that stands for it since. Its call
-    /// may be refused, too.
+    /// Maps a write that an undo has restored in a new incarnation to its new id. The restored write may have to be
+    /// undone, too.
     restored: Recent<WriteId, WriteId>,
-    /// By the request of a PHP thread to this node: the call that has succeeded for it, or `None` if the thread has stopped
+    /// By ticket (a PHP thread's request to this node): the call that succeeded, or `None` if the thread has stopped
     /// waiting.
     tickets: Recent<RequestId, Option<(RequestId, Call)>>,
 }
@@ -72,7 +72,7 @@ impl Router {
         self.undos.lists.lock().receipts.insert(receipt.request, (receipt, Instant::now()), 0);
     }
 
-    /// The caller of `call` got `false`: undoes it here.
+    /// Undoes `call` on this host, now or when its write arrives.
     pub fn take_undo(&self, request: RequestId, call: &Call) {
         let mut lists = self.undos.lists.lock();
         lists.refused.insert(request, detached(call), weight(call));
@@ -89,7 +89,7 @@ impl Router {
         }
     }
 
-    /// The caller of `call` gets `false`: undoes it here and on every member, as soon as that can be reached.
+    /// Undoes `call` here, and on every member as soon as that member is reachable.
     pub(super) fn undo_everywhere(&self, request: RequestId, call: &Call) {
         if is_unlock(call) {
             return;
@@ -102,15 +102,15 @@ impl Router {
                 (self.peers.clone(), member.info.node_id.clone(), Request::Undo(request, call.clone()));
             tokio::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
-                while peers.ask(&node_id, undo.clone(), TELL_EVERY).await.is_err() && Instant::now() < until {
-                    tokio::time::sleep(TELL_EVERY).await;
+                while peers.ask(&node_id, undo.clone(), RETRY_EVERY).await.is_err() && Instant::now() < until {
+                    tokio::time::sleep(RETRY_EVERY).await;
                 }
                 drop(room);
             });
         }
     }
 
-    /// The call with this ticket has succeeded as `request`. Its PHP thread may never read that.
+    /// Records that the call with this ticket succeeded as `request`. Its PHP thread may never read the reply.
     pub(super) fn note_success(&self, ticket: RequestId, request: RequestId, call: &Call) {
         if self.is_abandoned(ticket) {
             return self.withdraw(request, call);
@@ -140,13 +140,13 @@ impl Router {
         let (receipt, received) = *lists.receipts.get(&request)?;
         let key = call.key.as_key();
         let held = self.write_id(key);
-        // A peer's receipts could form a circle.
+        // A peer's receipts could form a cycle.
         let mut names = std::iter::successors(Some(&receipt.after), |write| lists.restored.get(write)).take(1_000);
         names.find(|write| **write == held)?;
         let left_ms = receipt.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(received.elapsed().as_millis() as u64));
         let (from, to, ttl_ms) = match &call.op {
             Op::SetNx { value, .. } => (Some(value.clone()), None, None),
-            // The holder before is gone.
+            // Do not restore the previous holder, which is gone.
             Op::Cas { new, .. } if key.is_session_lock() => (new.clone(), None, None),
             Op::Cas { expected, new, .. } => (new.clone(), expected.clone().filter(|_| left_ms != Some(0)), left_ms),
             Op::Append { value } => {
@@ -161,7 +161,7 @@ impl Router {
         let table = self.peers.table();
         let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
         let role = role_of_write(role, table.holds_lease(self.store.clock().now_ms()));
-        // The incarnation of a counter or of a session cannot go back.
+        // A counter or a session cannot return to an earlier incarnation.
         let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
             self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role).ok()?;
@@ -177,7 +177,7 @@ impl Router {
     }
 }
 
-/// Whether `call` ends a session lock. That is repeated instead of undone.
+/// Whether `call` releases a session lock. Such a call is retried, not undone.
 pub fn is_unlock(call: &Call) -> bool {
     matches!(call.op, Op::Cas { new: None, .. }) && call.key.as_key().is_session_lock()
 }
@@ -189,7 +189,7 @@ fn text_of(state: &State) -> Option<Bytes> {
     }
 }
 
-/// A copy that does not keep the buffer of the connection that `call` came on.
+/// Clones `call` without keeping its connection's receive buffer alive.
 fn detached(call: &Call) -> Call {
     let mut op = call.op.clone();
     values(&mut op).for_each(|value| *value = Bytes::copy_from_slice(value));

@@ -1,4 +1,11 @@
-//! Calls that timed out or lost their connection: asked after until someone can tell, and counted at most once.
+//! Resolves calls that timed out or lost their connection, so that each increment is counted at most once.
+//!
+//! Applied request ids travel with batches and follow each pull. A leaving node announces that it has gone only after a
+//! quorum of the others, and every member that is not a voter yet, has acknowledged all its ids. The resolving node
+//! asks a quorum, so after a graceful leave it finds every applied id.
+//!
+//! An increment that was not applied is dropped if its key was deleted after the caller's reply and is still deleted.
+//! It is counted if the key has been written again, or if the clock of the deleting owner was behind.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,46 +24,46 @@ use crate::record::RequestId;
 use crate::store::Op;
 use crate::wire::message::{Call, Reply, Request, Response, Unanswered};
 
-/// How long a late answer is waited for before its call is asked after: over a partition it may never come.
+/// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
 const REPLY_FOR: Duration = Duration::from_secs(2);
 
-/// Time between two questions, at first and once the first [`ASK_OFTEN_FOR`] are over.
+/// Time between two `Resolve` requests: during the first [`ASK_OFTEN_FOR`], and afterwards.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
 const ASK_OFTEN_FOR: Duration = Duration::from_secs(20);
 
-/// Deadline of one question.
+/// Timeout of one `Resolve` request.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Router {
-    /// Answers the caller now and finds out in the background what became of its call.
+    /// Returns an estimate now and resolves the call in the background.
     pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
         let reply = estimate(&self.store, &call);
         let told = self.store.segment().hlc(self.store.clock());
-        self.ask_after(call, pending, Since { asked_at: Instant::now(), told });
+        self.start_resolving(call, pending, Since { asked_at: Instant::now(), told });
         reply
     }
 
-    /// A call that a PHP process has sent to its owner, or had another one send, was not answered in time.
+    /// Resolves a call that timed out on a PHP process's direct connection to the owner.
     pub fn find_out(self: &Arc<Self>, unanswered: Unanswered) {
         let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
         let ago = Duration::from_millis(self.store.clock().since_boot_ms().saturating_sub(sent_ms));
         let now = Instant::now();
         let asked_at = now.checked_sub(ago).unwrap_or(now);
-        // Calls that were sent together are one silence, which may be that of the process that has sent them.
+        // Calls on one stream count as one timeout for the circuit breaker: the sending process may be the cause.
         if self.silent[stream as usize % self.silent.len()].swap(stream, Ordering::Relaxed) != stream
             && let Some(index) = self.peers.index_of(&node_id)
         {
             self.peers.timed_out(index);
         }
-        self.ask_after(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, told });
+        self.start_resolving(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, told });
     }
 
-    fn ask_after(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {
+    fn start_resolving(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {
         if call.op.is_conditional() {
             return self.undo_everywhere(RequestId { stream: pending.stream, id: pending.id }, &call);
         }
-        // Only increments are counted: the other operations left this host's copy as the caller sees it.
+        // Only increments need resolving. After other operations this host's copy already matches the caller's reply.
         if !matches!(call.op, Op::Incr { .. }) {
             return;
         }
@@ -64,7 +71,7 @@ impl Router {
         self.peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
         tokio::spawn(async move {
             router.clone().resolve(call, pending, since).await;
-            // The node may have given up meanwhile.
+            // `give_up` may have reset the sum meanwhile.
             let open = &router.peers.table().unresolved;
             let _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
         });
@@ -75,15 +82,15 @@ impl Router {
             && let Ok(Ok(Ok(response))) = tokio::time::timeout(REPLY_FOR, reply).await
         {
             let slot = placement::slot(call.key.as_key().name);
-            if self.understand(response, slot, &call).is_err() {
+            if self.handle_response(response, slot, &call).is_err() {
                 self.count_late(&call, since);
             }
             return;
         }
-        // As long as the member that was asked is remembered: one that is cut off comes back and can tell.
+        // Keep asking while the called member is remembered: after a partition it returns and knows the result.
         let ask_for = Duration::from_millis(remember_ms());
         while since.asked_at.elapsed() < ask_for {
-            match self.ask_fate(&call, &pending).await {
+            match self.ask_result(&call, &pending).await {
                 Some(Ok(())) => return,
                 Some(Err(NotApplied(_))) => return self.count_late(&call, since),
                 Some(Err(Unknown(_))) => break,
@@ -94,40 +101,44 @@ impl Router {
         self.lose(&call, Lost::Unresolved);
     }
 
-    /// Asks whoever can tell. The node itself while its segment lives: of others "applied" can be believed (the mark
-    /// travels with the copy), but a node that is merely cut off may have applied the call, and will bring its share home.
-    /// Once that segment is gone for good all members are asked. If none of them has the mark and it has left in order, as
-    /// one of them knows (this one may have been cut off then), the call was not applied. If it was killed nobody can tell: a copy may have come by a pull, whose marks come later.
-    async fn ask_fate(&self, call: &Call, pending: &Pending) -> Option<CallResult> {
+    /// Asks for the result of a call. `None`: ask again later.
+    ///
+    /// - While the called segment is in the view, only its node is asked.
+    /// - While it is absent, the current owner is asked, and only "applied" is trusted. A partitioned node may have
+    ///   applied the call, and will hand off its share later.
+    /// - Once the segment is gone for good, all members are asked. If none has the id and any of them saw a graceful
+    ///   leave, the call was not applied. (This host may have missed the leave.)
+    /// - If the host was killed, the result is unknown: a pull may have brought the copy without its ids.
+    async fn ask_result(&self, call: &Call, pending: &Pending) -> Option<CallResult> {
         let cell = self.peers.cell(&pending.node_id)?;
         let same_segment = cell.origin.load(Ordering::Acquire) == pending.origin;
         let present = cell.presence.load(Ordering::Acquire) == 1;
         if same_segment && present {
-            return Some(self.fate_at(&pending.node_id, pending).await?.fate);
+            return Some(self.result_at(&pending.node_id, pending).await?.result);
         }
         let owner = self.peers.owner_of(placement::slot(call.key.as_key().name))?;
-        let known = self.fate_at(&owner, pending).await?;
+        let known = self.result_at(&owner, pending).await?;
         let killed = present && !same_segment;
         let view = self.peers.view();
-        if known.fate.is_ok() || !(known.left || killed) || !view.quorum {
-            return known.fate.is_ok().then_some(known.fate);
+        if known.result.is_ok() || !(known.left || killed) || !view.quorum {
+            return known.result.is_ok().then_some(known.result);
         }
-        let (mut left, mut unknown) = (known.left, matches!(known.fate, Err(Unknown(_))));
+        let (mut left, mut unknown) = (known.left, matches!(known.result, Err(Unknown(_))));
         for member in view.members.iter().filter(|member| !member.info.client && member.info.node_id != owner) {
-            let known = self.fate_at(&member.info.node_id, pending).await?;
-            if known.fate.is_ok() {
+            let known = self.result_at(&member.info.node_id, pending).await?;
+            if known.result.is_ok() {
                 return Some(Ok(()));
             }
-            (left, unknown) = (left || known.left, unknown || matches!(known.fate, Err(Unknown(_))));
+            (left, unknown) = (left || known.left, unknown || matches!(known.result, Err(Unknown(_))));
         }
         Some(if left && !unknown { Err(NotApplied(Cause::Rejected)) } else { Err(Unknown(Cause::Forgotten)) })
     }
 
-    /// What a member knows of the call, and of who was asked.
-    async fn fate_at(&self, node_id: &str, pending: &Pending) -> Option<Resolution> {
+    /// Asks one member for the result of the call, and whether the called node has left gracefully.
+    async fn result_at(&self, node_id: &str, pending: &Pending) -> Option<Resolution> {
         let left = self.peers.has_left(&pending.node_id, pending.origin);
         if self.peers.view().is_me(node_id) {
-            return Some(Resolution { fate: self.store.resolve(pending.stream, pending.id), left });
+            return Some(Resolution { result: self.store.resolve(pending.stream, pending.id), left });
         }
         let of = (pending.node_id.clone(), pending.origin);
         let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };
@@ -135,7 +146,7 @@ impl Router {
         Some(Resolution { left: left || known.left, ..known })
     }
 
-    /// The owner did not apply it: it becomes this host's share, unless its incarnation would be over by now.
+    /// Counts an increment that the owner did not apply in this host's share, unless its TTL has passed.
     fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms } = &call.op else { return };
         if self.gave_up.load(Ordering::Relaxed) {
@@ -158,24 +169,24 @@ impl Router {
     }
 }
 
-/// Since when the fate of a call is open.
+/// When a call became unresolved.
 #[derive(Clone, Copy)]
 struct Since {
     asked_at: Instant,
-    /// Stamp of when the caller was told an estimate.
+    /// Stamp of the moment when the caller got an estimate.
     told: u64,
 }
 
-/// What somebody knows of a call.
+/// One member's answer about a call.
 struct Resolution {
-    fate: CallResult,
-    /// Who was asked has left in order.
+    result: CallResult,
+    /// The called node has left gracefully.
     left: bool,
 }
 
 fn known(response: Response) -> Option<Resolution> {
     match response {
-        Response::Fates { fates, left } => Some(Resolution { fate: *fates.first()?, left }),
+        Response::Fates { fates, left } => Some(Resolution { result: *fates.first()?, left }),
         _ => None,
     }
 }
