@@ -10,7 +10,7 @@ use crate::wire::message::{Call, Reply};
 pub fn estimate(store: &Store, call: &Call) -> Reply {
     let outcome = match &call.op {
         Op::Incr { deltas, .. } => Outcome::Values(estimated_values(store, call, deltas)),
-        // Counted there or nowhere: one hit more or less is no reason to count it twice.
+        // Only the owner may count the hit. Losing one hit is better than counting it twice.
         Op::Limit { rule, hit } => store
             .limit(call.key.as_key(), rule, Hit { counts: false, ..*hit }, WriteRole::Degraded)
             .map_or_else(Outcome::Refused, Outcome::Decided),
@@ -19,7 +19,7 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
             let asked: Vec<Limited> = asked.collect();
             store.limit_all(&asked, |_| WriteRole::Degraded).map_or_else(Outcome::Refused, Outcome::DecidedAll)
         }
-        // Repeating these does no harm, and the owner's state replaces what they leave here.
+        // These operations are safe to repeat, and the owner's state replaces their local result.
         _ => store.execute(call.key.as_key(), &call.op, WriteRole::Degraded),
     };
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
@@ -32,7 +32,7 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
     });
     let mut sum = match held {
         Ok(Some(Ok(value))) => value,
-        // A stopped process may hold what is here. The call may be counted all the same, so that it is not refused.
+        // A paused process may hold the shard's lock. The owner may still count the call, so do not refuse it.
         Ok(None) | Err(Refusal::Busy) => 0,
         Ok(Some(Err(refusal))) | Err(refusal) => return vec![Err(refusal); deltas.len()],
     };
@@ -46,7 +46,7 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
         .collect()
 }
 
-/// The degraded answer of a host that counts for itself.
+/// Applies a call on this host without an owner, and returns the degraded reply.
 pub fn count_here(store: &Store, call: &Call) -> Reply {
     let outcome = store.execute(call.key.as_key(), &call.op, WriteRole::Degraded);
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
@@ -57,7 +57,7 @@ pub fn incarnation_state(store: &Store, call: &Call) -> Option<State> {
     if cfg!(any(test, feature = "testing")) { store.state(call.key.as_key()) } else { None }
 }
 
-/// What a call would add, signs apart: the unit of `ephpm_kv_lost_total`.
+/// The sum of a call's absolute deltas: the unit of `ephpm_kv_lost_total`.
 pub fn amount(call: &Call) -> u64 {
     match &call.op {
         Op::Incr { deltas, .. } => deltas.iter().map(|delta| delta.unsigned_abs()).sum(),
@@ -74,21 +74,21 @@ mod tests {
     use crate::store::StoreOptions;
 
     #[test]
-    fn a_call_that_may_be_counted_is_not_refused_because_its_key_cannot_be_looked_at() {
+    fn an_unresolved_increment_is_not_refused_when_its_shard_is_busy() {
         let options = StoreOptions { clustered: true, value_max: 1 << 20 };
         let store = Store::try_open(Segment::create(4 << 20).unwrap(), Clock::System, options).unwrap();
         let key = Key { namespace: b"", name: b"key" };
-        // With a share of another host, so that its sum is not one word.
+        // Another host's share makes the read take the shard's lock.
         let incarnation = Incarnation { stamp: 1, origin: 7 };
         let body = Body::Counter(vec![Share { origin: 7, incarnation, sequence: 1, amount: 5 }]);
         let state = State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body };
         store.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
         let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None } };
-        let told = |store: &Store| estimate(store, &call).outcome;
-        assert_eq!(told(&store), Outcome::Values(vec![Ok(8), Ok(12)]));
+        let estimated = |store: &Store| estimate(store, &call).outcome;
+        assert_eq!(estimated(&store), Outcome::Values(vec![Ok(8), Ok(12)]));
         let _held = store.hold(key);
-        // Another thread than the one that holds the lock.
-        let told = std::thread::scope(|scope| scope.spawn(|| told(&store)).join().unwrap());
-        assert_eq!(told, Outcome::Values(vec![Ok(3), Ok(7)]));
+        // Read from a thread that does not hold the lock.
+        let estimated = std::thread::scope(|scope| scope.spawn(|| estimated(&store)).join().unwrap());
+        assert_eq!(estimated, Outcome::Values(vec![Ok(3), Ok(7)]));
     }
 }

@@ -1,11 +1,11 @@
-//! Increments of one key that travel as one request.
+//! Groups increments of one key into one request.
 
 use crate::error::Refusal;
 use crate::record::KeyBuf;
 use crate::store::{Op, Outcome};
 use crate::wire::message::{Call, Reply};
 
-/// What increments must have in common to travel together.
+/// The key, TTL and sign that increments must share to be combined.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
     key: KeyBuf,
@@ -30,7 +30,7 @@ impl Group {
     }
 }
 
-/// The answer to one of the increments that have travelled together. The key's state is not in it: it is kept once.
+/// The reply to the increment at `index` of a combined call. It omits the key's state, which is stored once per call.
 pub fn part_of(reply: &Reply, index: usize) -> Reply {
     let outcome = match &reply.outcome {
         Outcome::Values(values) => match values.get(index) {

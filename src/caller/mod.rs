@@ -1,6 +1,7 @@
-//! What a PHP thread decides and does without the node: the route of a call, and the reply when no owner answers.
+//! The decisions that a PHP thread makes without the node: the route of a call, and the degraded reply.
 //!
-//! These functions use only the segment. They never wait and open no connection. The bridge, the router and the simulation share them.
+//! These functions use only the segment. They never wait and open no connection. The bridge, the router and the
+//! simulation share them.
 //!
 //! # Why a call is degraded
 //!
@@ -9,8 +10,8 @@
 //! | the host has not joined, and the slot has no owner | [`route`] |
 //! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`route`] |
 //! | this host's node is dead or paused | [`route`] |
-//! | the owner holds no lease (`node::status`), or the slot moved during the call | [`still_holds_lease`], on the owner's host |
-//! | the call got no reply: see [`NoReply`](crate::error::NoReply) | `Router::decide_as`, `Open::ask_node`, `Open::ask_on` |
+//! | the owner holds no lease (`node::status`), or the slot moved mid-call | the owner's [`still_holds_lease`] |
+//! | the call got [no reply](crate::error::NoReply) | `Router::decide_as`, `Open::ask_node`, `Open::ask_on` |
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
 //! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
 //!
@@ -32,21 +33,21 @@ pub use route::{
     still_holds_lease,
 };
 
-/// Read your writes of a thread that has asked the owner itself: where every host has every key, this host's copy is up to date
-/// before the call returns.
+/// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
+/// call returns.
 pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
     if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
         store.apply_copy(&KeyState { key: call.key.clone(), state: state.clone() }, true);
     }
 }
 
-/// Whether a PHP thread tells its node when it stops waiting for this call. It has answered a conditional call with
-/// `false`; it has written a session in its own copy, and a late write would replace newer ones.
+/// Whether a PHP thread tells its node when it stops waiting for this call. For a conditional call, the thread has
+/// returned `false`. For a session write, it has written the local copy, and a late write would replace newer ones.
 pub fn can_be_abandoned(call: &Call) -> bool {
     call.op.is_conditional() || call.writes_session()
 }
 
-/// A PHP thread stops waiting for its node to decide the call with this ticket.
+/// Tells the node, if necessary, that a PHP thread has stopped waiting for the call with this ticket.
 pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
     if can_be_abandoned(call) {
         leave_for_node(segment, &Request::Abandon(ticket));

@@ -1,4 +1,4 @@
-//! Where an operation of a PHP thread runs, as the host's table says. No lock, no call.
+//! Decides from the host's table where a PHP thread's operation runs, without a lock or a call.
 
 use crate::ratelimit::Rule;
 use crate::segment::table::{NodeState, Owner, Table};
@@ -7,9 +7,10 @@ use crate::store::WriteRole;
 /// Where an operation runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// In this thread; the flag says whether the answer is the cluster's.
+    /// In this thread. The flag is `true` if the host is the owner and holds the lease; otherwise the reply is
+    /// degraded.
     Here(WriteRole, bool),
-    /// Wherever the node finds the owner.
+    /// At the owner, through the node.
     Node,
 }
 
@@ -26,14 +27,13 @@ pub fn route(table: &Table, slot: u16, now_ms: u64) -> Route {
                 Route::Here(WriteRole::Degraded, false)
             }
         }
-        // An owner is being established: the node waits for it. Before the cluster is joined there is none.
+        // The slot is moving, and the node waits for its owner. Before the host has joined, there is no owner.
         Owner::Nobody | Owner::Frozen if table.state() == NodeState::Ready => Route::Node,
         Owner::Nobody | Owner::Frozen => Route::Here(WriteRole::Degraded, false),
     }
 }
 
-/// Index of the member that a thread may ask itself for keys of `slot`: their owner, if it can be reached and this host takes
-/// part in the cluster.
+/// Index of the owner of `slot`, if a thread may call it directly: the owner is reachable and this host is ready.
 pub fn direct_owner(table: &Table, slot: u16) -> Option<u16> {
     let Owner::Member(index) = table.owner(slot) else { return None };
     (table.state() == NodeState::Ready && table.member(index).takes_calls()).then_some(index)
@@ -42,12 +42,12 @@ pub fn direct_owner(table: &Table, slot: u16) -> Option<u16> {
 /// Where a read runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadRoute {
-    /// In this thread: what is not here is not there. A placeholder's bytes are the node's to find.
+    /// In this thread. A local miss means that the key does not exist. The node fetches the bytes of a placeholder.
     Here {
-        /// Whether the answer is the cluster's.
+        /// If `false`, the reply is degraded.
         holds_lease: bool,
     },
-    /// Wherever the node finds the key.
+    /// Through the node.
     Node,
 }
 
@@ -67,32 +67,32 @@ pub fn route_read(table: &Table, slot: u16, now_ms: u64) -> ReadRoute {
     }
 }
 
-/// As whom this host counts in a slot that it owns. Whether it holds the lease is to be asked afterwards, of
-/// [`still_holds_lease`]: where an increment is counted does not depend on it.
+/// This host's write role if it owns `slot`. The lease does not affect where an increment is counted, so the caller
+/// checks [`still_holds_lease`] afterwards.
 #[inline]
 pub fn as_owner(table: &Table, slot: u16) -> Option<WriteRole> {
     table.own_term(slot).map(|term| WriteRole::Owner { term })
 }
 
-/// Whether the slot changed hands since an operation was placed with `role`.
+/// Whether the slot's owner or term has changed since an operation was routed with `role`.
 pub fn has_moved(table: &Table, slot: u16, role: WriteRole) -> bool {
     let WriteRole::Owner { term } = role else { return false };
     table.own_term(slot) != Some(term)
 }
 
-/// Whether this host spoke for `slot` all the time since an operation was placed with `role`. If not, another owner's
-/// state may win over what was changed here, or it has given out values that this one does not follow.
+/// Whether this host holds the lease, and `slot` has not moved since an operation was routed with `role`. If not,
+/// another owner's state may win over the change, or that owner may have returned values that this host has not seen.
 pub fn still_holds_lease(table: &Table, slot: u16, role: WriteRole, now_ms: u64) -> bool {
     !has_moved(table, slot, role) && table.holds_lease(now_ms)
 }
 
-/// As whom a set, delete or new expiry is made: an owner that does not hold the lease makes it as a change to be
-/// replayed. (An increment needs nothing of that: its share counts whoever owns the key.)
+/// The role for a set, delete or new expiry. An owner without the lease makes a diverged write. (An increment does not
+/// need this: its share counts under any owner.)
 pub fn role_of_write(role: WriteRole, holds_lease: bool) -> WriteRole {
     if holds_lease { role } else { WriteRole::Degraded }
 }
 
-/// As whom a hit on a rate limit is counted. Where hits add up that is as for an increment, else as for a set.
+/// The role for a hit on a rate limit: as for an increment if the policy's hits add up, otherwise as for a set.
 pub fn role_of_hit(rule: &Rule, role: WriteRole, holds_lease: bool) -> WriteRole {
     if rule.policy.adds_up() { role } else { role_of_write(role, holds_lease) }
 }
