@@ -1,4 +1,4 @@
-//! What was on its way for long has less time to live.
+//! Subtracts a message's time in transit from the TTLs that it carries.
 
 use super::message::{HandoffResult, Request, Response};
 use crate::record::{KeyState, State};
@@ -12,7 +12,7 @@ fn shorten_all(copies: &mut [KeyState], ms: u64) {
 }
 
 impl Request {
-    /// Takes `ms` off the remaining times of the copies in it.
+    /// Subtracts `ms` from the TTL of each copy in the request.
     pub fn grow_old(&mut self, ms: u64) {
         match self {
             Self::Replicate(batch) => shorten_all(&mut batch.copies, ms),
@@ -23,7 +23,7 @@ impl Request {
 }
 
 impl Response {
-    /// The same.
+    /// Subtracts `ms` from the TTL of each state in the response.
     pub fn grow_old(&mut self, ms: u64) {
         match self {
             Self::Page { copies, .. } => shorten_all(copies, ms),

@@ -1,4 +1,4 @@
-//! Fields of messages: integers, lists, keys, states and copies.
+//! Reads and writes the fields of messages: integers, lists, keys, states and copies.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -7,7 +7,7 @@ use super::frame::Frame;
 use crate::error::Refusal;
 use crate::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Share, State};
 
-/// Room is made for this many items at first, however many a count promises.
+/// Most items that are preallocated for a list, whatever its count says.
 const CAPACITY_FIRST: usize = 1_024;
 
 const COUNTER: u8 = 0;
@@ -15,7 +15,7 @@ const BYTES: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const PLACEHOLDER: u8 = 3;
 
-/// Least bytes of a share, a state and a copy: what a list's count is checked against.
+/// Minimum encoded sizes in bytes, for checking a list's count.
 pub(super) const SHARE_LEN: usize = 8 + INCARNATION_LEN + 8 + 8;
 const INCARNATION_LEN: usize = 16;
 const STATE_LEN_MIN: usize = 8 + 8 + INCARNATION_LEN + 1 + 1 + 1 + 4;
@@ -83,20 +83,20 @@ impl Reader {
         Ok(self.left.split_to(len))
     }
 
-    /// Bytes behind a 32-bit length.
+    /// Reads a 32-bit length and that many bytes.
     pub(super) fn blob(&mut self) -> Result<Bytes, WireError> {
         let len = self.u32()? as usize;
         self.take(len)
     }
 
-    /// UTF-8 behind a 16-bit length.
+    /// Reads a 16-bit length and that many bytes of UTF-8.
     pub(super) fn text(&mut self) -> Result<String, WireError> {
         let len = self.u16()?;
         let bytes = self.take(len.into())?;
         String::from_utf8(bytes.into()).map_err(|_| self.invalid("text"))
     }
 
-    /// Items behind a 32-bit count, each of at least `len_min` bytes.
+    /// Reads a 32-bit count and that many items, each of at least `len_min` bytes.
     pub(super) fn list<T>(
         &mut self,
         len_min: usize,
@@ -159,7 +159,7 @@ impl Reader {
         self.left.len()
     }
 
-    /// The message must be at its end.
+    /// Fails if any bytes are left.
     pub(super) fn end(self) -> Result<(), WireError> {
         match self.left.len() {
             0 => Ok(()),
@@ -187,7 +187,7 @@ pub(super) fn put_blob(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// Longer texts are cut at a character boundary: they are for people, or were checked where they were configured.
+/// Truncates a text to 65,535 bytes, at a character boundary. Texts are messages for people, or validated settings.
 pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     let mut len = text.len().min(usize::from(u16::MAX));
     while !text.is_char_boundary(len) {

@@ -1,7 +1,7 @@
-//! Messages to frames and back.
+//! Encodes messages as frames and decodes them.
 //!
-//! Encoding always succeeds; whoever sends checks the frame against the cap. Decoding accepts exactly what encoding
-//! produces: every count is checked against the bytes that are there, and nothing may be left over.
+//! Encoding always succeeds; the sender checks the frame against the cap. Decoding accepts only bytes that encoding can
+//! produce: every count is checked against the remaining bytes, and no byte may be left over.
 
 use bytes::{BufMut, BytesMut};
 
@@ -20,8 +20,8 @@ use crate::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{KeyBuf, KeyState, Limited, RequestId, WriteId};
 use crate::store::{Op, Outcome};
 
-/// Most copies in a [`Request::Share`] or [`Request::Replay`] and most answers in its response, whose smallest takes one byte on the wire
-/// but a hundred in memory.
+/// Most copies in a [`Request::Share`] or [`Request::Replay`], and most results in its response. The smallest result
+/// takes one byte on the wire but a hundred in memory.
 pub const SHARES_MAX: usize = 65_536;
 
 mod kind {
@@ -46,7 +46,7 @@ mod kind {
     pub const LIMIT: u8 = 0x13;
     pub const LIMIT_ALL: u8 = 0x14;
 
-    /// Stays on the host.
+    /// Used only in the host's mailbox.
     pub const UNANSWERED: u8 = 0x70;
 
     pub const WAS_CONNECTED: u8 = 0x20;
@@ -68,7 +68,7 @@ mod kind {
     pub const CLAIMED: u8 = 0x87;
     pub const DONE: u8 = 0x88;
     pub const SHARES: u8 = 0x89;
-    pub const FATES: u8 = 0x8a;
+    pub const RESULTS: u8 = 0x8a;
     pub const ANNOUNCED: u8 = 0x8b;
     pub const ERROR: u8 = 0x8f;
     pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
@@ -150,7 +150,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
     }
 }
 
-/// Appends what a PHP process leaves for its node: who was asked, and the call as it was sent.
+/// Appends a PHP process's mailbox message for its node: a frame that names the called node, then the call's frame.
 pub fn encode_unanswered(unanswered: &Unanswered, out: &mut BytesMut) {
     let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
     encode_frame(kind::UNANSWERED, 0, out, |out| {
@@ -162,7 +162,7 @@ pub fn encode_unanswered(unanswered: &Unanswered, out: &mut BytesMut) {
     encode_call(*id, call, out);
 }
 
-/// The same back; `None`: it makes no sense.
+/// Decodes the output of [`encode_unanswered`]; `None`: the bytes are malformed.
 pub fn decode_unanswered(mut bytes: BytesMut) -> Option<Unanswered> {
     let cap = bytes.len();
     let (asked, sent) = (decode_frame(&mut bytes, cap).ok()??, decode_frame(&mut bytes, cap).ok()??);
@@ -342,10 +342,10 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::Shares(shares) => {
             encode_frame(kind::SHARES, id, out, |out| put_list(out, shares, put_handoff_result));
         }
-        Response::Fates { fates, left } => encode_frame(kind::FATES, id, out, |out| {
+        Response::Fates { fates, left } => encode_frame(kind::RESULTS, id, out, |out| {
             out.put_u8((*left).into());
-            put_list(out, fates, |out, fate| {
-                out.put_u8(match fate {
+            put_list(out, fates, |out, result| {
+                out.put_u8(match result {
                     Ok(()) => 0,
                     Err(NotApplied(_)) => 1,
                     Err(Unknown(_)) => 2,
@@ -385,7 +385,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
                 if count > SHARES_MAX { Err(r.invalid("number of shares")) } else { handoff_result(r) }
             })?)
         }
-        kind::FATES => {
+        kind::RESULTS => {
             let left = r.flag()?;
             let fates = r.list(1, |r| match r.u8()? {
                 0 => Ok(Ok(())),
@@ -420,7 +420,7 @@ fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
     Ok(WriteId { incarnation: r.incarnation()?, deleted_at: r.u64()? })
 }
 
-/// A stream, and the frame of the call as it was sent.
+/// Reads an undo request: a stream, then the frame of the original call.
 fn undo(r: &mut Reader) -> Result<Request, WireError> {
     let (stream, mut bytes) = (r.u64()?, BytesMut::from(r.blob()?));
     let len = bytes.len();
@@ -462,7 +462,7 @@ fn put_slots(out: &mut BytesMut, slots: &[SlotRange]) {
 fn slots(r: &mut Reader) -> Result<Vec<SlotRange>, WireError> {
     r.list(4, |r| {
         let range = SlotRange { first: r.u16()?, count: r.u16()? };
-        // Which slots exist is the placement's business; a run that is empty or wraps around is nobody's.
+        // The codec does not know the number of slots. It rejects only ranges that are empty or wrap around.
         match range.first.checked_add(range.count) {
             Some(end) if end > range.first => Ok(range),
             _ => Err(r.invalid("slot range")),

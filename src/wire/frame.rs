@@ -10,7 +10,7 @@ pub const HEADER_LEN: usize = 4 + AFTER_LEN;
 /// Bytes of type and id, which `len` includes.
 const AFTER_LEN: usize = 1 + 8;
 
-/// Says what the sender's clock shows, to whoever reads the connection. No request and no response.
+/// Type of a frame with the sender's clock reading. It is neither a request nor a response.
 const TIME: u8 = 0x7f;
 
 /// One frame. `body` shares the buffer it was read into: keeping it keeps that buffer.
@@ -32,8 +32,8 @@ pub fn frame_cap(value_max: u32) -> usize {
 
 /// Takes one frame off the front of `buffer`; `None` when more bytes are needed.
 ///
-/// Errors: [`WireError::TooLong`] when it announces more than `cap`, as soon as the length is there and before
-/// anything is allocated; [`WireError::TooShort`]. `buffer` is unchanged then, and useless.
+/// Errors: [`WireError::TooLong`] as soon as the length field exceeds `cap`, before anything is allocated;
+/// [`WireError::TooShort`]. After an error `buffer` is unchanged and cannot be decoded further.
 pub fn decode_frame(buffer: &mut BytesMut, cap: usize) -> Result<Option<Frame>, WireError> {
     let Some(len) = buffer.first_chunk::<4>() else {
         return Ok(None);
@@ -54,12 +54,12 @@ pub fn decode_frame(buffer: &mut BytesMut, cap: usize) -> Result<Option<Frame>, 
     Ok(Some(Frame { kind, id, body: frame }))
 }
 
-/// Appends what the sender's clock shows, in milliseconds, the lower 32 bits.
+/// Appends a frame with the sender's clock reading: the lower 32 bits, in milliseconds.
 pub fn encode_time(ms: u32, out: &mut BytesMut) {
     encode_frame(TIME, 0, out, |out| out.put_u32_le(ms));
 }
 
-/// What the sender's clock showed, if `frame` says so.
+/// The sender's clock reading, if `frame` is a time frame.
 pub fn time_of(frame: &Frame) -> Option<u32> {
     let ms = frame.body.as_ref().try_into().ok()?;
     (frame.kind == TIME).then(|| u32::from_le_bytes(ms))
@@ -73,7 +73,7 @@ pub fn encode_frame(kind: u8, id: u64, out: &mut BytesMut, write: impl FnOnce(&m
     out.put_u8(kind);
     out.put_u64_le(id);
     write(out);
-    // More than 4 GiB cannot be said; the largest number that can is refused by every receiver.
+    // A length above 4 GiB does not fit. Write `u32::MAX`, which every receiver refuses.
     let len = u32::try_from(out.len() - start - 4).unwrap_or(u32::MAX);
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }

@@ -1,7 +1,7 @@
-//! The handshake: who is calling, and whether the two may talk.
+//! The handshake: identifies both sides and checks that they are compatible.
 //!
-//! The caller sends a [`Hello`]; the answer is the other side's own, or a refusal with a reason for the operator. Its
-//! layout up to the versions is the same for ever, so that any two releases can at least tell each other so.
+//! The caller sends a [`Hello`]. The other side answers with its own, or with a refusal and a reason for the operator.
+//! The layout up to the version fields never changes, so that any two releases can report a version mismatch.
 
 use std::net::SocketAddr;
 
@@ -15,17 +15,17 @@ use crate::config::testing_number;
 /// The protocol this release speaks.
 pub const PROTOCOL: u16 = 1;
 
-/// The oldest it also speaks: a rolling upgrade is one cluster.
+/// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = PROTOCOL - 1;
 
-/// [`PROTOCOL`], unless a test has to see what the next release will say.
+/// [`PROTOCOL`], unless a test overrides it to imitate another release.
 pub fn protocol() -> u16 {
     static ANNOUNCED: std::sync::OnceLock<u16> = std::sync::OnceLock::new();
     let announced = || testing_number("EPHPM_KV_TEST_PROTOCOL").map_or(PROTOCOL, |number| number as u16);
     *ANNOUNCED.get_or_init(announced)
 }
 
-/// The oldest that is spoken besides [`protocol`].
+/// The oldest version that this node speaks besides [`protocol`].
 fn protocol_oldest() -> u16 {
     protocol() - (PROTOCOL - PROTOCOL_OLDEST)
 }
@@ -36,7 +36,7 @@ pub fn is_compatible(theirs: u16) -> bool {
     theirs.abs_diff(protocol()) <= PROTOCOL - PROTOCOL_OLDEST
 }
 
-/// Largest `len` of a handshake's frame: what a stranger can make a node allocate.
+/// Largest `len` of a handshake frame. It limits the memory that an unknown peer can make a node allocate.
 pub const HELLO_LEN_MAX: usize = 4_096;
 
 const MAGIC: [u8; 4] = *b"EPKV";
@@ -56,7 +56,7 @@ pub struct Settings {
     pub slots: u32,
 }
 
-/// What this side says of itself in every handshake.
+/// This side's identity and settings, for every handshake.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LocalHello {
     /// `ephpm_kv.cluster_id`
@@ -65,7 +65,7 @@ pub struct LocalHello {
     pub node_id: String,
     /// Boot time in nanoseconds; 0 for a PHP process.
     pub generation: u64,
-    /// The segment.
+    /// The id of its segment.
     pub origin: u64,
     /// Where peers dial this node; `None` for one that is not to be dialled.
     pub address: Option<SocketAddr>,
@@ -85,7 +85,7 @@ impl std::fmt::Debug for LocalHello {
 }
 
 impl LocalHello {
-    /// The message that opens a connection (or answers one) whose requests are named by `stream`; with the token only
+    /// Builds the hello that opens or answers a connection with the id `stream`. Includes the token only if
     /// `on_unix_socket`.
     pub fn hello(&self, stream: u64, on_unix_socket: bool) -> Hello {
         Hello {
@@ -103,7 +103,7 @@ impl LocalHello {
         }
     }
 
-    /// Whether to talk to a peer that said `peer`, over TCP: the protocol version to speak, or why not.
+    /// Checks a hello that arrived over TCP. Returns the protocol version to speak, or the refusal.
     pub fn judge(&self, peer: &Hello) -> Result<u16, HelloRefused> {
         let version = common_version(peer)?;
         if peer.cluster_id != self.cluster_id {
@@ -131,11 +131,11 @@ impl LocalHello {
         Ok(version)
     }
 
-    /// The same for a process of this host that calls on the Unix socket: it must know the segment's token.
+    /// Checks the hello of a local process on the Unix socket. The process must know the segment's token.
     pub fn judge_local(&self, peer: &Hello) -> Result<u16, HelloRefused> {
         let version = common_version(peer)?;
         let same = peer.token.is_some_and(|token| {
-            // Every byte is compared whatever the first ones are, so that the time taken says nothing.
+            // Compare in constant time, so that timing reveals nothing about the token.
             token.iter().zip(&self.token).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
         });
         if !same {
@@ -173,22 +173,22 @@ pub struct Hello {
     pub node_id: String,
     /// Its boot time in nanoseconds; 0: see [`Hello::is_process`].
     pub generation: u64,
-    /// Its segment.
+    /// The id of its segment.
     pub origin: u64,
-    /// Names the request ids of this connection; chosen at random by the caller, repeated in the answer.
+    /// Scopes the request ids of this connection. The caller chooses it at random, and the answer repeats it.
     pub stream: u64,
     /// Where peers dial it.
     pub address: Option<SocketAddr>,
     /// It owns no slots.
     pub client: bool,
-    /// Must agree.
+    /// Must agree with the receiver's.
     pub settings: Settings,
     /// On the host's Unix socket: the segment's token.
     pub token: Option<[u8; 16]>,
 }
 
 impl Hello {
-    /// Whether it comes from a PHP process that asks for itself, not from its host's node.
+    /// Whether the sender is a PHP process and not a node.
     pub fn is_process(&self) -> bool {
         self.generation == 0
     }
@@ -204,20 +204,20 @@ pub enum RefusalCode {
     Version = 2,
     /// A setting that must agree does not.
     Settings = 3,
-    /// The caller has the answerer's node id.
+    /// Both sides have the same node id.
     NodeId = 4,
     /// Not a process of this host segment.
     Token = 5,
-    /// The node behind the handshake does not want this peer (a newer generation of it is connected, say).
+    /// The node rejects this peer, for example because a newer generation of it is connected.
     NotAdmitted = 6,
-    /// The answerer is not the node that the caller meant to reach. Never sent: callers conclude it.
+    /// The caller reached another node than it intended. The caller detects this itself; the code is never sent.
     OtherNode = 7,
     /// One side seals its traffic with a secret that the other does not have.
     Secret = 8,
 }
 
 impl RefusalCode {
-    /// The refusal that a wire number stands for; what this release does not know is [`RefusalCode::NotAdmitted`].
+    /// The refusal for a wire number. An unknown number becomes [`RefusalCode::NotAdmitted`].
     fn from_code(code: u8) -> Self {
         use RefusalCode::*;
         [ClusterId, Version, Settings, NodeId, Token, NotAdmitted, OtherNode, Secret]
@@ -231,9 +231,9 @@ impl RefusalCode {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("refused: {reason}")]
 pub struct HelloRefused {
-    /// As a number.
+    /// The kind of refusal.
     pub code: RefusalCode,
-    /// For the operator.
+    /// The explanation for the operator.
     pub reason: String,
 }
 
@@ -317,7 +317,7 @@ fn read_hello(frame: Frame) -> Result<Hello, WireError> {
             Ok(token)
         })?,
     };
-    // A newer release may say more of itself.
+    // A newer release may append fields.
     if hello.version <= protocol() || r.left() == 0 {
         r.end()?;
     }
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn hellos_and_answers_come_back_as_they_went() {
+    fn hellos_and_answers_round_trip() {
         for unix in [false, true] {
             let hello = local("a").hello(99, unix);
             assert_eq!(hello.token.is_some(), unix);
@@ -367,7 +367,7 @@ mod tests {
         assert_eq!(decode_answer(sent), Ok(Err(refused)));
     }
 
-    /// Up to the versions this is the same in all releases.
+    /// The layout up to the version fields is the same in all releases.
     #[test]
     fn golden_bytes() {
         let mut out = BytesMut::new();

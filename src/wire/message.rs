@@ -1,4 +1,6 @@
-//! Requests and responses. Their bytes are `codec`'s business.
+//! Defines the requests and responses; `codec` encodes them.
+//!
+//! In both, "sender" and "receiver" mean the sender and the receiver of the request.
 
 use bytes::Bytes;
 
@@ -11,7 +13,7 @@ use crate::store::{Op, Outcome};
 pub struct Call {
     /// The key.
     pub key: KeyBuf,
-    /// What to do with it.
+    /// The operation.
     pub op: Op,
 }
 
@@ -22,7 +24,7 @@ impl Call {
     }
 }
 
-/// What became of a [`Call`].
+/// The reply to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     /// The result for the caller.
@@ -34,34 +36,33 @@ pub struct Reply {
     pub degraded: bool,
 }
 
-/// A call that a PHP process has sent to its owner itself, and that was not answered: its host's node finds out what became
-/// of it.
+/// A PHP process's direct call to the owner that got no reply. The host's node resolves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unanswered {
     /// The call.
     pub call: Call,
-    /// Who was asked: node id and segment.
+    /// Node id and origin of the called node.
     pub of: (String, u64),
     /// The stream that it was sent on.
     pub stream: u64,
-    /// Its id there.
+    /// Its id on that stream.
     pub id: u64,
-    /// When that was, in milliseconds since the host was started.
+    /// When it was sent, in milliseconds since the host booted.
     pub sent_ms: u64,
-    /// Stamp of the host's clock when the caller was told an estimate: a later delete ends what the call counts.
+    /// Stamp of the moment when the caller got an estimate. A later delete also cancels the call's increments.
     pub told: u64,
 }
 
-/// What a `setnx`, `cas` or `append` has changed. With it any host can undo that change and no other.
+/// Identifies the write of a `setnx`, `cas` or `append`, so that any host can undo exactly that write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The call.
     pub request: RequestId,
-    /// What it found.
+    /// The key's last write before the call.
     pub before: WriteId,
-    /// What it left.
+    /// The call's write.
     pub after: WriteId,
-    /// Remaining milliseconds of what it found; `None`: no expiry.
+    /// Remaining TTL of the previous value, in milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
 }
 
@@ -70,8 +71,7 @@ pub struct Receipt {
 pub struct Batch {
     /// Counts the batches of one sender generation from 1.
     pub position: u64,
-    /// Position of the batch before this one that was for this receiver too; a receiver that has not come so far has
-    /// missed something, and pulls.
+    /// Position of the previous batch for this receiver. If the receiver is at another position, it pulls.
     pub after: u64,
     /// The latest state of each changed key.
     pub copies: Vec<KeyState>,
@@ -88,16 +88,16 @@ pub struct AppliedIds {
     pub ids: Vec<u64>,
 }
 
-/// What a receiver wants to be sent from now on.
+/// The copies that a host wants in later batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// Every key; large values it does not back up as placeholders.
+    /// Every key. Large values come as placeholders, unless the host is their replica.
     All,
-    /// What is in these slots, whole, and nothing else.
+    /// Only the keys in these slots, with their bytes.
     Slots(Vec<SlotRange>),
 }
 
-/// A run of slots: first and how many.
+/// A range of consecutive slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotRange {
     /// The first slot.
@@ -106,12 +106,12 @@ pub struct SlotRange {
     pub count: u16,
 }
 
-/// What became of a share sent home, or of a change to be replayed.
+/// The owner's answer to the handoff of one share or diverged write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoffResult {
-    /// In the owner's count (or applied), whose state this is.
+    /// The owner merged the share or applied the write. Holds the owner's state.
     Merged(State),
-    /// Its incarnation has ended at the owner (or the key was written meanwhile): dropped. The owner's state, if it has one.
+    /// Dropped: the share's incarnation has ended, or the key was written meanwhile. Holds the owner's state, if any.
     Ended(Option<State>),
     /// The receiver does not own the key, or does not hold the lease; the share stays with its host.
     NotOwner,
@@ -119,42 +119,42 @@ pub enum HandoffResult {
     Full,
 }
 
-/// Asked of a peer (or, over the host's socket, of the node).
+/// A request to a peer, or from a PHP process to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Are you there?
+    /// Checks that the receiver is alive.
     Ping,
     /// An operation on a key that the receiver should own.
     Call(Call),
     /// Copies from an owner.
     Replicate(Batch),
-    /// A page of copies. Large values come as placeholders, unless the sender backs them up by the receiver's view or has
-    /// asked for slots.
+    /// Asks for one page of a pull. Large values come as placeholders, unless the sender is their replica in the
+    /// receiver's view, gets a spare copy, or wants only certain slots.
     Sync {
-        /// 0 first, then what the last page said.
+        /// 0 for the first page, then `next` of the previous page.
         cursor: u64,
-        /// Of these slots; empty: of all.
+        /// The slots to pull; empty: all.
         slots: Vec<SlotRange>,
-        /// Of those of them that the receiver owns; otherwise what it has, whoever owns them.
+        /// If set, only keys that the receiver owns; otherwise its copies, too.
         owned: bool,
-        /// What the sender wants in batches from now on; `None`: nothing changes.
+        /// The copies that the sender wants in later batches; `None`: no change.
         wants: Option<Wants>,
     },
-    /// The whole bytes of these keys, of those that the receiver has: as many as fit, in order.
+    /// Asks for these keys with their bytes. The receiver returns those that it has, in order, as many as fit.
     Fetch {
         /// The keys.
         keys: Vec<KeyBuf>,
-        /// Where the receiver has a placeholder, too: what that has replaced there.
+        /// If the receiver has only a placeholder, it returns the value that the placeholder replaced.
         older: bool,
     },
-    /// The sender should own these slots now: hand them over.
+    /// Asks for the handover of slots that the sender should own.
     Claim {
         /// The slots.
         slots: Vec<SlotRange>,
-        /// Position of the last batch of the receiver's up to which the sender lacks nothing.
+        /// The sender has all of the receiver's batches up to this position.
         synced_to: u64,
     },
-    /// The sender owns these slots since `term`. With none, it asks to be told what the receiver owns.
+    /// The sender owns these slots since `term`. An empty list asks the receiver to announce its own slots.
     Announce {
         /// The slots.
         slots: Vec<SlotRange>,
@@ -163,16 +163,16 @@ pub enum Request {
     },
     /// Shares of the sender's host, each with the state its key has there.
     Share(Vec<KeyState>),
-    /// Changes that the sender's host made without an owner: the receiver, which should own the keys, applies those whose
-    /// base it still has. Answered as Share.
+    /// Diverged writes of the sender's host. The owner applies those whose base is still its state. Answered like
+    /// Share.
     Replay(Vec<KeyState>),
-    /// What became of these requests? Asking voids those not yet applied.
+    /// Asks for the results of these requests, and voids those that are not applied yet.
     Resolve {
         /// Their stream.
         stream: u64,
         /// Their ids.
         ids: Vec<u64>,
-        /// Who was asked: node id and segment.
+        /// Node id and origin of the node that the requests were sent to.
         of: (String, u64),
     },
     /// Ends every incarnation of a namespace in the slots that the receiver owns.
@@ -180,19 +180,19 @@ pub enum Request {
         /// The namespace; empty is a namespace too.
         namespace: Bytes,
     },
-    /// Has the receiver been with its cluster all along, as far as members remember?
+    /// Asks whether the receiver has stayed with its cluster, without an absence long enough to make it isolated.
     WasConnected,
-    /// What the sender owns, in short: the receiver compares.
+    /// Digests of the sender's slots, for anti-entropy.
     Digest {
-        /// Bytes up to this length are in the digests.
+        /// The digests cover the bytes of values up to this length.
         small_max: u32,
-        /// Slots with the digest of what they hold.
+        /// Each slot with its digest.
         slots: Vec<(u16, u64)>,
     },
-    /// Copies of keys that the receiver owns and has never heard of, or of sessions.
+    /// States that the receiver, as their owner, lacks; or copies of sessions.
     Offer(Vec<KeyState>),
-    /// The sender has applied a conditional call. An earlier release of protocol 1 answers this and all that follow with an
-    /// error.
+    /// The sender has applied a conditional call. An earlier release of protocol 1 answers this variant and all later
+    /// ones with an error.
     Receipt(Receipt),
     /// The caller of this conditional call got `false`: the receiver undoes the call in its copy.
     Undo(RequestId, Call),
@@ -217,43 +217,43 @@ pub enum Response {
     },
     /// To Call.
     Reply(Reply),
-    /// To Call, Claim: somebody else owns it, as far as the receiver knows.
+    /// To Call and Claim: the receiver is not the owner.
     NotOwner {
-        /// The owner's node id; `None`: nobody that it knows of (a takeover under way).
+        /// The owner's node id; `None`: the receiver knows of no owner, for example during a takeover.
         owner: Option<String>,
         /// The owner's term.
         term: u64,
     },
-    /// To Call: the id was voided by a Resolve that overtook it; nothing was applied.
+    /// To Call: a Resolve voided the id first, or the call arrived too late; nothing was applied. Also to LockWanted.
     Voided,
     /// To Replicate.
     Acked {
         /// The batch's position.
         position: u64,
-        /// Which of its copies found no room, by their place in it.
+        /// Indexes of the batch's copies that did not fit in memory.
         full: Vec<u32>,
-        /// The receiver has the sender in its view and knows no later owner of what is in the batch.
+        /// The receiver has the sender in its view and knows no later owner of the batch's keys.
         vouches: bool,
     },
     /// To Sync and Fetch.
     Page {
         /// The copies.
         copies: Vec<KeyState>,
-        /// Cursor of the next page, or how many of the keys were looked at; `None`: this was the last, or all were.
+        /// For Sync, the cursor of the next page; for Fetch, the number of keys handled. `None`: nothing remains.
         next: Option<u64>,
     },
-    /// To Claim: the receiver does not own any of the slots (any more), and the sender has all that it had in them.
+    /// To Claim: the receiver now owns none of the slots, and the sender has all keys of the released ones.
     Claimed {
-        /// Largest term the receiver knows among them.
+        /// The highest term that the receiver knows for the slots.
         term: u64,
-        /// Those that it owned until now.
+        /// The slots that the receiver owned until now.
         released: Vec<SlotRange>,
-        /// Other members, alive for all the receiver knows, that own some of the others.
+        /// Members that own some of the remaining slots and are alive in the receiver's view.
         owners: Vec<String>,
     },
-    /// To Announce: those of the slots that the receiver owns itself, or knows a later owner of.
+    /// To Announce.
     Announced {
-        /// The slots.
+        /// The announced slots that the receiver owns itself, or for which it knows a later owner.
         contested: Vec<SlotRange>,
     },
     /// To every request that has no other answer.
@@ -262,14 +262,14 @@ pub enum Response {
     Shares(Vec<HandoffResult>),
     /// To Resolve.
     Fates {
-        /// In order.
+        /// One result for each id, in order.
         fates: Vec<CallResult>,
-        /// Who was asked is known to have left in order.
+        /// The receiver knows that the called node has left gracefully.
         left: bool,
     },
-    /// To Standing.
+    /// To WasConnected.
     WasConnected {
-        /// It has.
+        /// The receiver has stayed with its cluster.
         connected: bool,
     },
     /// The request could not be understood or served; nothing was applied.

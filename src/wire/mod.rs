@@ -13,7 +13,8 @@ pub mod message;
 pub use codec::{decode_request, decode_response, encode_request, encode_response};
 pub use frame::{Frame, decode_frame, frame_cap};
 
-/// Bytes that are no frame or no message. Nothing was applied; the connection they came on has lost its sense.
+/// Bytes that are not a valid frame or message. Nothing was applied. Except after [`WireError::UnknownType`], the
+/// connection is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// A frame announces more than is allowed; nothing was allocated for it.
@@ -30,7 +31,7 @@ pub enum WireError {
         /// Announced bytes after the length.
         len: u32,
     },
-    /// The message ends before it is complete, or a count promises more than is there.
+    /// The message is incomplete, or a count exceeds the remaining bytes.
     #[error("the message of type {kind:#04x} is cut short")]
     Truncated {
         /// The frame's type.
@@ -47,7 +48,7 @@ pub enum WireError {
     /// No message has this type (or not in this direction). The frame itself is sound, so the next one can be read.
     #[error("unknown message type {0:#04x}")]
     UnknownType(u8),
-    /// A field has a value that means nothing.
+    /// A field has an invalid value.
     #[error("the message of type {kind:#04x} has a bad {what}")]
     Invalid {
         /// The frame's type.

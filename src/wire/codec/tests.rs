@@ -1,3 +1,5 @@
+//! Tests the codec: round trips, pinned bytes and malformed input.
+
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::option;
@@ -10,7 +12,7 @@ use crate::error::{Cause, Refusal};
 use crate::record::{Body, Diverged, Incarnation, KeyState, Share, State};
 
 const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
-/// Besides these.
+/// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::FORGET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
@@ -146,7 +148,8 @@ fn arb_response() -> impl Strategy<Value = Response> {
         Just(HandoffResult::NotOwner),
         Just(HandoffResult::Full),
     ];
-    let fate = prop_oneof![Just(Ok(())), Just(Err(NotApplied(Cause::Rejected))), Just(Err(Unknown(Cause::Forgotten)))];
+    let result =
+        prop_oneof![Just(Ok(())), Just(Err(NotApplied(Cause::Rejected))), Just(Err(Unknown(Cause::Forgotten)))];
     prop_oneof![
         any::<bool>().prop_map(|vouches| Response::Pong { vouches }),
         (outcome, option::of(arb_state()), any::<bool>())
@@ -167,7 +170,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         Just(Response::Done),
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),
-        (vec(fate, 0..6), any::<bool>()).prop_map(|(fates, left)| Response::Fates { fates, left }),
+        (vec(result, 0..6), any::<bool>()).prop_map(|(fates, left)| Response::Fates { fates, left }),
         any::<bool>().prop_map(|connected| Response::WasConnected { connected }),
         ".{0,40}".prop_map(Response::Error),
     ]
@@ -191,7 +194,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn requests_come_back_as_they_went(id: u64, request in arb_request()) {
+    fn requests_round_trip(id: u64, request in arb_request()) {
         let mut out = BytesMut::new();
         encode_request(id, &request, &mut out);
         let frame = one_frame(&out);
@@ -205,7 +208,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_left_for_the_node_comes_back(request in arb_request(), node_id in ".{0,20}", origin: u64, stream: u64, id: u64) {
+    fn unanswered_calls_round_trip(request in arb_request(), node_id in ".{0,20}", origin: u64, stream: u64, id: u64) {
         if let Request::Call(call) = request {
             let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, told: !id };
             let mut out = BytesMut::new();
@@ -218,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn responses_come_back_as_they_went(id: u64, response in arb_response()) {
+    fn responses_round_trip(id: u64, response in arb_response()) {
         let mut out = BytesMut::new();
         encode_response(id, &response, &mut out);
         let frame = one_frame(&out);
@@ -233,7 +236,7 @@ proptest! {
     #[test]
     fn random_bytes_never_panic(kind: u8, id: u64, body in vec(any::<u8>(), 0..200)) {
         let frame = Frame { kind, id, body: body.into() };
-        // What does decode must be what encodes to these bytes: there is one way to say a thing.
+        // The encoding is canonical: a decoded message must encode to the same bytes.
         let mut out = BytesMut::new();
         if let Ok((id, request)) = decode_request(frame.clone()) {
             encode_request(id, &request, &mut out);
@@ -387,8 +390,8 @@ fn byte_counts_are_pinned() {
 }
 
 #[test]
-fn a_count_is_believed_only_as_far_as_the_bytes_go() {
-    // Each announces 4 billion items in a few bytes; allocating for them would be the end of the process.
+fn a_count_beyond_the_remaining_bytes_is_refused() {
+    // Each message announces 4 billion items in a few bytes. Allocating for them would abort the process.
     for (kind, prefix) in [
         (kind::SHARE, 0),
         (kind::FETCH, 1),
@@ -403,7 +406,7 @@ fn a_count_is_believed_only_as_far_as_the_bytes_go() {
         let frame = Frame { kind, id: 1, body: body.into() };
         assert_eq!(decode_request(frame), Err(WireError::Truncated { kind }));
     }
-    for (kind, prefix) in [(kind::PAGE, 0), (kind::SHARES, 0), (kind::FATES, 1)] {
+    for (kind, prefix) in [(kind::PAGE, 0), (kind::SHARES, 0), (kind::RESULTS, 1)] {
         let mut body = vec![0; prefix];
         body.extend_from_slice(b"\xff\xff\xff\xff\x02\x02\x02");
         let frame = Frame { kind, id: 1, body: body.into() };
