@@ -1,5 +1,4 @@
-//! What this host did with keys that others own: shares that it counted go home, and changes that it made without an
-//! owner are replayed, until an owner has answered for them.
+//! Hinted handoff: sends this host's shares and diverged writes to the owners of their keys, until an owner answers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,25 +22,25 @@ const SHARES_MAX: usize = 512;
 /// Most keys that are listed as waiting.
 const PARKED_MAX: usize = 10_000;
 
-/// Most keys that are tried again at a time.
+/// Most keys that are retried at a time.
 const RETRY_MAX: usize = 1_000;
 
 /// Pause after an attempt that found no owner.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Pause after an attempt that an owner could not take.
+/// Pause after the owner could not accept a key, or while this host has no lease.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 /// How a key's state goes to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Way {
-    /// Its shares join the owner's.
+enum HandoffKind {
+    /// The owner merges the shares.
     Share,
-    /// It is a change made without an owner.
+    /// The owner replays a diverged write.
     Replay,
 }
 
-/// Sends shares home and replays changes.
+/// Delivers shares and diverged writes to their owners, and receives those of other hosts.
 pub struct HintedHandoff {
     store: Store,
     peers: Arc<Peers>,
@@ -50,46 +49,46 @@ pub struct HintedHandoff {
 
 #[derive(Default)]
 struct HandoffState {
-    /// Keys whose share has nowhere to go yet, and when to try again at the earliest. At most [`PARKED_MAX`]: the truth
-    /// is the flag in the store, and what is not listed here is found again by its next rescan.
+    /// Keys that cannot be delivered yet, with the earliest time for a retry. At most [`PARKED_MAX`]: the pending flag
+    /// in the store is authoritative, and the store's next rescan finds the keys that are not listed.
     parked: BTreeMap<KeyBuf, Instant>,
-    /// Shares on their way.
+    /// Number of keys in flight.
     sent: u64,
 }
 
 impl HintedHandoff {
-    /// Over this host's store and its peers.
+    /// Creates the handoff for this host's store and peers.
     pub fn new(store: Store, peers: Arc<Peers>) -> Self {
         Self { store, peers, inner: Mutex::default() }
     }
 
-    /// Takes entries that changed here and belong to others: those with a share of this host go home, and changes that
-    /// were made without an owner are replayed.
+    /// Takes changed entries that other hosts own. Sends those with a diverged write or a share of this host to the
+    /// owner.
     pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
-        let mut by_owner: BTreeMap<(String, Way), Vec<KeyState>> = BTreeMap::new();
+        let mut by_owner: BTreeMap<(String, HandoffKind), Vec<KeyState>> = BTreeMap::new();
         for copy in copies {
-            let way = match (copy.state.diverged, self.own_share(&copy)) {
-                (Some(_), _) => Way::Replay,
-                (None, Some(_)) => Way::Share,
+            let kind = match (copy.state.diverged, self.own_share(&copy)) {
+                (Some(_), _) => HandoffKind::Replay,
+                (None, Some(_)) => HandoffKind::Share,
                 (None, None) => continue,
             };
             match self.reachable_owner(&copy.key) {
-                Some(owner) => by_owner.entry((owner, way)).or_default().push(copy),
+                Some(owner) => by_owner.entry((owner, kind)).or_default().push(copy),
                 None => self.park(copy.key, Duration::ZERO),
             }
         }
-        for ((owner, way), copies) in by_owner {
+        for ((owner, kind), copies) in by_owner {
             for chunk in chunks(copies) {
                 self.inner.lock().sent += chunk.len() as u64;
                 let (handoff, owner) = (self.clone(), owner.clone());
-                tokio::spawn(async move { handoff.send(&owner, way, chunk).await });
+                tokio::spawn(async move { handoff.send(&owner, kind, chunk).await });
             }
         }
         self.publish();
     }
 
-    /// Tries again for keys whose owner can be reached by now. What has expired here meanwhile goes nowhere any more; but
-    /// what a change was made over may live on, so that the owner is asked what it has.
+    /// Retries the keys whose owner is now reachable. An entry that has expired here is not sent. The base of a
+    /// diverged write may outlive it, so this host fetches the owner's state instead.
     pub fn retry(self: &Arc<Self>) {
         let ready: Vec<KeyBuf> = {
             let mut inner = self.inner.lock();
@@ -111,13 +110,13 @@ impl HintedHandoff {
         }
         for (owner, keys) in gone {
             let handoff = self.clone();
-            tokio::spawn(async move { handoff.look(&owner, keys).await });
+            tokio::spawn(async move { handoff.fetch_from_owner(&owner, keys).await });
         }
         self.publish();
     }
 
-    /// Takes in what `owner` has of these keys.
-    async fn look(&self, owner: &str, mut keys: Vec<KeyBuf>) {
+    /// Fetches `owner`'s states of these keys and stores them.
+    async fn fetch_from_owner(&self, owner: &str, mut keys: Vec<KeyBuf>) {
         while !keys.is_empty() {
             match self.peers.fetch(owner, &mut keys, false).await {
                 Some(copies) => copies.iter().for_each(|copy| _ = self.store.apply_copy(copy, true)),
@@ -126,20 +125,20 @@ impl HintedHandoff {
         }
     }
 
-    /// Whether every share of this host is with an owner.
+    /// Whether no key is waiting or in flight.
     pub fn all_delivered(&self) -> bool {
         let inner = self.inner.lock();
         inner.parked.is_empty() && inner.sent == 0
     }
 
-    /// One whose share has nowhere to go yet.
+    /// Any key that cannot be delivered yet.
     #[cfg(test)]
     pub fn any_parked(&self) -> Option<KeyBuf> {
         self.inner.lock().parked.keys().next().cloned()
     }
 
     fn park(&self, key: KeyBuf, pause: Duration) {
-        // A share that was counted as the owner is pending only from now on.
+        // A share that this host counted while it was the owner is not marked as pending yet.
         let _ = self.store.mark_pending(key.as_key());
         let mut inner = self.inner.lock();
         if inner.parked.len() < PARKED_MAX {
@@ -168,16 +167,16 @@ impl HintedHandoff {
         self.peers.is_up(&owner).then_some(owner)
     }
 
-    /// An owner that can be reached, or this host itself.
+    /// Whether the key's owner is this host or is reachable.
     fn has_route(&self, key: &KeyBuf) -> bool {
         self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
     }
 
-    async fn send(self: Arc<Self>, owner: &str, way: Way, copies: Vec<KeyState>) {
+    async fn send(self: Arc<Self>, owner: &str, kind: HandoffKind, copies: Vec<KeyState>) {
         let count = copies.len() as u64;
-        let request = match way {
-            Way::Share => Request::Share(copies.clone()),
-            Way::Replay => Request::Replay(copies.clone()),
+        let request = match kind {
+            HandoffKind::Share => Request::Share(copies.clone()),
+            HandoffKind::Replay => Request::Replay(copies.clone()),
         };
         match self.peers.ask(owner, request, CHANGE_AGE_MAX).await {
             Ok(Response::Shares(results)) if results.len() == copies.len() => {
@@ -195,7 +194,7 @@ impl HintedHandoff {
         let applied = matches!(result, HandoffResult::Merged(_));
         match result {
             HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => self.settle_with(sent, state, applied),
-            // Where this side does not hold the lease either, nobody will for a while.
+            // If this host has no lease either, the owner is unlikely to get one soon.
             HandoffResult::NotOwner if self.holds_lease() => self.park(sent.key, PAUSE),
             HandoffResult::NotOwner | HandoffResult::Ended(None) | HandoffResult::Full => {
                 self.park(sent.key, LONG_PAUSE)
@@ -203,7 +202,7 @@ impl HintedHandoff {
         }
     }
 
-    /// The owner has answered with its state.
+    /// Applies the state with which the owner has answered.
     fn settle_with(&self, sent: KeyState, state: State, applied: bool) {
         let share = self.own_share(&sent);
         let answer = KeyState { key: sent.key, state };
@@ -215,7 +214,7 @@ impl HintedHandoff {
             _ => _ = self.store.apply_copy(&answer, true),
         }
         if sent.state.diverged.is_some() && !applied {
-            // What was counted on top of the change goes home by itself now.
+            // The owner rejected the write. Increments on top of it are now sent as a plain share.
             self.store.mark_dirty(answer.key.as_key());
         }
     }
@@ -224,20 +223,20 @@ impl HintedHandoff {
         self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
-    /// This host as the owner: shares of another host.
+    /// As the owner, merges another host's shares.
     pub fn receive(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
             match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),
                 Joined::Ended(state) => HandoffResult::Ended(state),
-                // It stays with its host, and comes again.
+                // The sender keeps the share and retries.
                 Joined::Early => HandoffResult::NotOwner,
                 Joined::Full => HandoffResult::Full,
             }
         })
     }
 
-    /// This host as the owner: changes that another host made without one.
+    /// As the owner, replays another host's diverged writes.
     pub fn replay(&self, copies: Vec<KeyState>) -> Response {
         self.answer_each(copies, |copy, term| {
             if !self.holds_lease() {
@@ -261,7 +260,7 @@ impl HintedHandoff {
     }
 }
 
-/// Requests' worth of copies.
+/// Splits the copies into chunks that each fit in one request.
 fn chunks(copies: Vec<KeyState>) -> Vec<Vec<KeyState>> {
     let (mut chunks, mut bytes) = (Vec::<Vec<KeyState>>::new(), 0);
     for copy in copies {
