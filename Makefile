@@ -41,8 +41,10 @@ $(MODULE): $(SOURCES) | setup
 demo: $(MODULE)
 	@php -n examples/demo/run.php $(CURDIR)/$(MODULE)
 
-test: setup-test $(MODULE)
-	@scripts/test.sh all
+# `make test ONLY=failover` runs the Rust tests whose name or module has that word.
+ONLY :=
+test: setup-test $(if $(ONLY),,$(MODULE))
+	@scripts/test.sh $(if $(ONLY),only '$(ONLY)',all)
 
 check: setup-test lint $(MODULE)
 	@scripts/test.sh check

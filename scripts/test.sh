@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs tests and ends with one line "N passed, N failed". Usage: test.sh all|check|module|simulation|chaos|soak
+# Runs tests and ends with one line "N passed, N failed". Usage: test.sh all|only WORD|check|module|simulation|chaos|soak
 # Fails if a test fails, a suite cannot start or no test runs.
 #   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
 #   target/released/ephpm_kv.so          the released module, for a cluster of two versions
@@ -59,8 +59,7 @@ finish() {
     add_log "$1" "$status" "$logs/$1.log"
 }
 
-case "${1:-all}" in
-all)
+prepare() { # builds the Rust tests, and sets the nextest options `own` and `without`
     build
     scripts/released.sh
     case $? in
@@ -68,15 +67,20 @@ all)
     75) without=(-E 'not (binary(cluster) & test(/^released::/))') ;;
     *) exit 1 ;;
     esac
-    # Builds the modules for the other PHPs at low priority while the tests run.
-    others=(84 85 zts)
-    beside modules nice -n 19 sh -c 'for name; do scripts/php-$name.sh; done' sh "${others[@]}"
     own=()
     if ((EUID == 0)) && scripts/alone.sh true 2>/dev/null; then
         # Each test gets its own network and PID namespaces, so that tests run in parallel.
         export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"
         own=(--profile alone)
     fi
+}
+
+case "${1:-all}" in
+all)
+    prepare
+    # Builds the modules for the other PHPs at low priority while the tests run.
+    others=(84 85 zts)
+    beside modules nice -n 19 sh -c 'for name; do scripts/php-$name.sh; done' sh "${others[@]}"
     rust tests --lib --tests "${own[@]}" "${without[@]}"
     wait "${running[modules]}"
     names=()
@@ -90,6 +94,10 @@ all)
         finish "$name"
     done
     ((${#without[@]} == 0)) || echo 'released: the history does not have the release, so its test was left out' >&2
+    ;;
+only)
+    prepare
+    rust tests --lib --tests "${own[@]}" "${without[@]}" -- "$2"
     ;;
 check)
     beside phpt scripts/phpt.sh
@@ -124,7 +132,7 @@ soak)
     rust soak --test cluster --no-capture --run-ignored only -- soak
     ;;
 *)
-    echo "usage: $0 all|check|module|simulation|chaos|soak" >&2
+    echo "usage: $0 all|only WORD|check|module|simulation|chaos|soak" >&2
     exit 2
     ;;
 esac
