@@ -1,4 +1,4 @@
-//! The vocabulary that store, wire and routing share: keys, incarnations, shares and copies.
+//! The types that the store, the wire protocol and routing share: keys, incarnations, shares and states.
 //!
 //! These are plain values. Nothing here reads a clock, allocates shared memory or does I/O.
 
@@ -9,14 +9,14 @@ use crate::ratelimit::{Hit, Rule};
 /// Longest key in bytes, namespace not counted.
 pub const KEY_LEN_MAX: usize = 1024;
 
-/// Longest namespace in bytes, the mark of rate limits included.
+/// Longest namespace in bytes, including [`LIMIT_PREFIX`].
 pub const NAMESPACE_LEN_MAX: usize = 65;
 
-/// The first byte of the namespaces in which rate limits are remembered, apart from what scripts count. No setting names
-/// such a namespace.
+/// The first byte of the namespaces of rate limits. No setting can name such a namespace, so limits never collide with
+/// the keys of scripts.
 pub const LIMIT_PREFIX: u8 = 0;
 
-/// What the keys of a PHP session have before its id.
+/// The part of a PHP session's keys before the session id.
 pub const SESSION_PREFIX: &[u8] = b"session:{";
 
 /// A borrowed key: any 1 to [`KEY_LEN_MAX`] bytes in a namespace (empty for none).
@@ -29,7 +29,7 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
-    /// Whether this is a rate limit's.
+    /// Whether this is the key of a rate limit.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_PREFIX)
     }
@@ -53,7 +53,7 @@ pub struct KeyBuf {
 }
 
 impl KeyBuf {
-    /// Copies `key`. Lengths are the caller's to have checked.
+    /// Copies `key`. The caller must have checked its lengths.
     pub fn new(key: Key<'_>) -> Self {
         let mut bytes = Vec::with_capacity(key.namespace.len() + key.name.len());
         bytes.extend_from_slice(key.namespace);
@@ -85,59 +85,61 @@ impl KeyBuf {
 /// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Incarnation {
-    /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). Of a session: its version, see
-    /// `store::session`.
+    /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). For a session this is its version,
+    /// see `store::session`.
     pub stamp: u64,
     /// The segment that created it.
     pub origin: u64,
 }
 
-/// One origin's cumulative part of an incarnation's count. A delivery joins: per (origin, incarnation) the larger sequence wins.
+/// The cumulative amount that one segment has counted in one incarnation. Of two shares with the same (origin,
+/// incarnation), a merge keeps the one with the larger sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     /// The segment that counted, not 0.
     pub origin: u64,
     /// The incarnation it was counted in, which after a fault may differ from the owner's.
     pub incarnation: Incarnation,
-    /// Hybrid logical clock when the amount was read; names exactly that amount.
-    /// With the top bit set the share is a mark of the owner's (amount 0): incarnations of `window.origin` up to `incarnation`
-    /// have ended.
+    /// Hybrid logical clock when the amount was read. One sequence always stands for the same amount.
+    ///
+    /// If the top bit is set, the share is an owner's *end marker*, with amount 0: `incarnation` and all earlier
+    /// incarnations of its origin have ended.
     pub sequence: u64,
     /// The cumulative amount.
     pub amount: i64,
 }
 
-/// The bit of a sequence that makes a share a *fold*: a note of the owner's that it has taken over what a segment that is
-/// gone had counted (see `store::compaction`, which alone reads the rest).
+/// The sequence bit that makes a share a *compaction record*: the owner has added a departed segment's share to its
+/// own. Only `store::compaction` interprets the fields of such a record.
 pub const COMPACTED: u64 = 1 << 62;
 
 impl Share {
-    /// Whether this is no share but a note of one that is part of another by now.
+    /// Whether this is a compaction record instead of a real share.
     pub fn is_compaction(&self) -> bool {
         self.sequence & (COMPACTED | 1 << 63) == COMPACTED
     }
 }
 
-/// Set in the names of streams whose caller is a PHP process: it has one request under way at a time.
+/// Set in the id of a stream whose caller is a PHP process instead of a node.
 pub const PROCESS_STREAM: u64 = 1 << 63;
 
-/// What a key holds.
+/// The content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// A counter: its value is the sum of the shares.
     Counter(Vec<Share>),
     /// Bytes.
     Bytes(Bytes),
-    /// Bytes that are kept elsewhere: a *placeholder*, which knows all about the key but these.
+    /// A value whose bytes other hosts keep. The rest of the state is complete.
     Placeholder {
-        /// How many.
+        /// The length of the value in bytes.
         len: u32,
     },
-    /// A stamped delete, with the shares that it ended (so that a late copy of one cannot bring the key back).
+    /// A delete. It lists the shares that it ended, so that a late copy of one cannot bring the key back.
     Tombstone(Vec<Share>),
 }
 
-/// The state of a key apart from its name, as it travels between hosts.
+/// The state of a key without its name, as hosts exchange it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// Term of the owner that wrote it.
@@ -145,19 +147,19 @@ pub struct State {
     /// Stamp of the last change of bytes, expiry or liveness. Apart from shares, a copy is replaced only by a
     /// larger (term, stamp).
     pub stamp: u64,
-    /// The life of the key this state belongs to. Bytes of one incarnation are the same bytes: every change of them begins a new
-    /// one.
+    /// The incarnation of this state. Every change of a value's bytes begins a new incarnation, so one incarnation
+    /// always has the same bytes.
     pub incarnation: Incarnation,
     /// Remaining time to live in milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
-    /// Set when this is a change that nobody has made who holds the lease.
+    /// Set if this is a diverged write.
     pub diverged: Option<Diverged>,
     /// The content.
     pub body: Body,
 }
 
 impl State {
-    /// Whether this replaces `other`, shares apart.
+    /// Whether this has a larger (term, stamp) than `other`.
     pub fn comes_after(&self, other: &Self) -> bool {
         (self.term, self.stamp) > (other.term, other.stamp)
     }
@@ -167,8 +169,8 @@ impl State {
         WriteId { incarnation: self.incarnation, deleted_at: if self.is_tombstone() { self.stamp } else { 0 } }
     }
 
-    /// Whether this has bytes that an owner has written. A diverged state has them after an undo or a new expiry: then its
-    /// incarnation is no younger than its base.
+    /// Whether this has bytes that an owner wrote. A diverged state has such bytes after an undo or a new expiry; its
+    /// incarnation is then no newer than its base.
     pub fn has_owners_bytes(&self) -> bool {
         matches!(self.body, Body::Bytes(_)) && (self.diverged.is_none() || self.incarnation.stamp <= self.stamp)
     }
@@ -178,12 +180,12 @@ impl State {
         matches!(self.body, Body::Tombstone(_))
     }
 
-    /// Whether this is a set or a delete that no owner has taken yet.
+    /// Whether this is a diverged set or delete.
     pub fn awaits_replay(&self) -> bool {
         self.diverged.is_some_and(|diverged| diverged.sets || self.is_tombstone())
     }
 
-    /// How many bytes the value has, here or elsewhere; `None`: it is no such value.
+    /// The length of a byte value or placeholder; `None` for a counter or tombstone.
     pub fn byte_len(&self) -> Option<u32> {
         match &self.body {
             Body::Bytes(bytes) => Some(bytes.len() as u32),
@@ -192,25 +194,27 @@ impl State {
         }
     }
 
-    /// Whether both are the same bytes, here or elsewhere.
+    /// Whether both states stand for the same bytes. Either may be a placeholder.
     pub fn has_same_bytes(&self, other: &Self) -> bool {
         self.incarnation == other.incarnation && self.byte_len().is_some_and(|len| other.byte_len() == Some(len))
     }
 }
 
-/// A set, delete or new expiry made without an owner that holds the lease. The state keeps the (term, stamp) that
-/// it was made over, its base: an owner applies the change when the key still has that stamp, otherwise it yields.
+/// A diverged write: a set, delete or new expiry made without an owner that holds the lease.
+///
+/// The state keeps the (term, stamp) of the state that it overwrote, its *base*. If the key still has that stamp, the
+/// owner applies the write on replay. Otherwise the write is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diverged {
-    /// Hybrid logical clock of the change: orders changes over one base. 0: there was no room to keep it.
+    /// Hybrid logical clock of the write, which orders writes with the same base. 0: there was no memory to store it.
     pub at: u64,
-    /// The integer that a set put there, to which the shares add; otherwise 0.
+    /// The integer that a set stored, otherwise 0. The shares add to it.
     pub amount: i64,
     /// The value was set, not only the expiry.
     pub sets: bool,
 }
 
-/// A key with its state: one item of replication, of a sync, or of a share sent home.
+/// A key with its state: one item of replication, of a sync, or of hinted handoff.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyState {
     /// The key.
@@ -222,7 +226,7 @@ pub struct KeyState {
 /// A hit on one of several limits that are decided together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limited {
-    /// Whose limit.
+    /// The key of the limit.
     pub key: KeyBuf,
     /// The limit.
     pub rule: Rule,
@@ -230,7 +234,7 @@ pub struct Limited {
     pub hit: Hit,
 }
 
-/// The number of a request: at most one effect each.
+/// Identifies a request, so that it is applied at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId {
     /// The caller's stream, not 0.
@@ -248,12 +252,13 @@ pub struct WriteId {
     pub deleted_at: u64,
 }
 
-/// A term: how often a slot changed owner (upper 32 bits) and, to break ties after a split, a hash of the claimant.
+/// The term that follows `previous`. The upper 32 bits count the slot's changes of owner. The lower 32 are a hash of
+/// the claimant, which breaks ties after a partition.
 pub fn term_after(previous: u64, claimant: u64) -> u64 {
     (((previous >> 32) + 1) << 32) | (claimant & 0xffff_ffff)
 }
 
-/// Parses a canonical decimal integer: what `set` stores as a counter, because it reads back byte for byte.
+/// Parses a canonical decimal integer. `set` stores such a value as a counter, because it reads back byte for byte.
 pub fn canonical_integer(bytes: &[u8]) -> Option<i64> {
     if bytes.is_empty() || bytes.len() > 20 {
         return None;
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_term_is_larger_whoever_claims_it() {
+    fn a_later_term_is_larger_for_any_claimant() {
         let first = term_after(0, u64::MAX);
         assert!(term_after(first, 0) > first);
         assert_ne!(term_after(first, 1), term_after(first, 2));

@@ -1,56 +1,59 @@
-//! Which requests have been applied: per stream the largest id seen and a bitmap of the last [`IDS_KEPT`]. Of a PHP process's
-//! stream, of which there may be thousands, those that it sends at once are enough: when one of them is asked after, it sends no
-//! more.
+//! Records the applied request ids, so that a request is applied at most once.
 //!
-//! The words belong to no shard: they are written under the global lock, in the transaction of the change itself
-//! ([`Locked::mark_applied`]) or in one of the side shard.
+//! For a node's stream the store keeps the largest id seen and a bitmap of the last [`IDS_KEPT`]. PHP processes may
+//! have thousands of streams, so these keep only as many ids as a process sends at once. That is enough: once a request
+//! needs resolving, its stream sends no more.
+//!
+//! The tables belong to no shard and are written under the global lock. The write is part of the change's own
+//! transaction ([`Locked::mark_applied`]) or of a transaction of the side shard.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::layout::{IDS_KEPT, LINE_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
+use super::layout::{IDS_KEPT, PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
 use super::shard::Locked;
 use super::{RequestId, Store};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::record::PROCESS_STREAM;
 
-/// Larger ids (nobody counts that far) are refused, so that arithmetic on ids cannot overflow.
+/// Larger ids are refused, so that arithmetic on ids cannot overflow. No real stream reaches this.
 const ID_MAX: u64 = u64::MAX / 2;
 const WORDS: usize = (IDS_KEPT / 64) as usize;
 
-/// Requests that a line remembers.
-const LINE_IDS: u64 = u64::BITS as u64;
+/// Ids remembered per stream of a PHP process.
+const PROCESS_IDS_KEPT: u64 = u64::BITS as u64;
 
-/// After this time nobody asks after a request of a process any more, in milliseconds: members are remembered as long.
-const LINE_KEPT_MS: u64 = 600_000;
+/// How long a node may try to resolve a request of a process, in milliseconds. Members are remembered equally long.
+const PROCESS_STREAM_KEPT_MS: u64 = 600_000;
 
 impl ProcessStreamIds {
-    /// Whether its place may be had at `now_ms`.
-    fn is_over(&self, now_ms: u64) -> bool {
-        self.id.load(Ordering::Relaxed) == 0 || now_ms.saturating_sub(self.used.load(Ordering::Relaxed)) > LINE_KEPT_MS
+    /// Whether another stream may reuse this record at `now_ms`.
+    fn is_reusable(&self, now_ms: u64) -> bool {
+        self.id.load(Ordering::Relaxed) == 0
+            || now_ms.saturating_sub(self.used.load(Ordering::Relaxed)) > PROCESS_STREAM_KEPT_MS
     }
 
-    /// What became of request `id`. One that has not come has not been applied, yet.
-    fn fate(&self, id: u64) -> CallResult {
+    /// The result of request `id`. A request that has not arrived counts as not applied.
+    fn result(&self, id: u64) -> CallResult {
         let (last, bits) = (self.last.load(Ordering::Relaxed), self.bits.load(Ordering::Relaxed));
         match last.checked_sub(id) {
             _ if id < self.first.load(Ordering::Relaxed) => Err(Unknown(Cause::Forgotten)),
-            Some(LINE_IDS..) => Err(Unknown(Cause::Forgotten)),
+            Some(PROCESS_IDS_KEPT..) => Err(Unknown(Cause::Forgotten)),
             Some(ago) if bits >> ago & 1 != 0 => Ok(()),
             _ => Err(NotApplied(Cause::Rejected)),
         }
     }
 
-    /// Those that are known to be applied.
+    /// The ids that are known to be applied.
     fn applied(&self) -> Vec<u64> {
         let last = self.last.load(Ordering::Relaxed);
-        let ids = (last + 1).saturating_sub(LINE_IDS).max(1)..=last;
-        ids.filter(|id| self.fate(*id).is_ok()).collect()
+        let ids = (last + 1).saturating_sub(PROCESS_IDS_KEPT).max(1)..=last;
+        ids.filter(|id| self.result(*id).is_ok()).collect()
     }
 }
 
 impl StreamIds {
-    /// Of its last `count` ids (at most [`IDS_KEPT`]) those that are applied.
+    /// The applied ids among the last `count` (at most [`IDS_KEPT`]).
     fn applied(&self, count: u64) -> Vec<u64> {
         let last = self.last.load(Ordering::Relaxed).min(ID_MAX);
         let applied = |id: &u64| {
@@ -66,7 +69,8 @@ impl Locked<'_> {
         ((id / 64) as usize % WORDS, 1 << (id % 64))
     }
 
-    /// The stream's place; the least recently used one's is taken for a stream not known. Holds the global lock.
+    /// The index of a node's stream. With `create`, an unknown stream replaces the least recently used one. The caller
+    /// holds the global lock.
     fn stream(&mut self, stream: u64, create: bool) -> Option<usize> {
         let area = self.area;
         let streams = 0..area.stream_count;
@@ -98,7 +102,7 @@ impl Locked<'_> {
         Some(index)
     }
 
-    /// Raises the stream's last id; ids jumped over are not applied.
+    /// Raises the stream's last id. Skipped ids count as not applied.
     fn raise(&mut self, index: usize, id: u64) {
         let cell = self.area.stream(index);
         let last = self.get(&cell.last);
@@ -125,52 +129,55 @@ impl Locked<'_> {
         self.put_global(cell, bits | bit);
     }
 
-    /// The place of a process's stream. For one not known it is made, where nobody can still be asked after. Elsewhere the least
-    /// recently used one's is taken only for a request that was applied, `from`: those before it may have been known here.
-    /// Holds the global lock.
-    fn line(&mut self, stream: u64, from: Option<u64>) -> Option<usize> {
+    /// The index of a PHP process's stream. The caller holds the global lock.
+    ///
+    /// An unknown stream takes a reusable record. If there is none and `from` names an applied request, the stream
+    /// replaces the least recently used one. Ids before `from` are then unknown, because their record may have been
+    /// replaced, too.
+    fn process_stream(&mut self, stream: u64, from: Option<u64>) -> Option<usize> {
         let (area, now) = (self.area, self.inner.clock.now_ms());
-        let first = stream as usize % (area.line_count / LINE_WAYS) * LINE_WAYS;
-        let places = first..first + LINE_WAYS;
-        let used = |index: &usize| area.line(*index).used.load(Ordering::Relaxed);
-        let index = match places.clone().find(|index| area.line(*index).id.load(Ordering::Relaxed) == stream) {
+        let first = stream as usize % (area.process_stream_count / PROCESS_STREAM_WAYS) * PROCESS_STREAM_WAYS;
+        let places = first..first + PROCESS_STREAM_WAYS;
+        let used = |index: &usize| area.process_stream(*index).used.load(Ordering::Relaxed);
+        let index = match places.clone().find(|index| area.process_stream(*index).id.load(Ordering::Relaxed) == stream)
+        {
             Some(index) => index,
             None => {
-                let over = places.clone().find(|index| area.line(*index).is_over(now));
-                let index = over.or_else(|| places.min_by_key(used).filter(|_| from.is_some()))?;
-                let line = area.line(index);
-                self.put_global(&line.id, stream);
-                self.put_global(&line.last, 0);
-                self.put_global(&line.bits, 0);
-                self.put_global(&line.first, if over.is_some() { 0 } else { from.unwrap_or(0) });
+                let reusable = places.clone().find(|index| area.process_stream(*index).is_reusable(now));
+                let index = reusable.or_else(|| places.min_by_key(used).filter(|_| from.is_some()))?;
+                let record = area.process_stream(index);
+                self.put_global(&record.id, stream);
+                self.put_global(&record.last, 0);
+                self.put_global(&record.bits, 0);
+                self.put_global(&record.first, if reusable.is_some() { 0 } else { from.unwrap_or(0) });
                 index
             }
         };
-        area.line(index).used.store(now, Ordering::Relaxed);
+        area.process_stream(index).used.store(now, Ordering::Relaxed);
         Some(index)
     }
 
-    /// Notes whether request `id` of a line was applied. What was jumped over was not.
-    fn note(&mut self, line: usize, id: u64, applied: bool) {
-        let line = self.area.line(line);
-        let (last, mut bits) = (self.get(&line.last), self.get(&line.bits));
+    /// Records whether request `id` of a process's stream was applied. Skipped ids count as not applied.
+    fn record_result(&mut self, record: usize, id: u64, applied: bool) {
+        let record = self.area.process_stream(record);
+        let (last, mut bits) = (self.get(&record.last), self.get(&record.bits));
         if id > last {
-            bits = if id - last < LINE_IDS { bits << (id - last) } else { 0 };
-            self.put_global(&line.last, id);
+            bits = if id - last < PROCESS_IDS_KEPT { bits << (id - last) } else { 0 };
+            self.put_global(&record.last, id);
         }
         let ago = last.max(id) - id;
-        if ago < LINE_IDS {
-            self.put_global(&line.bits, bits | u64::from(applied) << ago);
+        if ago < PROCESS_IDS_KEPT {
+            self.put_global(&record.bits, bits | u64::from(applied) << ago);
         }
     }
 
-    /// Adds the mark of a request to the transaction; `false` if the id was used before. Holds the global lock.
+    /// Records the request id in the transaction; `false` if the id was used before. The caller holds the global lock.
     pub fn mark_applied(&mut self, request: RequestId) -> bool {
         if request.stream & PROCESS_STREAM != 0 {
-            let Some(line) = self.line(request.stream, Some(request.id)) else { return false };
-            let new = request.id > self.get(&self.area.line(line).last) && request.id <= ID_MAX;
+            let Some(record) = self.process_stream(request.stream, Some(request.id)) else { return false };
+            let new = request.id > self.get(&self.area.process_stream(record).last) && request.id <= ID_MAX;
             if new {
-                self.note(line, request.id, true);
+                self.record_result(record, request.id, true);
             }
             return new;
         }
@@ -183,24 +190,24 @@ impl Locked<'_> {
         true
     }
 
-    /// What became of a process's request. One that has not come is voided. Where its stream's place may be another's by now
-    /// that cannot be told.
-    fn fate_on_line(&mut self, stream: u64, id: u64) -> CallResult {
-        let Some(line) = self.line(stream, None).filter(|_| id <= ID_MAX) else {
+    /// The result of a process's request. Voids a request that has not arrived. If the stream's record may have been
+    /// replaced, the result is unknown.
+    fn resolve_process_request(&mut self, stream: u64, id: u64) -> CallResult {
+        let Some(record) = self.process_stream(stream, None).filter(|_| id <= ID_MAX) else {
             return Err(Unknown(Cause::Forgotten));
         };
-        let known = self.area.line(line);
+        let known = self.area.process_stream(record);
         if id > self.get(&known.last) {
-            self.note(line, id, false);
+            self.record_result(record, id, false);
             return Err(NotApplied(Cause::Rejected));
         }
-        known.fate(id)
+        known.result(id)
     }
 }
 
 impl Store {
-    /// What became of a request. Asking voids it if it was not applied: a late original will be refused. When a
-    /// stopped process holds the table the answer is Unknown, and nothing is voided.
+    /// The result of a request. If it was not applied, this voids its id, so that a late original is refused. If a
+    /// paused process holds the lock, the result is Unknown and nothing is voided.
     pub fn resolve(&self, stream: u64, id: u64) -> CallResult {
         self.try_resolve(stream, id).unwrap_or(Err(Unknown(Cause::Forgotten)))
     }
@@ -209,15 +216,15 @@ impl Store {
         let mut locked = self.inner.lock(SIDE_SHARD)?;
         locked.take_global()?;
         if stream & PROCESS_STREAM != 0 {
-            let fate = locked.fate_on_line(stream, id);
+            let result = locked.resolve_process_request(stream, id);
             locked.commit();
-            return Ok(fate);
+            return Ok(result);
         }
         let Some(index) = locked.stream(stream, true) else { return Ok(Err(Unknown(Cause::Forgotten))) };
         let cell = locked.area.stream(index);
         let last = locked.get(&cell.last);
         let (word, bit) = Locked::bit(id);
-        let fate = if id > ID_MAX {
+        let result = if id > ID_MAX {
             Err(NotApplied(Cause::Rejected))
         } else if id > last {
             locked.raise(index, id);
@@ -230,19 +237,19 @@ impl Store {
             Err(NotApplied(Cause::Rejected))
         };
         locked.commit();
-        Ok(fate)
+        Ok(result)
     }
 
-    /// Notes that the owner has applied these requests of `stream`. When a stopped process holds the table nothing is
-    /// noted and `false` is returned.
+    /// Records that the owner has applied these requests of `stream`. If a paused process holds the lock, this records
+    /// nothing and returns `false`.
     pub fn merge_applied(&self, stream: u64, ids: &[u64]) -> bool {
         let Ok(mut locked) = self.inner.lock(SIDE_SHARD) else { return false };
         if locked.take_global().is_err() {
             return false;
         }
         if stream & PROCESS_STREAM != 0 {
-            if let Some(line) = locked.line(stream, ids.iter().min().copied()) {
-                ids.iter().filter(|id| **id <= ID_MAX).for_each(|id| locked.note(line, *id, true));
+            if let Some(record) = locked.process_stream(stream, ids.iter().min().copied()) {
+                ids.iter().filter(|id| **id <= ID_MAX).for_each(|id| locked.record_result(record, *id, true));
             }
         } else if let Some(index) = locked.stream(stream, true) {
             for id in ids.iter().filter(|id| **id <= ID_MAX) {
@@ -259,7 +266,8 @@ impl Store {
         true
     }
 
-    /// The requests known to be applied, by stream, among its last `count` ids; `None`: a stopped process holds the table.
+    /// The applied ids of each stream: among the last `count` for a node, all known ones for a PHP process. `None`: a
+    /// paused process holds the lock.
     pub fn applied_lately(&self, count: u64) -> Option<Vec<(u64, Vec<u64>)>> {
         let mut locked = self.inner.lock(SIDE_SHARD).ok()?;
         locked.take_global().ok()?;
@@ -267,8 +275,10 @@ impl Store {
         let streams = streams.filter(|cell| cell.id.load(Ordering::Relaxed) != 0);
         let of_nodes = streams.map(|cell| (cell.id.load(Ordering::Relaxed), cell.applied(count)));
         let now = locked.inner.clock.now_ms();
-        let lines = (0..locked.area.line_count).map(|index| locked.area.line(index)).filter(|line| !line.is_over(now));
-        let of_processes = lines.map(|line| (line.id.load(Ordering::Relaxed), line.applied()));
+        let records = (0..locked.area.process_stream_count)
+            .map(|index| locked.area.process_stream(index))
+            .filter(|record| !record.is_reusable(now));
+        let of_processes = records.map(|record| (record.id.load(Ordering::Relaxed), record.applied()));
         Some(of_nodes.chain(of_processes).filter(|(_, ids)| !ids.is_empty()).collect())
     }
 

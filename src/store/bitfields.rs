@@ -1,8 +1,8 @@
-//! The packed words of entries and pages.
+//! Encodes and decodes the packed words of entries and pages.
 
 use super::layout::ENTRY_CLASSES;
 
-/// A page's state word taken apart.
+/// A page's decoded state word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PageState {
     pub free: u16,
@@ -31,13 +31,14 @@ impl PageState {
             | u64::from(self.shard) << 56
     }
 
-    /// The shard that has this page of entries, if it is one.
+    /// The page's shard, if the page holds entries.
     pub fn entries_of(self) -> Option<usize> {
         (self.shard != 0 && (self.class as usize) < ENTRY_CLASSES).then(|| self.shard as usize - 1)
     }
 }
 
-/// The meta word: expiry (40 bits, coarse monotonic ms, 0 none), flags, generation (17 bits).
+/// The meta word: expiry (40 bits, coarse monotonic ms, 0 for none), flags, revision (17 bits). Every transaction on
+/// the entry raises the revision, so that lock-free readers notice the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta(pub u64);
 
@@ -46,20 +47,20 @@ impl Meta {
     pub const LIVE: u64 = 1 << 40;
     /// With LIVE: an integer. Without: bytes.
     pub const COUNTER: u64 = 1 << 41;
-    /// A process under the shard's lock is changing it: everybody else to the lock.
+    /// The holder of the shard's lock is changing this counter. Other writers must take the lock.
     pub const CLAIMED: u64 = 1 << 42;
-    /// Shares of others count too: the value alone is not the answer.
+    /// The counter has further shares, so the value alone is not its total.
     pub const SHARES: u64 = 1 << 43;
     /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts.
     pub const PLACEHOLDER: u64 = Self::SHARES;
     /// Changed since it was last drained.
     pub const DIRTY: u64 = 1 << 44;
-    /// An own share that no owner has acknowledged.
+    /// The entry has an own share or a diverged write that no owner has acknowledged.
     pub const PENDING: u64 = 1 << 45;
     /// The value is this segment's share of the incarnation, even if it is 0.
     pub const OWN: u64 = 1 << 46;
     const FLAGS: u64 = 0x7f << 40;
-    pub const GENERATION: u32 = 47;
+    pub const REVISION: u32 = 47;
 
     pub fn has(self, flags: u64) -> bool {
         self.0 & flags == flags
@@ -69,7 +70,7 @@ impl Meta {
         self.0 & Self::EXPIRES_AT_MAX
     }
 
-    /// Whether these are bytes that this host has.
+    /// Whether this is a byte value whose bytes this host stores.
     pub fn has_bytes(self) -> bool {
         self.0 & (Self::LIVE | Self::COUNTER | Self::PLACEHOLDER) == Self::LIVE
     }
@@ -78,10 +79,10 @@ impl Meta {
         self.expires_at() != 0 && now_ms() >= self.expires_at()
     }
 
-    /// The next generation, with this expiry and these flags.
+    /// The next revision, with this expiry and these flags.
     pub fn next(self, expires_at: u64, flags: u64) -> Self {
-        let generation = (self.0 >> Self::GENERATION).wrapping_add(1);
-        Self(expires_at & Self::EXPIRES_AT_MAX | flags & Self::FLAGS | generation << Self::GENERATION)
+        let revision = (self.0 >> Self::REVISION).wrapping_add(1);
+        Self(expires_at & Self::EXPIRES_AT_MAX | flags & Self::FLAGS | revision << Self::REVISION)
     }
 }
 
@@ -105,9 +106,9 @@ pub(super) struct Shape {
 impl Shape {
     /// A degraded set, delete or expire changed this copy.
     pub const DIVERGED: u8 = 1;
-    /// Read since the clock hand passed. Of a tombstone: not made by eviction.
+    /// Read or written since the CLOCK hand last passed. On a tombstone: eviction did not make it.
     pub const REFERENCED: u8 = 2;
-    /// A copy from before may live on when this has expired: then this leaves a tombstone.
+    /// An older copy may outlive this entry, so the entry leaves a tombstone when it expires.
     pub const SHORTENED: u8 = 4;
     /// A session that a second request has opened.
     pub const USED: u8 = 8;

@@ -13,9 +13,9 @@ use crate::error::Refusal;
 use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
 use crate::segment::damage::guard;
 
-/// Longer bytes do not come back with the answer to a request: the caller has them, or reads them when it needs them.
+/// A reply has a placeholder for a longer value. The caller already has the bytes, or reads them when it needs them.
 const STATE_BYTES_MAX: u32 = 4096;
-/// How often an operation makes room and tries again.
+/// Most attempts of one operation. It reclaims memory between them.
 const ATTEMPTS: usize = 4;
 
 /// One operation on one key, under the lock.
@@ -28,7 +28,7 @@ pub(super) struct Change<'a> {
 }
 
 impl Locked<'_> {
-    /// The entry of the key, claimed, and the time (read afterwards).
+    /// Claims and loads the key's entry, then reads the time.
     pub fn open(&mut self, change: &Change<'_>) -> (Option<(u32, Item)>, u64) {
         let found = self.find(change.key, change.hash).map(|reference| {
             self.claim(reference);
@@ -47,12 +47,12 @@ impl Locked<'_> {
         self.save(change.key, change.hash, at, item, content, change.request)
     }
 
-    /// The head of an entry that begins a new life over `old`, and the share it loses by that.
+    /// An entry that begins a new incarnation after `old`, and the unacknowledged amount that is lost with `old`.
     fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, expires_at: u64) -> (Item, u64) {
         let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
         let (term, own_stamp, diverged) = match change.role {
             WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
-            // Degraded, or an owner that has been replaced since it looked.
+            // The write is degraded, or this owner was replaced after it read the table.
             WriteRole::Owner { .. } | WriteRole::Degraded => {
                 let at = |old: &Item| old.diverged.map(|_| Diverged { at: stamp, amount: 0, sets: true });
                 old.map_or((0, 0, None), |old| (old.term, old.stamp, at(old)))
@@ -91,7 +91,7 @@ impl Locked<'_> {
                 item.converge();
                 item.flags |= Meta::DIRTY;
             }
-            // Degraded, or an owner that has been replaced since it looked.
+            // The write is degraded, or this owner was replaced after it read the table.
             WriteRole::Owner { .. } | WriteRole::Degraded => {
                 let before = item.diverged.unwrap_or(Diverged { at: 0, amount: 0, sets: false });
                 item.diverge(Diverged { at: self.inner.hlc(), ..before });
@@ -99,7 +99,8 @@ impl Locked<'_> {
         }
     }
 
-    /// Increments, each judged for itself; `each` is told its result. Errors (nothing changed): bytes, no room.
+    /// Applies or refuses each delta separately and passes its result to `each`. Errors (nothing changed): the value is
+    /// not an integer, or memory is full.
     pub fn increment(
         &mut self,
         change: &Change<'_>,
@@ -142,7 +143,7 @@ impl Locked<'_> {
         match change.role {
             WriteRole::Degraded => item.flags |= Meta::PENDING,
             WriteRole::Owner { .. } if self.inner.is_lease_status_lost() => item.flags |= Meta::PENDING,
-            // What the owner counts is home.
+            // The owner's own increments need no hinted handoff.
             WriteRole::Owner { .. } if item.diverged.is_none() => item.flags &= !Meta::PENDING,
             WriteRole::Owner { .. } => {}
         }
@@ -152,7 +153,7 @@ impl Locked<'_> {
         Ok((counted, Some(reference)))
     }
 
-    /// One increment. Errors (nothing changed): overflow, too.
+    /// One increment. Errors (nothing changed): those of `increment`, and overflow.
     fn increment_by(&mut self, change: &Change<'_>, by: i64, ttl_ms: Option<u64>) -> Result<Counted, Fail> {
         let mut result = Ok(0);
         let (counted, _) = self.increment(change, &[by], ttl_ms, |each| result = each)?;
@@ -166,7 +167,7 @@ impl Locked<'_> {
         self.replace_at(change, found, value, expires_at)
     }
 
-    /// Replaces what was [opened](Self::open) by a value with an expiry in coarse monotonic milliseconds.
+    /// Replaces the entry that [`Self::open`] found. `expires_at` is in coarse monotonic milliseconds.
     pub fn replace_at(
         &mut self,
         change: &Change<'_>,
@@ -178,7 +179,7 @@ impl Locked<'_> {
         self.replace_in(change, found, value, expires_at, incarnation)
     }
 
-    /// The same in this incarnation; `None`: in a new one.
+    /// Like [`Self::replace_at`], in the given incarnation; `None` begins a new one.
     pub fn replace_in(
         &mut self,
         change: &Change<'_>,
@@ -218,7 +219,7 @@ impl Locked<'_> {
         Ok(reference)
     }
 
-    /// Whether it was there, and the entry that is left.
+    /// Deletes the key. Returns whether it existed, and the tombstone that was written, if any.
     pub fn remove(&mut self, change: &Change<'_>) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
         let Some((reference, mut item)) = found else { return Ok((false, None)) };
@@ -228,7 +229,7 @@ impl Locked<'_> {
                 self.unclaim();
                 return Ok((false, None));
             }
-            // Nothing is there; what was made apart before now, and is still on its way here, yields all the same.
+            // The key is already deleted. A new stamp makes earlier diverged writes that are still in transit lose.
             item.expires_at = self.inner.tombstone_expiry(now_ms);
             self.restamp(change, &mut item);
             return Ok((false, Some(self.put_item(change, Some(reference), &item, Content::Keep)?)));
@@ -243,8 +244,8 @@ impl Locked<'_> {
         }
         let content = item.end(self.inner.tombstone_expiry(now_ms));
         if change.role != WriteRole::Degraded {
-            // What the owner counted is home. A degraded delete may yet yield to the owner's state, and then what was
-            // counted before it still has to go home.
+            // The owner's own share needs no hinted handoff. After a degraded delete the share stays pending, because
+            // the delete may still lose to the owner's state.
             item.flags &= !Meta::PENDING;
         }
         self.restamp(change, &mut item);
@@ -252,11 +253,11 @@ impl Locked<'_> {
             return Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)));
         }
         match self.put_item(change, Some(reference), &item, Content::Shares) {
-            // No room to keep when it was made: then it is the oldest of the changes over its base.
+            // There is no memory for the time of the delete, so it ranks as the oldest write over its base.
             Err(Fail::Need { .. }) => {
                 let (value, _) = self.claim(reference);
                 if was_counter {
-                    // Counted since the attempt gave up.
+                    // Lock-free increments may have run since the failed attempt.
                     item.own = value;
                 }
                 item.diverge(Diverged { at: 0, amount: 0, sets: false });
@@ -281,7 +282,7 @@ impl Locked<'_> {
         Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
     }
 
-    /// The state of an entry at `now_ms`, for whoever asked for a change of it; `None`: expired. Long bytes are left out.
+    /// The entry's state at `now_ms` for a reply; `None`: expired. A long value becomes a placeholder.
     pub fn answer_state(&self, reference: u32, now_ms: u64) -> Option<State> {
         let item = self.load(reference);
         let whole = item.kind.len().is_none_or(|len| len <= STATE_BYTES_MAX);
@@ -318,7 +319,7 @@ enum Read {
 }
 
 impl Store {
-    /// Runs an attempt under the lock of the key's shard; makes room and tries again when it asks for that.
+    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it reclaims memory and retries.
     pub(super) fn attempt<R>(
         &self,
         hash: u64,
@@ -327,7 +328,7 @@ impl Store {
         self.attempt_for(hash, Room::Own, attempt)
     }
 
-    /// The same, making room from what may give way to it.
+    /// Like [`Self::attempt`]; `room` decides which entries may be evicted.
     pub(super) fn attempt_for<R>(
         &self,
         hash: u64,
@@ -351,7 +352,8 @@ impl Store {
                 Err(Fail::Need { class, pages }) => {
                     drop(locked);
                     last = Some(Fail::Need { class, pages });
-                    // What was free may be what the attempt took before it lacked this: it needs that again.
+                    // The retry also needs the pages that the failed attempt took and released, so ask for more each
+                    // time.
                     if !self.inner.reclaim(index, class, pages + tried, room) {
                         break;
                     }
@@ -394,14 +396,16 @@ impl Store {
         self.run(change.hash, |locked| locked.increment_by(change, by, ttl_ms))
     }
 
-    /// Counts without an owner, as [`incr`](Self::incr) does, what a caller was told at `told` (a stamp of this host's clock) to
-    /// be counted perhaps. If the key has been deleted since (with an owner or without) and is not there again, the incarnation that it
-    /// belongs to is over, and it is lost with that.
-    pub fn incr_late(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, told: u64) -> Result<(), Refusal> {
+    /// Adds an unresolved increment to this host's share, like a degraded [`incr`](Self::incr). `answered_at` is this
+    /// host's stamp of the moment when the caller got its degraded answer.
+    ///
+    /// If the key was deleted after that (with or without an owner) and is still deleted, the increment counts as lost:
+    /// its incarnation has ended.
+    pub fn incr_late(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, answered_at: u64) -> Result<(), Refusal> {
         let change = self.change(key, WriteRole::Degraded);
         self.run(change.hash, |locked| {
             let (found, _) = locked.open(&change);
-            if found.is_some_and(|(_, item)| item.deleted_at().is_some_and(|at| at > told)) {
+            if found.is_some_and(|(_, item)| item.deleted_at().is_some_and(|at| at > answered_at)) {
                 locked.inner.lose(by.unsigned_abs());
                 return Ok(());
             }
@@ -410,20 +414,20 @@ impl Store {
         })
     }
 
-    /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing changed):
-    /// ValueTooLarge, MemoryFull, Busy.
+    /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing
+    /// changed): ValueTooLarge, MemoryFull, Busy.
     pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<(), Refusal> {
         let change = self.change(key, role);
         self.run(change.hash, |locked| locked.replace(&change, value, ttl_ms).map(|_| ()))
     }
 
-    /// Deletes. Whether the key was there. Errors: Busy.
+    /// Deletes the key and returns whether it existed. Errors: Busy.
     pub fn del(&self, key: Key<'_>, role: WriteRole) -> Result<bool, Refusal> {
         let change = self.change(key, role);
         self.run(change.hash, |locked| locked.remove(&change).map(|(was_there, _)| was_there))
     }
 
-    /// Sets the time to live (milliseconds, above 0), or removes it. Whether the key was there. Errors: Busy.
+    /// Sets the time to live (milliseconds, above 0), or removes it. Returns whether the key existed. Errors: Busy.
     pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
         let change = self.change(key, role);
         self.run(change.hash, |locked| locked.set_expiry(&change, ttl_ms).map(|(was_there, _)| was_there))
@@ -469,13 +473,13 @@ impl Store {
         })?
     }
 
-    /// The complete state of a key, a tombstone's too, the own share with a fresh sequence; `None`: unknown, expired,
-    /// or its shard is held by a stopped process.
+    /// The complete state of a key, which may be a tombstone. The own share gets a fresh sequence. `None`: the key is
+    /// unknown or expired, or a paused process holds its shard.
     pub fn state(&self, key: Key<'_>) -> Option<State> {
         self.state_up_to(key, u32::MAX)
     }
 
-    /// The same, but a value of more than `whole_max` bytes as a placeholder.
+    /// Like [`Self::state`], but a value of more than `whole_max` bytes becomes a placeholder.
     pub fn state_up_to(&self, key: Key<'_>, whole_max: u32) -> Option<State> {
         let hash = self.inner.area.hash(key);
         let locked = self.inner.lock(shard_of(hash)).ok()?;

@@ -1,13 +1,19 @@
-//! Folding: shares of segments that are gone for good become part of the owner's, so that an entry stays small.
+//! Compaction: the owner adds the shares of departed segments to its own, so that a counter's entry stays small.
 //!
-//! The owner adds the amount of a share to its own and leaves a *fold* in its place: how much it took over from whom, up
-//! to which sequence. Both are written in one transaction and travel in one state, so no copy has one without the
-//! other. A late copy of the share up to that sequence is covered by the fold and counts nothing; a later one (the
-//! segment is not gone after all) counts what it has beyond it. Two owners that have folded the same share on two sides
-//! of a split leave a fold each, and what was taken over twice is taken off. So folds join like shares do.
+//! The owner replaces such a share with a *compaction record*: the segment, its amount and its sequence. The new own
+//! share and the record are written in one transaction and sent in one state, so every copy has both or neither.
 //!
-//! A fold is a share by form: origin is the segment folded; the incarnation's stamp holds a hash of the incarnation's (32 bits) and
-//! when it was folded (seconds since 1970), the incarnation's origin is the segment folded into; the sequence has bit 62 set.
+//! - A late copy of the share, up to that sequence, counts nothing.
+//! - If the segment still lives and sends a later share, only the difference counts.
+//! - If owners on both sides of a partition compact the same share, each leaves a record. The duplicate amount is
+//!   subtracted. So records merge in any order, as shares do.
+//!
+//! A record is stored as a [`Share`]:
+//!
+//! - `origin`: the compacted segment.
+//! - `incarnation.stamp`: a hash of the incarnation (upper 32 bits) and the time of compaction (seconds since 1970).
+//! - `incarnation.origin`: the segment that absorbed the amount.
+//! - `sequence`: the share's sequence with bit 62 set.
 
 use super::item::{Content, Item, Kind, is_end_marker};
 use super::layout::Meta;
@@ -15,18 +21,18 @@ use super::shard::Locked;
 use super::{Fail, Store};
 use crate::record::{COMPACTED, Incarnation, Key, Share};
 
-/// How long a fold is kept, in seconds: copies of what it covers are on no host by then that has not started clean.
+/// How long a compaction record is kept, in seconds. By then every host has received it or has dropped its copies.
 pub const COMPACTION_KEPT_S: u64 = 3_600;
 
-/// Stands for an incarnation in its folds.
-fn life(incarnation: Incarnation) -> u64 {
+/// The hash that identifies an incarnation in compaction records.
+fn incarnation_hash(incarnation: Incarnation) -> u64 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&incarnation.stamp.to_le_bytes());
     bytes[8..].copy_from_slice(&incarnation.origin.to_le_bytes());
     xxhash_rust::xxh3::xxh3_64(&bytes) >> 32
 }
 
-fn life_of(compaction: &Share) -> u64 {
+fn recorded_hash(compaction: &Share) -> u64 {
     compaction.incarnation.stamp >> 32
 }
 
@@ -36,17 +42,17 @@ fn is_old(compaction: &Share, now_s: u64) -> bool {
 
 fn covers(compaction: &Share, share: &Share) -> bool {
     compaction.origin == share.origin
-        && life_of(compaction) == life(share.incarnation)
+        && recorded_hash(compaction) == incarnation_hash(share.incarnation)
         && compaction.sequence & !COMPACTED >= share.sequence
 }
 
 impl Item {
-    /// Joins a fold; whether it was new.
+    /// Merges a compaction record and returns whether it was new.
     pub fn join_compaction(&mut self, compaction: Share) -> bool {
         let same = |have: &&mut Share| {
             have.origin == compaction.origin
                 && have.incarnation.origin == compaction.incarnation.origin
-                && life_of(have) == life_of(&compaction)
+                && recorded_hash(have) == recorded_hash(&compaction)
         };
         match self.compactions.iter_mut().find(same) {
             Some(have) if have.sequence < compaction.sequence => *have = compaction,
@@ -56,15 +62,17 @@ impl Item {
         true
     }
 
-    /// Whether a share is part of another by now.
+    /// Whether a compaction record covers the share.
     pub fn is_compacted(&self, share: &Share) -> bool {
         !is_end_marker(share) && self.compactions.iter().any(|compaction| covers(compaction, share))
     }
 
-    /// Whether this much of `origin` in `incarnation` is part of another's share.
+    /// Whether the latest compaction record for `origin` in `incarnation` has exactly this amount.
     pub fn has_compacted(compactions: &[Share], origin: u64, incarnation: Incarnation, amount: i64) -> bool {
         let it = |compaction: &&Share| {
-            compaction.is_compaction() && compaction.origin == origin && life_of(compaction) == life(incarnation)
+            compaction.is_compaction()
+                && compaction.origin == origin
+                && recorded_hash(compaction) == incarnation_hash(incarnation)
         };
         compactions
             .iter()
@@ -73,40 +81,50 @@ impl Item {
             .is_some_and(|compaction| compaction.amount == amount)
     }
 
-    /// What `origin` had counted in the live incarnation when it was folded.
+    /// The compacted amount of `origin` in the current incarnation.
     pub fn compacted_amount(&self, origin: u64) -> Option<i64> {
-        let live = life(self.incarnation);
-        let mine =
-            self.compactions.iter().filter(|compaction| compaction.origin == origin && life_of(compaction) == live);
+        let live = incarnation_hash(self.incarnation);
+        let mine = self
+            .compactions
+            .iter()
+            .filter(|compaction| compaction.origin == origin && recorded_hash(compaction) == live);
         mine.max_by_key(|compaction| compaction.sequence).map(|compaction| compaction.amount)
     }
 
-    /// Whether there are folds that may be dropped.
+    /// Whether any compaction record has reached [`COMPACTION_KEPT_S`].
     pub fn has_old_compactions(&self, now_s: u64) -> bool {
         self.compactions.iter().any(|compaction| is_old(compaction, now_s))
     }
 
-    /// Drops what folds cover, folds of incarnations that are gone, and old ones.
+    /// Drops covered shares, records of incarnations that are gone, and old records that no longer affect the total.
     pub fn tidy_compactions(&mut self, me: u64, now_s: u64) {
         if self.compactions.is_empty() {
             return;
         }
-        let mut lives = vec![life(self.incarnation)];
-        lives.extend(self.shares.iter().filter(|share| !is_end_marker(share)).map(|share| life(share.incarnation)));
-        self.compactions.retain(|compaction| lives.contains(&life_of(compaction)));
+        let mut hashes = vec![incarnation_hash(self.incarnation)];
+        hashes.extend(
+            self.shares.iter().filter(|share| !is_end_marker(share)).map(|share| incarnation_hash(share.incarnation)),
+        );
+        self.compactions.retain(|compaction| hashes.contains(&recorded_hash(compaction)));
         let compactions = std::mem::take(&mut self.compactions);
         self.shares
             .retain(|share| is_end_marker(share) || !compactions.iter().any(|compaction| covers(compaction, share)));
         let counts_on = |compaction: &Share| {
-            let inline =
-                compaction.origin == me && self.has(Meta::OWN) && life_of(compaction) == life(self.incarnation);
+            let inline = compaction.origin == me
+                && self.has(Meta::OWN)
+                && recorded_hash(compaction) == incarnation_hash(self.incarnation);
             inline
                 || self.shares.iter().any(|s| {
-                    !is_end_marker(s) && s.origin == compaction.origin && life(s.incarnation) == life_of(compaction)
+                    !is_end_marker(s)
+                        && s.origin == compaction.origin
+                        && incarnation_hash(s.incarnation) == recorded_hash(compaction)
                 })
         };
         let alone = |compaction: &Share| {
-            compactions.iter().filter(|f| f.origin == compaction.origin && life_of(f) == life_of(compaction)).count()
+            compactions
+                .iter()
+                .filter(|f| f.origin == compaction.origin && recorded_hash(f) == recorded_hash(compaction))
+                .count()
                 == 1
         };
         self.compactions = compactions
@@ -116,20 +134,24 @@ impl Item {
             .collect();
     }
 
-    /// What folds add to the sum of the shares: the latest amount of each segment folded, unless a share has it, less
-    /// what others' shares have taken over of it.
+    /// The correction that compaction records add to the sum of the shares. For each compacted segment it subtracts all
+    /// absorbed amounts. Unless that segment has a share again, it adds the latest amount back.
     pub fn compaction_net(&self, me: u64) -> i128 {
         let mut net = 0;
         for (index, first) in self.compactions.iter().enumerate() {
-            let same = |compaction: &&Share| compaction.origin == first.origin && life_of(compaction) == life_of(first);
+            let same = |compaction: &&Share| {
+                compaction.origin == first.origin && recorded_hash(compaction) == recorded_hash(first)
+            };
             if self.compactions[..index].iter().any(|compaction| same(&compaction)) {
                 continue;
             }
             let group = || self.compactions.iter().filter(same);
             net -= group().map(|compaction| i128::from(compaction.amount)).sum::<i128>();
-            let inline = first.origin == me && self.has(Meta::OWN) && life_of(first) == life(self.incarnation);
-            let share =
-                |s: &&Share| !is_end_marker(s) && s.origin == first.origin && life(s.incarnation) == life_of(first);
+            let inline =
+                first.origin == me && self.has(Meta::OWN) && recorded_hash(first) == incarnation_hash(self.incarnation);
+            let share = |s: &&Share| {
+                !is_end_marker(s) && s.origin == first.origin && incarnation_hash(s.incarnation) == recorded_hash(first)
+            };
             if !inline && !self.shares.iter().any(|s| share(&s)) {
                 net += group()
                     .max_by_key(|compaction| compaction.sequence)
@@ -141,7 +163,7 @@ impl Item {
 }
 
 impl Locked<'_> {
-    /// Folds the shares of the live incarnation that `gone` segments have counted; whether anything has changed.
+    /// Compacts the shares of `gone` segments in the current incarnation. Returns whether the entry changed.
     fn compact(&mut self, key: Key<'_>, hash: u64, term: u64, gone: &dyn Fn(u64) -> bool) -> Result<bool, Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(false) };
         self.claim(reference);
@@ -163,7 +185,7 @@ impl Locked<'_> {
                 && gone(share.origin)
         };
         for share in item.shares.iter().filter(due).copied().collect::<Vec<Share>>() {
-            item.take_over(share, me, now_s);
+            item.absorb(share, me, now_s);
         }
         if item == before {
             self.unclaim();
@@ -177,11 +199,11 @@ impl Locked<'_> {
 }
 
 impl Item {
-    /// Makes `share` part of the own share, unless the sum does not fit or another owner has taken over some of it.
-    fn take_over(&mut self, share: Share, me: u64, now_s: u64) {
-        let stamp = life(self.incarnation) << 32 | now_s & 0xffff_ffff;
+    /// Adds `share` to the own share, unless the sum overflows or another owner has already compacted some of it.
+    fn absorb(&mut self, share: Share, me: u64, now_s: u64) {
+        let stamp = incarnation_hash(self.incarnation) << 32 | now_s & 0xffff_ffff;
         let incarnation = Incarnation { stamp, origin: me };
-        let group = |compaction: &&Share| compaction.origin == share.origin && life_of(compaction) == stamp >> 32;
+        let group = |compaction: &&Share| compaction.origin == share.origin && recorded_hash(compaction) == stamp >> 32;
         if self.compactions.iter().filter(group).any(|compaction| compaction.incarnation.origin != me) {
             return;
         }
@@ -196,8 +218,7 @@ impl Item {
 }
 
 impl Store {
-    /// This segment owns the key's slot since `term`: makes the shares of segments that are `gone` part of its own.
-    /// Whether any was.
+    /// As the key's owner in `term`, compacts the shares of `gone` segments. Returns whether the entry changed.
     pub fn compact(&self, key: Key<'_>, term: u64, gone: &dyn Fn(u64) -> bool) -> bool {
         let hash = self.inner.area.hash(key);
         self.attempt(hash, |locked| locked.compact(key, hash, term, gone)).unwrap_or(false)

@@ -1,4 +1,4 @@
-//! Operations whose effect depends on the value that is there: only an owner can decide them.
+//! Operations whose effect depends on the stored value. Only an owner can decide them.
 
 use super::change::Change;
 use super::item::{Item, Kind};
@@ -8,7 +8,7 @@ use crate::error::Refusal;
 use crate::record::{Incarnation, Key};
 
 impl Locked<'_> {
-    /// The value of a live entry as a script reads it. Errors: an owner that does not have its bytes yet is busy.
+    /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
     fn text_of(&self, reference: u32, item: &Item) -> Result<Vec<u8>, Fail> {
         match item.kind {
             Kind::Counter => Ok(item.total(self.inner.origin()).to_string().into_bytes()),
@@ -18,7 +18,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Whether it was set, and the entry.
+    /// Returns whether the value was set, and the entry.
     pub fn set_nx(
         &mut self,
         change: &Change<'_>,
@@ -28,7 +28,7 @@ impl Locked<'_> {
         self.cas(change, None, Some(value), ttl_ms)
     }
 
-    /// The new length, and the entry. A key that is not there begins without an expiry.
+    /// Returns the new length and the entry. A missing key is created without an expiry.
     pub fn append(&mut self, change: &Change<'_>, more: &[u8]) -> Result<(usize, u32), Fail> {
         let (found, now_ms) = self.open(change);
         let (mut value, expires_at) = match &found {
@@ -40,7 +40,8 @@ impl Locked<'_> {
         Ok((value.len(), reference))
     }
 
-    /// Whether the value was the expected one (`None`: absent) and has been replaced (`None`: deleted), and the entry.
+    /// If the value is `expected` (`None`: absent), replaces it with `new` (`None`: deletes it). Returns whether it
+    /// matched, and the entry.
     pub fn cas(
         &mut self,
         change: &Change<'_>,
@@ -77,8 +78,8 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Puts back the bytes that a key had in the incarnation `before`, if it still is in the incarnation `now`; whether it was. Every
-    /// host that does so makes the same write. Errors (nothing changed): MemoryFull, Busy.
+    /// If the key is still in incarnation `now`, restores its bytes of incarnation `before` and returns `true`. The
+    /// write has the same id on every host that makes it. Errors (nothing changed): MemoryFull, Busy.
     pub fn restore(
         &self,
         key: Key<'_>,
@@ -100,22 +101,21 @@ impl Store {
         })
     }
 
-    /// Sets the value unless the key is there; whether it did. Errors (nothing changed): ValueTooLarge, MemoryFull,
-    /// Busy.
+    /// Sets the value unless the key exists, and returns whether it did. Errors (nothing changed): ValueTooLarge,
+    /// MemoryFull, Busy.
     pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
         self.cas(key, None, Some(value), ttl_ms, role)
     }
 
-    /// Adds bytes at the end of the value; the new length. A key that is there keeps its expiry, one that is not
-    /// begins without. A canonical integer becomes a counter, as with [`Store::set`]. Errors (nothing changed):
-    /// ValueTooLarge, MemoryFull, Busy.
+    /// Appends bytes and returns the new length. An existing key keeps its expiry; a new key has none. A canonical
+    /// integer becomes a counter, as with [`Store::set`]. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal> {
         let change = self.change(key, role);
         self.run(change.hash, |locked| locked.append(&change, more).map(|(len, _)| len))
     }
 
-    /// Replaces the value (`None`: deletes it) if it is the expected one (`None`: absent), byte for byte as a read gives
-    /// it; whether it was. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    /// If a read would give exactly `expected` (`None`: absent), replaces the value with `new` (`None`: deletes it).
+    /// Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn cas(
         &self,
         key: Key<'_>,

@@ -1,7 +1,8 @@
-//! What owners have said no to: until then, this host says so itself.
+//! Caches the owners' rate-limit denials, so that this host can repeat them without a call.
 //!
-//! One place for each key (others may share it: the latest wins), so it costs a fixed part of the memory, and a search is one
-//! look. Any news of a key empties its place, also for answers that are still on their way: they may be older than the news.
+//! The cache is direct-mapped: a key has one cell, and on a collision the latest denial wins. So its size is fixed and
+//! a lookup reads one cell. Any update of a key clears its cell. Replies that are in transit at that moment are not
+//! cached, because they may be older than the update.
 
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
@@ -9,17 +10,17 @@ use super::Store;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
 
-/// A place. Zero is an empty one.
+/// One cached denial. All zeros is an empty cell.
 #[repr(C, align(64))]
 pub(super) struct DeniedCell {
-    /// Odd while somebody writes. Every change and all news make it another number.
+    /// A sequence lock: odd during a write. Every write and every invalidation changes it.
     version: AtomicU64,
-    /// The key's hash; limit and what remained of it; window and policy; cost; until when this is believed, when the hit would
-    /// be allowed, and when the limit is whole again (coarse monotonic milliseconds).
+    /// The key's hash; limit and remaining hits; window and policy; cost; then three times in coarse monotonic
+    /// milliseconds: when the cell expires, when the hit would be allowed, and when the limit resets.
     words: [AtomicU64; 7],
 }
 
-/// An owner that is to be asked: its answer may be remembered if there has been no news of the key since.
+/// A cache miss, with the cell's version. If the version stays the same, the owner's reply may be cached.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask(u64);
 
@@ -28,7 +29,7 @@ fn rule_words(rule: &Rule, remaining: u64) -> [u64; 2] {
 }
 
 impl Store {
-    /// What an owner has said to a hit like this one, as long as that holds; `Err`: it must be asked.
+    /// The cached denial for the same key, rule and cost, while it is valid. `Err`: the caller must ask the owner.
     #[inline]
     pub fn denied(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Ask> {
         let hash = self.inner.area.hash(key);
@@ -50,7 +51,7 @@ impl Store {
         Ok(Decision { allowed: false, remaining, reset_ms: left(reset_at_ms), retry_ms: left(retry_at_ms) })
     }
 
-    /// Remembers that the owner, when it was asked, did not allow the hit; `most_ms`: for that long at the most.
+    /// Caches the owner's denial for at most `most_ms`.
     pub fn remember_denied(&self, ask: Ask, key: Key<'_>, rule: &Rule, hit: Hit, decision: &Decision, most_ms: u64) {
         let hash = self.inner.area.hash(key);
         let denied_cell = self.inner.area.denied(hash);
@@ -67,13 +68,13 @@ impl Store {
         let words = [hash, limit, window, hit.cost as u64, until_ms, retry_at_ms, reset_at_ms];
         denied_cell.words.iter().zip(words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
         if denied_cell.version.compare_exchange(writing, writing + 1, Ordering::Release, Ordering::Relaxed).is_err() {
-            // There has been news meanwhile.
+            // The cell was invalidated during the write.
             denied_cell.words[0].store(0, Ordering::Relaxed);
             denied_cell.version.fetch_add(1, Ordering::Release);
         }
     }
 
-    /// There is news of a key: its owner has to be asked again.
+    /// Invalidates the key's cached denial, so that the next hit asks the owner.
     pub fn forget_denied(&self, key: Key<'_>) {
         self.forget_denied_at(key, self.inner.area.hash(key));
     }
@@ -81,7 +82,7 @@ impl Store {
     pub(super) fn forget_denied_at(&self, key: Key<'_>, hash: u64) {
         if key.is_limit() {
             let denied_cell = self.inner.area.denied(hash);
-            // In this order: who is writing there notices, or has finished before.
+            // The version changes first: a concurrent writer then either notices it or has already finished.
             denied_cell.version.fetch_add(2, Ordering::AcqRel);
             denied_cell.words[0].store(0, Ordering::Release);
         }

@@ -1,9 +1,11 @@
-//! What the entries of each slot come to, in one number: two hosts whose numbers differ hold different things.
+//! The store's part of anti-entropy: one digest per slot, and comparisons of a local copy with the owner's.
 //!
-//! A digest is the sum of a hash per live entry, so it does not depend on their order. In the hash is what all copies
-//! have in common: key, value (a counter's sum; bytes only if short, since of long ones some hosts have placeholders), whether
-//! there is an expiry, term, stamp and incarnation. Tombstones are left out: each host keeps them as long as it must, and
-//! one that is missing shows where it matters, by the copy it should have ended.
+//! A digest is the sum of one hash per live entry, so the order of entries does not matter. The hash covers the fields
+//! that all copies have in common: key, value, whether there is an expiry, term, stamp and incarnation. A counter
+//! contributes its total. A large value contributes only its length, because some hosts have placeholders.
+//!
+//! Tombstones are left out, because hosts drop them at different times. If a missing tombstone matters, the copy that
+//! it should have ended changes the digest.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,7 +35,7 @@ pub struct Digests {
 }
 
 impl Digests {
-    /// A pass that has not begun, with bytes of up to `small_max` in it. Segments of members are `remembered`.
+    /// A new pass that hashes values of up to `small_max` bytes. `remembered` has the origins of known members.
     pub fn new(small_max: u32, remembered: BTreeSet<u64>) -> Self {
         Self { page: 0, small_max, sums: vec![0; SLOTS], remembered, shared: Vec::new(), missed: false }
     }
@@ -43,18 +45,18 @@ impl Digests {
         self.sums.get(slot as usize).copied().unwrap_or(0)
     }
 
-    /// Counters that this host owns with shares of segments that are not remembered, and whose (none: old folds are all
-    /// there is to do); at most [`SHARED_MAX`].
+    /// Candidates for compaction, at most [`SHARED_MAX`]: counters that this host owns, each with the origins of its
+    /// shares that are not remembered. An empty list means that the counter only has old compaction records.
     pub fn shared(&self) -> &[(KeyBuf, Vec<u64>)] {
         &self.shared
     }
 
-    /// Whether a stopped process held a part of the store, so that the digests say nothing.
+    /// Whether the pass skipped a shard that a paused process held. The digests are then invalid.
     pub fn missed(&self) -> bool {
         self.missed
     }
 
-    /// Bytes up to this length are in it.
+    /// The longest value whose bytes are hashed.
     pub fn small_max(&self) -> u32 {
         self.small_max
     }
@@ -102,7 +104,7 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Looks at `pages` more that have entries; `true`: the pass has ended.
+    /// Hashes the next `pages` pages of entries. `true`: the pass has ended.
     pub fn digest(&self, pass: &mut Digests, pages: usize) -> bool {
         let (area, now_ms) = (&self.inner.area, self.inner.clock.now_ms());
         let (mut stuck, mut key, mut left) = (Stuck::default(), Vec::new(), pages);
@@ -131,8 +133,8 @@ impl Store {
         pass.page >= area.page_count
     }
 
-    /// Whether this host's copy says something else than `copy`, of the segment `owner`, although it claims to be the same
-    /// state, which no join puts right.
+    /// Whether the local copy has the term, stamp and incarnation of `copy` but other content. A merge cannot repair
+    /// that. `copy` comes from the segment `owner`.
     pub fn contradicts(&self, copy: &KeyState, owner: u64) -> bool {
         let Some(mine) = self.state_up_to(copy.key.as_key(), u32::MAX) else { return false };
         let theirs = &copy.state;
@@ -140,29 +142,31 @@ impl Store {
             && differ(&mine, theirs, self.segment().origin(), owner)
     }
 
-    /// This host's state of a counter, if it has a later share than `copy`, its owner's, of anybody but the segments
-    /// `told_by` (which tell theirs themselves): of a host that is gone, and that could tell this one only.
-    pub fn beyond(&self, copy: &KeyState, told_by: &[u64]) -> Option<State> {
+    /// The local state of a counter, if it has a later share than the owner's `copy`. Such a share comes from a
+    /// departed host that reached only this one. Shares of the segments `live_origins` are ignored: they send their
+    /// own.
+    pub fn beyond(&self, copy: &KeyState, live_origins: &[u64]) -> Option<State> {
         let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key())?) else { return None };
         let Body::Counter(shares) = &mine.body else { return None };
         let later = |share: &Share| {
             let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
             let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
-            !told_by.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
+            !live_origins.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
         };
         let counts = |share: &&Share| !is_end_marker(share) && !share.is_compaction();
         (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
     }
 
-    /// This host's state of a key, if it comes after `copy`, which its owner since `term` has shown: of an owner before it.
-    /// What the owner itself has written since then comes after it, too.
+    /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
+    /// `term`. A local state of `term` itself does not count: the owner wrote it after it sent `copy`.
     pub fn outranks(&self, copy: &KeyState, term: u64) -> Option<State> {
         let mine = self.state(copy.key.as_key())?;
         let is_news = mine.term < term && mine.comes_after(&copy.state);
         (is_news && !self.has_own_business(copy.key.as_key())).then_some(mine)
     }
 
-    /// Whether this host has something of a key that no owner has taken in: a share, or a diverged write.
+    /// Whether the key has a share or a diverged write that no owner has acknowledged; also `true` if its shard is
+    /// busy.
     pub fn has_own_business(&self, key: Key<'_>) -> bool {
         let hash = self.inner.area.hash(key);
         let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
@@ -171,14 +175,14 @@ impl Store {
         item.diverged.is_some() || item.has(Meta::PENDING)
     }
 
-    /// Whether a key began, or was changed other than by counting, within the last `ms` milliseconds of the hosts' common
-    /// clock.
+    /// Whether the key was created or written within the last `ms` milliseconds of the hybrid logical clock. Later
+    /// increments do not count.
     pub fn changed_within(&self, state: &State, ms: u64) -> bool {
         state.stamp >> 16 >= (self.inner.hlc() >> 16).saturating_sub(ms)
     }
 
-    /// Drops this host's copy of a key, as if it had never come. A copy with something of this host's own stays, and
-    /// `false` is returned.
+    /// Drops the local copy without a tombstone. If it has an unacknowledged share or a diverged write, it stays and
+    /// the result is `false`.
     pub fn drop_copy(&self, key: Key<'_>) -> bool {
         let hash = self.inner.area.hash(key);
         let dropped = self.attempt(hash, |locked| {
@@ -200,13 +204,13 @@ fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
     let incarnation = theirs.incarnation;
     match (&mine.body, &theirs.body) {
         (Body::Counter(mine), Body::Counter(theirs)) => {
-            // What has come since `theirs` was read is newer, not wrong. The own share is always the latest.
+            // A share that arrived after `theirs` was read is newer, not wrong. The own share is always the latest.
             let newer = |share: &Share| {
                 let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
-                // The owner counts in no former incarnation: what it says of a share of its own there is the last word, and one
-                // that it does not have (any more) has ended.
+                // The owner never counts in a former incarnation. So its own share there is final, and if the owner
+                // lacks that share, it has ended.
                 let former = share.origin == owner && share.incarnation != incarnation;
-                // Whoever sends its own share gives it a fresh sequence, also where nothing was counted.
+                // A sender gives its own share a fresh sequence even if the amount is unchanged.
                 let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
                 share.origin != me && !former && theirs.iter().find(same).is_none_or(older)
             };

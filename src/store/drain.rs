@@ -1,8 +1,8 @@
-//! Which entries have changed, and handing out their states.
+//! Tracks changed entries and returns their states for replication and hinted handoff.
 //!
-//! The truth is the DIRTY flag in an entry's meta, set in the same swap as the value. A bitmap with a summary says which
-//! pages to look at; it is a hint: a process killed between the swap and the hint (or between draining and sending)
-//! leaves it wrong, which [`Store::rescan_dirty`] puts right.
+//! The DIRTY flag in an entry's meta is authoritative; it is set in the same swap as the value. A two-level bitmap
+//! hints at the pages to visit. If a process is killed between the swap and the hint, or between draining and sending,
+//! the hint is missing. [`Store::rescan_dirty`] restores it for dirty and pending entries.
 
 use std::sync::atomic::Ordering;
 
@@ -12,29 +12,29 @@ use super::shard::Locked;
 use super::{Drain, Drained, Store, StoreCore};
 use crate::record::{Key, KeyBuf, KeyState};
 
-/// A pass over the hinted pages: the requests noted when it began are handed out when it has ended, because then every
-/// entry that they changed has been handed out.
+/// A pass over the hinted pages. It collects the applied request ids at its start and returns them at its end, when it
+/// has returned every entry that these requests changed.
 #[derive(Default)]
 pub(super) struct DrainPass {
     running: bool,
-    /// A page was left out: the requests wait for the end of another pass.
+    /// A page was skipped, so the request ids wait for the end of another pass.
     missed: bool,
     /// Next page.
     page: usize,
-    /// Shards that a stopped process holds, and until when they are left out (coarse monotonic milliseconds).
+    /// Shards that a paused process holds, and until when they are skipped (coarse monotonic milliseconds).
     stuck: Stuck,
     stuck_until_ms: u64,
     applied: Vec<(u64, u64)>,
 }
 
-/// How long a shard that was found stuck is left out of draining.
+/// How long draining skips a stuck shard.
 const STUCK_MS: u64 = 1_000;
 
-/// Most requests that wait for a pass without a stuck shard; more, and the oldest are forgotten: asked about one, this
-/// host cannot tell.
+/// Most request ids that wait for a pass without a stuck shard. Above that the oldest are dropped, so no batch carries
+/// them.
 const APPLIED_MAX: usize = 100_000;
 
-/// Shards whose lock was not to be had in one walk over the pages: each is waited for once, not once a page.
+/// Shards whose lock timed out during one walk over the pages. The walk waits once per shard, not once per page.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stuck(u64);
 
@@ -51,14 +51,14 @@ impl Stuck {
 }
 
 impl StoreCore {
-    /// Says that the page has a dirty entry.
+    /// Records that the page has a dirty entry.
     pub(super) fn hint(&self, page: usize) {
         let word = page / 64;
         let (hint, bit) = (self.area.hint(word), 1 << (page % 64));
         if hint.load(Ordering::SeqCst) & bit == 0 {
             hint.fetch_or(bit, Ordering::SeqCst);
         }
-        // Looked at even if the hint was there: a process may have been killed between the two.
+        // Check the summary even if the hint was set: a process may have been killed between the two writes.
         let (summary, bit) = (self.area.summary(word / 64), 1 << (word % 64));
         if summary.load(Ordering::SeqCst) & bit == 0 {
             summary.fetch_or(bit, Ordering::SeqCst);
@@ -87,7 +87,8 @@ impl StoreCore {
                 return Some(word * 64 + (bits & mask).trailing_zeros() as usize);
             }
             if bits == 0 {
-                // Cleared before the word is read again: who sets a bit after that sees the summary's gap and fills it.
+                // Clear the summary bit, then read the word again. A writer that hints later sets the summary bit
+                // itself.
                 summary.fetch_and(!(1 << (word % 64)), Ordering::SeqCst);
                 if self.area.hint(word).load(Ordering::SeqCst) != 0 {
                     summary.fetch_or(1 << (word % 64), Ordering::SeqCst);
@@ -100,8 +101,8 @@ impl StoreCore {
         None
     }
 
-    /// Hands out the dirty entries of a page; whether all of them found room below `max`. `None`: a stopped process
-    /// holds the shard.
+    /// Appends the page's dirty entries to `out`, up to a length of `max`. Returns whether all of them fit. `None`: a
+    /// paused process holds the shard.
     fn drain_page(&self, page: usize, max: usize, out: &mut Vec<Drain>, stuck: &mut Stuck) -> Option<bool> {
         let (hint, bit) = (self.area.hint(page / 64), 1 << (page % 64));
         let state = self.area.page_state(page);
@@ -125,15 +126,16 @@ impl StoreCore {
                 self.hint(page);
                 return Some(false);
             }
-            // Others are told of what has expired by its tombstone, if at all. What is pending may yet go home.
-            if meta.expired(|| now_ms) && !meta.has(Meta::PENDING) && locked.is_outlived(reference, meta) {
-                let _ = locked.bury(reference);
+            // Peers learn of an expired entry only by its tombstone, if it leaves one. A pending entry is left to
+            // hinted handoff.
+            if meta.expired(|| now_ms) && !meta.has(Meta::PENDING) && locked.needs_tombstone(reference, meta) {
+                let _ = locked.leave_tombstone(reference);
             }
             let (value, meta, _) =
                 locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::DIRTY))));
             let mut item = locked.load(reference);
             if item.kind == Kind::Counter {
-                // As it was in the very swap that cleared the flag.
+                // Use the value from the swap that cleared the flag.
                 item.own = value;
             }
             if let Some(copy) = locked.copy_of(reference, &item, now_ms) {
@@ -145,13 +147,14 @@ impl StoreCore {
 }
 
 impl Store {
-    /// Hands out the latest state of changed entries, at most `max` more, and the requests whose effects are then out.
-    /// How many entries. An entry is no longer marked once it is handed out: see [`Store::mark_dirty`].
+    /// Appends the states of at most `max` changed entries to `out` and returns their number. At the end of a pass it
+    /// adds the ids of the requests whose effects have been drained. Draining clears an entry's DIRTY flag; see
+    /// [`Store::mark_dirty`].
     pub fn drain(&self, max: usize, out: &mut Drained) -> usize {
         let mut pass = self.inner.drain.lock();
         let before = out.copies.len();
         let max = before + max;
-        // What has changed behind it is for the next.
+        // A resumed pass leaves changes in pages that it has already visited to the next pass.
         let resumed = pass.running;
         if !pass.running {
             (pass.running, pass.missed, pass.page) = (true, false, 0);
@@ -181,7 +184,7 @@ impl Store {
                     complete = false;
                     break;
                 }
-                // A stopped process must not hold up what others have changed.
+                // A paused process must not delay the changes in other shards.
                 None => (pass.page, pass.missed) = (page + 1, true),
             }
         }
@@ -200,21 +203,21 @@ impl Store {
         let _ = self.mark(key, Meta::DIRTY);
     }
 
-    /// Marks a counter as changed, with an own share that no owner has acknowledged: found again by every
-    /// [`Store::rescan_dirty`] until one has. `false`: nothing is there (any more), or it has expired.
+    /// Marks a counter as changed and its own share as unacknowledged. Every [`Store::rescan_dirty`] finds it until an
+    /// owner acknowledges the share. `false`: the key has no entry or has expired.
     pub fn mark_pending(&self, key: Key<'_>) -> bool {
         self.mark(key, Meta::DIRTY | Meta::PENDING)
     }
 
     fn mark(&self, key: Key<'_>, flags: u64) -> bool {
         let hash = self.inner.area.hash(key);
-        // Held by a stopped process: it may be there.
+        // If a paused process holds the shard, assume that the key exists.
         let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
         let Some(reference) = locked.find(key, hash) else { return false };
         let flags = self.inner.flags(flags);
         if flags != 0 {
-            // Only a counter has shares; something else is pending only as a diverged change. Nobody would acknowledge a
-            // counter in which this segment has nothing (any more).
+            // Only a counter has shares; other entries become pending only by a diverged write. No owner would
+            // acknowledge a counter to which this segment has contributed nothing.
             let (item, origin) = (locked.load(reference), self.inner.origin());
             let explicit = item.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
             let after = |meta: Meta| {
@@ -229,13 +232,13 @@ impl Store {
         !locked.load(reference).has_expired(self.inner.clock.now_ms())
     }
 
-    /// Looks at every entry: hints those that are dirty, marks those with an unacknowledged share as dirty (so that
-    /// they are sent again), and returns how many of the latter there are.
+    /// Visits every entry and restores the hints of dirty ones. Marks pending entries as dirty, so that they are sent
+    /// again, and returns their number.
     pub fn rescan_dirty(&self) -> usize {
         self.rescan(&|_| true)
     }
 
-    /// The same, but an entry with an unacknowledged share is sent again only if `again` says so of its key.
+    /// Like [`Self::rescan_dirty`], but marks a pending entry only if `again` accepts its key.
     pub fn rescan(&self, again: &dyn Fn(Key<'_>) -> bool) -> usize {
         let area = &self.inner.area;
         let (mut pending, mut stuck, mut bytes) = (0, Stuck::default(), Vec::new());
@@ -267,10 +270,11 @@ impl Store {
         pending
     }
 
-    /// A page of the states of all entries, tombstones included, whose key passes `filter` (called with no lock held),
-    /// of about `max_bytes`, and the cursor of the next. An entry that is there all the time is seen (unless a stopped
-    /// process holds its shard). Bounded work per
-    /// call: a page may be empty and still have a next.
+    /// Returns about `max_bytes` of states, tombstones included, and the next cursor. `filter` selects the keys and
+    /// runs with no lock held.
+    ///
+    /// A scan sees every entry that exists throughout, unless a paused process holds its shard. The work per call is
+    /// bounded, so an empty result may still have a next cursor.
     pub fn scan(
         &self,
         cursor: u64,
@@ -280,7 +284,7 @@ impl Store {
         self.scan_up_to(cursor, max_bytes, &|key| filter(key).then_some(u32::MAX))
     }
 
-    /// The same, with values of more bytes than `whole_max` says for the key (`None`: left out) as placeholders.
+    /// Like [`Self::scan`], but a value longer than `whole_max(key)` becomes a placeholder. `None` skips the key.
     pub fn scan_up_to(
         &self,
         cursor: u64,

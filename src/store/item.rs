@@ -1,4 +1,4 @@
-//! An entry as plain values, read and written back under the shard's lock.
+//! Loads an entry into an [`Item`] and saves it again, under the shard's lock.
 
 use std::sync::atomic::{Ordering, fence};
 
@@ -8,11 +8,12 @@ use super::{Fail, RequestId, StoreCore, TOMBSTONE_GRACE_MS};
 use crate::metrics::Lost;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
 
-/// The top bit of a sequence marks a share as ended: larger than any stamp, so it wins every join. The rest is when.
+/// The sequence bit that makes a share an end marker. It exceeds any stamp, so the marker wins every merge. The other
+/// bits are the marker's stamp.
 pub(super) const ENDED: u64 = 1 << 63;
-/// An expiry that is earlier by less is the same one, as another host has told it.
+/// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
 const SHORTER_MS: u64 = 100;
-/// More shares than this are refused as full.
+/// Most shares per entry. A write with more is refused with MemoryFull.
 pub(super) const SHARES_MAX: usize = 1_000;
 /// Bytes of a share in a chain.
 pub(super) const SHARE_LEN: usize = 40;
@@ -28,7 +29,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// How many bytes the value has, here or elsewhere.
+    /// The length of a byte value or placeholder.
     pub fn len(self) -> Option<u32> {
         match self {
             Self::Bytes(len) | Self::Placeholder(len) => Some(len),
@@ -41,40 +42,40 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub kind: Kind,
-    /// This segment's share of `incarnation`; of a tombstone, what it was.
+    /// This segment's share of `incarnation`. A tombstone keeps the last amount.
     pub own: i64,
-    /// Among DIRTY, PENDING, OWN.
+    /// Any of DIRTY, PENDING and OWN.
     pub flags: u64,
-    /// Changed without an owner over the state (term, stamp).
+    /// Set for a diverged write; `term` and `stamp` are then its base.
     pub diverged: Option<Diverged>,
-    /// Of a tombstone: when it may go.
+    /// The expiry in coarse monotonic milliseconds; 0 for none. For a tombstone: the end of its longest grace period.
     pub expires_at: u64,
     pub incarnation: Incarnation,
     pub stamp: u64,
     pub term: u64,
-    /// Other shares that count, ended marks included. Of a tombstone: that counted.
+    /// The other shares, and end markers. For a tombstone: the shares that it ended.
     pub shares: Vec<Share>,
-    /// Shares that are part of others by now, see `compaction`.
+    /// Compaction records, see `compaction`.
     pub compactions: Vec<Share>,
 }
 
-/// Origin of the record that keeps what is known of a diverged change, in the chain behind the shares.
+/// The origin of the pseudo-share that stores a [`Diverged`]. It follows the shares in the chain.
 const DIVERGED_ORIGIN: u64 = 0;
 
-/// What to do with the entry's chain.
+/// How a save treats the entry's chain.
 #[derive(Clone, Copy)]
 pub(super) enum Content<'a> {
-    /// Shares and bytes are as they were.
+    /// Keep the stored shares and bytes.
     Keep,
     /// Write `Item::shares`.
     Shares,
     /// Write `Item::shares` and these bytes.
     Bytes(&'a [u8]),
-    /// No chain, and no memory needed: the shares are forgotten.
+    /// Free the chain with its shares. This needs no memory.
     Drop,
 }
 
-/// A mark that the incarnations of `window.origin` up to this one have ended. It has no amount.
+/// An end marker: `incarnation` and all earlier incarnations of its origin have ended. It has no amount.
 pub(super) fn end_marker(incarnation: Incarnation, at: u64) -> Share {
     Share { origin: incarnation.origin, incarnation, sequence: ENDED | at, amount: 0 }
 }
@@ -88,7 +89,7 @@ fn shares_before(value: i64) -> usize {
     (value as u64 >> 32) as usize
 }
 
-/// A sum as scripts see it: shares that were counted apart may add up to more than fits.
+/// A total as scripts see it. Shares that were counted on different hosts may add up to more than an `i64` holds.
 pub(super) fn clamped(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
@@ -98,12 +99,12 @@ impl Item {
         self.kind != Kind::Tombstone && (self.expires_at == 0 || now_ms < self.expires_at)
     }
 
-    /// The stamp of its delete, if that is the last that happened to it.
+    /// The stamp of the delete, if this is a tombstone.
     pub fn deleted_at(&self) -> Option<u64> {
         (self.kind == Kind::Tombstone).then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
     }
 
-    /// Whether it was there, and its expiry has passed.
+    /// Whether this is a counter or value whose expiry has passed.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.kind != Kind::Tombstone && !self.is_live(now_ms)
     }
@@ -112,7 +113,7 @@ impl Item {
         self.flags & flag != 0
     }
 
-    /// Makes this a tombstone until `expires_at`. The shares stay where they are, which needs no memory.
+    /// Makes this a tombstone until `expires_at`. This needs no memory: a counter keeps its chain, a value drops it.
     pub fn end(&mut self, expires_at: u64) -> Content<'static> {
         let content = if self.kind.len().is_some() { Content::Drop } else { Content::Keep };
         if matches!(content, Content::Drop) {
@@ -133,13 +134,13 @@ impl Item {
         clamped(self.foreign(me) + i128::from(self.own))
     }
 
-    /// Makes this a change without an owner, over the state that was there.
+    /// Marks this as a diverged write. The current (term, stamp) is its base.
     pub fn diverge(&mut self, diverged: Diverged) {
         self.diverged = Some(diverged);
         self.flags |= Meta::PENDING | Meta::DIRTY;
     }
 
-    /// The change is the owner's now: an integer that was set becomes its share.
+    /// Turns a diverged write into the owner's write. An integer that it set is added to the own share.
     pub fn converge(&mut self) {
         if let Some(Diverged { amount, .. }) = self.diverged.take()
             && amount != 0
@@ -149,7 +150,7 @@ impl Item {
         }
     }
 
-    /// What is kept in the chain.
+    /// The records of the chain: shares, compaction records and the diverged write.
     pub fn records(&self) -> Vec<Share> {
         let mut records = self.shares.clone();
         if self.kind.len().is_none() {
@@ -162,13 +163,14 @@ impl Item {
         records
     }
 
-    /// How much of its own nobody else knows: what is lost if the incarnation ends here and now.
+    /// The sum of the absolute amounts of this segment's shares. It counts as lost if the entry ends while pending.
     pub fn own_amount(&self, origin: u64) -> u64 {
         let explicit = self.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
         explicit.map(|share| share.amount.unsigned_abs()).sum::<u64>() + self.own.unsigned_abs()
     }
 
-    /// Marks for the incarnations that end when one of `origin` begins, and earlier marks that are still young.
+    /// The end markers for a new incarnation of `origin`: one for each other origin with an incarnation in this entry.
+    /// Existing markers stay for [`TOMBSTONE_GRACE_MS`].
     pub fn end_markers_for(&self, origin: u64, now: u64) -> Vec<Share> {
         let mut end_markers: Vec<Share> = Vec::new();
         let mut add = |marker: Share| match end_markers.iter_mut().find(|have| have.origin == marker.origin) {
@@ -202,21 +204,22 @@ impl StoreCore {
         self.area.segment().origin()
     }
 
-    /// Where the flags that only a cluster needs are masked out without one.
+    /// Without a cluster, masks out the flags that only a cluster needs.
     pub(super) fn flags(&self, flags: u64) -> u64 {
         if self.options.clustered { flags } else { flags & Meta::OWN }
     }
 
-    /// Until when a tombstone that is made now is kept, at the most.
+    /// The expiry of a tombstone that is made now. The sweep may free it earlier.
     pub(super) fn tombstone_expiry(&self, now_ms: u64) -> u64 {
         self.expiry_after(now_ms, Some(TOMBSTONE_GRACE_MS))
     }
 
+    /// Converts a TTL to an expiry in coarse monotonic milliseconds. No TTL gives 0, which means no expiry.
     pub(super) fn expiry_after(&self, now_ms: u64, ttl_ms: Option<u64>) -> u64 {
         ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Meta::EXPIRES_AT_MAX))
     }
 
-    /// Whether counts as an owner are not home either, see [`crate::segment::table::Table::is_lease_status_held`].
+    /// Whether even an owner's increments are pending, see [`crate::segment::table::Table::is_lease_status_held`].
     #[inline]
     pub(super) fn is_lease_status_lost(&self) -> bool {
         !self.area.segment().table().is_lease_status_held()
@@ -228,7 +231,7 @@ impl StoreCore {
         }
     }
 
-    /// An incarnation has its first change without an owner.
+    /// Counts a rate limit's window as degraded. Called for an incarnation's first change without an owner.
     pub(super) fn count_degraded(&self, key: Key<'_>) {
         if key.is_limit() {
             self.area.segment().metrics().degraded_windows.fetch_add(1, Ordering::Relaxed);
@@ -252,7 +255,7 @@ impl Locked<'_> {
         self.chain(hash).find(is_it).map(|(reference, _)| reference)
     }
 
-    /// The entries of the bucket of `hash`, each with its word that holds the tag and the next.
+    /// The entries in the bucket of `hash`, each with its link word (hash tag and next entry).
     fn chain(&self, hash: u64) -> impl Iterator<Item = (u32, u64)> {
         let (cell, shift) = self.area.bucket(hash);
         let mut next = (cell.load(Ordering::Acquire) >> shift) as u32;
@@ -270,7 +273,7 @@ impl Locked<'_> {
         })
     }
 
-    /// The key of an entry, which `bytes` then hold, and its hash.
+    /// Reads an entry's key into `bytes`. Returns the key and its hash.
     pub fn key_of<'b>(&self, reference: u32, bytes: &'b mut Vec<u8>) -> (Key<'b>, u64) {
         let namespace_len = self.area.read_key(reference, bytes);
         let (namespace, name) = bytes.split_at(namespace_len);
@@ -280,7 +283,7 @@ impl Locked<'_> {
         (key, hash)
     }
 
-    /// Reads an entry. Its counter must be claimed if the answer is to stay true.
+    /// Reads an entry. Unless the caller has claimed it, lock-free increments may still change a counter.
     pub fn load(&self, reference: u32) -> Item {
         let (value, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
         let shape = Shape::decode(self.area.word(reference, 7).load(Ordering::Relaxed));
@@ -344,7 +347,7 @@ impl Locked<'_> {
         bytes
     }
 
-    /// What to write for an entry whose value stays and whose records have changed.
+    /// The content to save for an entry whose value stays and whose records have changed.
     pub fn content_of<'a>(&self, reference: u32, item: &Item, bytes: &'a mut Vec<u8>) -> Content<'a> {
         if !matches!(item.kind, Kind::Bytes(_)) {
             return Content::Shares;
@@ -353,8 +356,8 @@ impl Locked<'_> {
         Content::Bytes(bytes)
     }
 
-    /// Writes an entry, in `at` or a new one, in one transaction, together with the mark of the request, if any.
-    /// Errors leave everything as it was.
+    /// Writes `item` to the entry `at`, or to a new entry. The same transaction records the request id, if any. On an
+    /// error nothing changes.
     pub fn save(
         &mut self,
         key: Key<'_>,
@@ -433,7 +436,7 @@ impl Locked<'_> {
         let meta = old_meta.next(item.expires_at, self.meta_flags(item));
         let was_pending =
             || old_meta.has(Meta::PENDING) && at.is_some_and(|at| area.incarnation(at) == item.incarnation);
-        let first_apart = meta.has(Meta::PENDING) && !was_pending();
+        let first_pending = meta.has(Meta::PENDING) && !was_pending();
         let records = match at {
             Some(at) if matches!(content, Content::Keep) => {
                 shares_before(unpair(area.pair(at).load(Ordering::Acquire)).0)
@@ -445,8 +448,8 @@ impl Locked<'_> {
             Kind::Counter | Kind::Tombstone => item.own,
         };
         if at.is_none() {
-            // Nobody can reach it, so its words need no journal; but lock-free readers may still stand on it, who must
-            // see it dead before they see the new key.
+            // The entry is not linked yet, so its words need no journal. A lock-free reader may still hold an old
+            // reference to it, and must see that the entry is dead before it sees the new key.
             fence(Ordering::Release);
             words.iter().enumerate().for_each(|(i, word)| area.word(reference, 3 + i).store(*word, Ordering::Relaxed));
             area.write_key(reference, key);
@@ -477,7 +480,7 @@ impl Locked<'_> {
         self.inner.count_pending(at.is_some() && old_meta.has(Meta::PENDING), meta.has(Meta::PENDING));
         let was_used = old.is_some_and(|old| old.flags & Shape::USED != 0);
         self.inner.count_used(was_used && old_meta.has_bytes(), used && meta.has_bytes());
-        if first_apart {
+        if first_pending {
             self.inner.count_degraded(key);
         }
         if meta.has(Meta::DIRTY) {
@@ -486,19 +489,19 @@ impl Locked<'_> {
         if let Some(request) = request {
             self.inner.applied[self.index].lock().push((request.stream, request.id));
         }
-        // A busy global lock leaves the rest to the shard's next holder.
+        // If the global lock is busy, the shard's next holder frees the rest.
         let _ = self.drain_freeing();
         Ok(reference)
     }
 
-    /// Whether a copy of what was there before may live on when this has expired.
+    /// Whether a copy of an earlier state may outlive `item`.
     fn shortens(&self, at: Option<u32>, item: &Item) -> bool {
         let outlives = |at: u32| {
             let (_, meta) = unpair(self.area.pair(at).load(Ordering::Relaxed));
-            // A tombstone's expiry is when it may go: until then there may be copies of what it ended.
+            // This covers tombstones, too: copies of the deleted state may exist until the tombstone expires.
             item.expires_at != 0 && (meta.expires_at() == 0 || meta.expires_at() > item.expires_at + SHORTER_MS)
         };
-        // What a change made apart was made over is the owner's, whatever this host has of it.
+        // The owner has the base of a diverged write, and this host may not know its expiry.
         let diverged = item.diverged.is_some();
         item.kind != Kind::Tombstone
             && (diverged || at.is_some_and(|at| self.has_flag(at, Shape::SHORTENED) || outlives(at)))
@@ -515,8 +518,8 @@ impl Locked<'_> {
             Kind::Tombstone => flags,
             Kind::Bytes(_) | Kind::Placeholder(_) => {
                 let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
-                let elsewhere = if matches!(item.kind, Kind::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
-                flags & !(Meta::OWN | pending) | Meta::LIVE | elsewhere
+                let placeholder = if matches!(item.kind, Kind::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
+                flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder
             }
             Kind::Counter => {
                 let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
@@ -528,7 +531,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Keeps the shard's counts when an entry changes from one meta to another (`None`: not there).
+    /// Updates the shard's counts when an entry changes from one meta to another (`None`: no entry).
     pub fn put_counts(&mut self, from: Option<Meta>, to: Option<Meta>) {
         let kinds = |meta: Option<Meta>| {
             meta.map_or([0, 0, 0], |meta| {
@@ -544,7 +547,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Frees an entry with all it has. Not to be called with writes pending.
+    /// Frees an entry and its chain. The current transaction must be empty.
     pub fn free_entry(&mut self, reference: u32) {
         let area = self.area;
         let (_, meta) = self.claim(reference);
@@ -573,12 +576,12 @@ impl Locked<'_> {
         let _ = self.drain_freeing();
     }
 
-    /// The state of an entry as it leaves the host, the own share with a fresh sequence. `None`: expired.
+    /// The entry's state for another host. The own share gets a fresh sequence. `None`: expired.
     pub fn state_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<State> {
         self.state_with(reference, item, now_ms, true)
     }
 
-    /// The same, with or without the bytes of an entry that holds bytes.
+    /// Like [`Self::state_of`], but without `whole` a byte value becomes a placeholder.
     pub fn state_with(&self, reference: u32, item: &Item, now_ms: u64, whole: bool) -> Option<State> {
         let ttl_ms = match item.kind {
             Kind::Tombstone => None,
@@ -607,7 +610,7 @@ impl Locked<'_> {
         Some(State { term, stamp, incarnation, ttl_ms, diverged, body })
     }
 
-    /// An entry with its key, as it leaves the host.
+    /// The entry's key and state for another host.
     pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
         let state = self.state_of(reference, item, now_ms)?;
         let mut bytes = Vec::new();

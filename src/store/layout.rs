@@ -1,9 +1,11 @@
-//! Where what lies in the store's part of the segment, and the only way to touch it.
+//! Defines the layout of the store's part of the segment. All access goes through [`Area`].
 //!
 //! All shared words are atomics. The {value, meta} pair of an entry is only ever changed as 16 bytes.
 //!
-//! Every process of the host can write here, so nothing that is read here is trusted to lead anywhere: what does not fit
-//! the layout ends the operation, and the use of the segment (see [`crate::segment::damage`]).
+//! Every process of the host can write here, so references and lengths are checked before use. A reference out of
+//! bounds, an endless list or an impossible state marks the segment as damaged and unwinds out of the operation (see
+//! [`crate::segment::damage`]). Without unwinding, every step of every operation would have to handle that error. The
+//! lock-free path follows references only within the pages, where at worst it reads a wrong number.
 
 use std::mem::MaybeUninit;
 use std::ptr::NonNull;
@@ -21,15 +23,15 @@ use crate::segment::mutex::RobustMutex;
 
 /// Shards that hold keys.
 pub(super) const SHARDS: usize = 64;
-/// The shard without keys, whose lock and journal serve changes of the applied ids alone.
+/// A shard without keys. Its lock and journal serve transactions that change only applied request ids.
 pub(super) const SIDE_SHARD: usize = SHARDS;
 /// Word writes that one transaction may have.
 pub(super) const JOURNAL_LEN: usize = 160;
 /// Ids remembered per stream.
 pub(super) const IDS_KEPT: u64 = 4096;
 
-/// Sizes of entries: 64 bytes and the key. Pages of these keep their class for ever, because a stalled
-/// compare-and-swap of a counter must never meet other data.
+/// Sizes of entries: 64 bytes plus a key of up to 16, 32, 48, 64, 96, 128, ... bytes. A page of entries keeps its class
+/// for ever, because a stalled compare-and-swap on a counter must never hit other data.
 const ENTRY_SIZES: [usize; 11] = [80, 96, 112, 128, 160, 192, 256, 384, 512, 768, 1168];
 /// Sizes of the pieces of a chain (values, share lists). Empty pages of these go back to the pool.
 const PIECE_SIZES: [usize; 9] = [64, 128, 256, 512, 1024, 2048, 4096, 8192, 16384];
@@ -58,17 +60,17 @@ pub(super) fn entry_class(key_len: usize) -> usize {
 #[repr(C, align(128))]
 pub(super) struct Shard {
     pub lock: RobustMutex,
-    /// Odd while chains change: a miss seen without the lock counts only if this is even and unchanged.
+    /// A sequence lock: odd while chains change. A lock-free miss is valid only if this is even and unchanged.
     pub seq: AtomicU64,
-    /// Word writes of a committed transaction that may not all have been applied.
+    /// The number of word writes in a committed transaction that may not be fully applied yet.
     pub committed: AtomicU64,
     /// Reference of the counter whose meta has CLAIMED set.
     pub claimed: AtomicU64,
-    /// Chain under construction, not yet any entry's.
+    /// A chain under construction, not yet linked to an entry.
     pub building: AtomicU64,
-    /// Chain no longer any entry's, being freed.
+    /// An unlinked chain that is being freed.
     pub freeing: AtomicU64,
-    /// Live entries, those of them that hold bytes (placeholders do not), and tombstones.
+    /// The numbers of live entries, of live entries with bytes (not placeholders), and of tombstones.
     pub live: AtomicU64,
     pub live_bytes: AtomicU64,
     pub tombstones: AtomicU64,
@@ -80,7 +82,7 @@ pub(super) struct Shard {
     pub journal: [[AtomicU64; 2]; JOURNAL_LEN],
 }
 
-/// What all shards share. Words of it are written under `lock`, from the journal of the shard that `holder` names.
+/// State common to all shards. Transactions write it under `lock`, from the journal of the shard that `holder` names.
 #[repr(C, align(128))]
 pub(super) struct Global {
     pub lock: RobustMutex,
@@ -90,9 +92,9 @@ pub(super) struct Global {
     pub pool: AtomicU64,
     /// Pages in the pool, never used ones included.
     pub pages_free: AtomicU64,
-    /// Entries flagged PENDING, nearly: a killed process may leave it one off until the next rescan.
+    /// The number of PENDING entries. A killed process may leave it off by one until the next rescan.
     pub pending: AtomicU64,
-    /// Where eviction goes on (page index).
+    /// The CLOCK hand: the page at which eviction continues.
     pub hand: AtomicU64,
 }
 
@@ -101,7 +103,7 @@ pub(super) struct Global {
 pub(super) struct StreamIds {
     pub id: AtomicU64,
     pub last: AtomicU64,
-    /// When it was last used; outside of transactions.
+    /// The time of the last use. Written outside of transactions.
     pub used: AtomicU64,
     pub bits: [AtomicU64; (IDS_KEPT / 64) as usize],
 }
@@ -111,20 +113,22 @@ pub(super) struct StreamIds {
 pub(super) struct ProcessStreamIds {
     pub id: AtomicU64,
     pub last: AtomicU64,
-    /// Which of the last 64 were applied; the lowest bit is the last one's.
+    /// Which of the last 64 ids were applied. The lowest bit stands for `last`.
     pub bits: AtomicU64,
-    /// What was before this one may be forgotten.
+    /// The results of ids below this one are unknown.
     pub first: AtomicU64,
-    /// When it was last used; outside of transactions.
+    /// The time of the last use. Written outside of transactions.
     pub used: AtomicU64,
 }
 
-/// Lines among which a stream has its place.
-pub(super) const LINE_WAYS: usize = 8;
+/// The table of process streams is set-associative: a stream can use one of this many records.
+pub(super) const PROCESS_STREAM_WAYS: usize = 8;
 
 /// A page's bookkeeping.
-/// Word 0: first free object plus one (16 bits), objects ever carved (16), allocated (16), class (8), shard plus one (8).
-/// Word 1: previous and next page with room in its class, or next free page (index plus one, 32 bits each).
+///
+/// - `state`: first free object plus one (16 bits), objects ever used, or "carved" (16), objects allocated (16), class
+///   (8), shard plus one (8).
+/// - `links`: previous and next page with room in its class, or next free page (index plus one, 32 bits each).
 #[repr(C)]
 pub(super) struct Page {
     pub state: AtomicU64,
@@ -141,8 +145,8 @@ pub(super) struct Area {
     pub bucket_mask: u64,
     streams: usize,
     pub stream_count: usize,
-    lines: usize,
-    pub line_count: usize,
+    process_streams: usize,
+    pub process_stream_count: usize,
     denied: usize,
     denied_mask: u64,
     pages: usize,
@@ -170,24 +174,24 @@ impl Area {
         let page = 1_usize << page_shift;
         let shards = size_of::<Global>().next_multiple_of(128);
         let buckets = (shards + (SHARDS + 1) * size_of::<Shard>()).next_multiple_of(128);
-        // One for each kilobyte: with more of them, most would be empty, and each of those in use a miss of its own in the
-        // processor's cache. A store full of counters has chains of ten.
+        // One bucket per kilobyte. With more, most would be empty and each used one would cost its own CPU cache miss.
+        // A store full of counters has chains of ten entries.
         let per_shard = (memory / 1024 / SHARDS).next_power_of_two();
         let streams = buckets + SHARDS * per_shard * 4;
         let stream_count = if memory < 16 << 20 { 256 } else { 1024 };
-        let lines = streams + stream_count * size_of::<StreamIds>();
-        // Every thread of every host that often asks another may have one to each.
-        let line_count = 16 * stream_count;
-        let denied = (lines + line_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
+        let process_streams = streams + stream_count * size_of::<StreamIds>();
+        // Every thread of every other host may have a direct connection, and so a stream.
+        let process_stream_count = 16 * stream_count;
+        let denied = (process_streams + process_stream_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
         let denied_count = (memory / 16_384).next_power_of_two();
         let pages = denied + denied_count * size_of::<Denied>();
-        // Of what is left, each page takes itself, its bookkeeping and a bit; rounding is paid by three pages.
+        // Each page needs its own size, its bookkeeping and a hint bit. Three pages are set aside for rounding.
         let page_count = ((len - pages) / (page + size_of::<Page>() + 1)).saturating_sub(3);
         let hint_words = page_count.div_ceil(64);
         let hints = pages + page_count * size_of::<Page>();
         let summary = hints + hint_words * 8;
         let arena = (summary + hint_words.div_ceil(64) * 8).next_multiple_of(page);
-        // Whoever follows a reference that changes under its feet may read an entry that begins in the last page.
+        // One spare page follows: a lock-free reader with a stale reference may read past the end of the last page.
         assert!(arena + (page_count + 1) * page <= len, "layout fits");
         let area = Self {
             segment,
@@ -197,8 +201,8 @@ impl Area {
             bucket_mask: per_shard as u64 - 1,
             streams,
             stream_count,
-            lines,
-            line_count,
+            process_streams,
+            process_stream_count,
             denied,
             denied_mask: denied_count as u64 - 1,
             pages,
@@ -215,7 +219,8 @@ impl Area {
             || {
                 let locks = (0..=SIDE_SHARD).map(|index| &area.shard(index).lock).chain([&area.global().lock]);
                 for lock in locks {
-                    // SAFETY: mapped memory that stays; whoever opens the area waits until this has been done once.
+                    // SAFETY: the memory stays mapped. This runs once, and every process that opens the area waits for
+                    // it.
                     unsafe { lock.init() }.map_err(|error| fail(&error))?;
                 }
                 area.global().pages_free.store(area.page_count as u64, Ordering::Release);
@@ -230,13 +235,13 @@ impl Area {
         &self.segment
     }
 
-    /// Ends the operation, because of something in the segment that cannot be right.
+    /// Marks the segment as damaged and unwinds out of the operation.
     #[cold]
     pub fn damaged(&self, what: &str) -> ! {
         self.segment.damaged(what)
     }
 
-    /// Ends the operation unless something in the segment is as it must be.
+    /// Calls [`Self::damaged`] unless `right` holds.
     #[inline]
     pub fn expect(&self, right: bool, what: &str) {
         if !right {
@@ -247,8 +252,8 @@ impl Area {
     fn at<T>(&self, offset: usize) -> &T {
         debug_assert!(offset.is_multiple_of(align_of::<T>()));
         // SAFETY: every caller's offset was computed from the layout, with an index that was checked against it, or
-        // belongs to a checked reference; so it lies in the mapping, aligned. T is atomics and locks only, for which any
-        // content is valid.
+        // belongs to a checked reference; so it lies in the mapping, aligned. T is atomics and locks only, for which
+        // any content is valid.
         unsafe { self.base.add(offset).cast::<T>().as_ref() }
     }
 
@@ -262,7 +267,7 @@ impl Area {
         self.at(self.shards + index * size_of::<Shard>())
     }
 
-    /// The word with two buckets, and the shift of the one of `hash`.
+    /// The word that holds the bucket of `hash`, and the bucket's shift in it. A word holds two buckets.
     #[inline]
     pub fn bucket(&self, hash: u64) -> (&AtomicU64, u32) {
         let index = shard_of(hash) as u64 * (self.bucket_mask + 1) + (hash & self.bucket_mask);
@@ -278,11 +283,11 @@ impl Area {
         self.at(self.streams + index * size_of::<StreamIds>())
     }
 
-    pub fn line(&self, index: usize) -> &ProcessStreamIds {
-        self.at(self.lines + index * size_of::<ProcessStreamIds>())
+    pub fn process_stream(&self, index: usize) -> &ProcessStreamIds {
+        self.at(self.process_streams + index * size_of::<ProcessStreamIds>())
     }
 
-    /// The place of what was denied to the key of `hash`.
+    /// The cell of the denial cache for `hash`.
     #[inline]
     pub fn denied(&self, hash: u64) -> &Denied {
         self.at(self.denied + (hash & self.denied_mask) as usize * size_of::<Denied>())
@@ -293,7 +298,7 @@ impl Area {
         self.at(self.pages + index * size_of::<Page>())
     }
 
-    /// The page that a list names: by its index plus one. 0 names none, which [`Area::page`] finds out.
+    /// Converts a list link (index plus one) to a page index. Link 0 gives an index that [`Area::page`] rejects.
     pub fn listed(&self, link: u32) -> usize {
         (link as usize).wrapping_sub(1)
     }
@@ -302,7 +307,7 @@ impl Area {
         self.state_of(self.page(index).state.load(Ordering::Acquire))
     }
 
-    /// A page's state word taken apart.
+    /// Decodes and checks a page's state word.
     pub fn state_of(&self, word: u64) -> PageState {
         let state = PageState::decode(word);
         let fits = (state.class as usize) < CLASSES
@@ -355,7 +360,7 @@ impl Area {
         (reference as usize * 16).wrapping_sub(self.arena) < self.arena_len
     }
 
-    /// More entries than this cannot be.
+    /// An upper bound on the number of entries.
     pub fn entries_max(&self) -> usize {
         self.arena_len / ENTRY_SIZES[0]
     }
@@ -371,14 +376,14 @@ impl Area {
         (ENTRY_CLASSES + fits).min(self.piece_class_max())
     }
 
-    /// Word `index` of the object at `reference`; of an entry, words 0 and 1 are the pair's, and to be written with it only.
+    /// Word `index` of the object at `reference`. Words 0 and 1 of an entry must be written only through its pair.
     #[inline]
     pub fn word(&self, reference: u32, index: usize) -> &AtomicU64 {
         self.expect(self.in_arena(reference), "a reference out of range");
         self.word_of(reference, index)
     }
 
-    /// The same of a reference that is known to be in the arena.
+    /// Like [`Self::word`], for a reference that is known to be in the arena.
     #[inline]
     fn word_of(&self, reference: u32, index: usize) -> &AtomicU64 {
         debug_assert!(self.in_arena(reference) && index * 8 < ENTRY_HEAD + KEY_MAX);
@@ -391,8 +396,8 @@ impl Area {
         self.at(reference as usize * 16)
     }
 
-    /// Value and meta of an entry, each by itself: together they may never have been there. Half as dear as the pair, and good
-    /// enough to be expected in its place by a compare-and-swap.
+    /// Loads an entry's value and meta separately, so the result may be torn. This costs half as much as loading the
+    /// pair, and is good enough as the expected value of a compare-and-swap.
     #[inline]
     pub fn halves(&self, reference: u32) -> (i64, Meta) {
         let meta = self.meta(reference);
@@ -422,8 +427,9 @@ impl Area {
         word as *const AtomicU64 as usize - self.base.as_ptr() as usize
     }
 
-    /// Copies `data` to the object at `reference`, `at` bytes into it, a multiple of 8; the bytes up to the next one become 0. The
-    /// object is no entry's yet, but whoever reads without the lock may still stand on what was there before: hence words.
+    /// Copies `data` into the object at `reference`, at byte offset `at` (a multiple of 8), and pads the last word with
+    /// zeros. No entry links to the object yet, but a lock-free reader may hold a stale reference. So the writes are
+    /// atomic.
     pub fn write(&self, reference: u32, at: usize, data: &[u8]) {
         self.expect_bytes(reference, at + data.len());
         debug_assert!(at.is_multiple_of(8));
@@ -432,8 +438,8 @@ impl Area {
         }
     }
 
-    /// Copies as many words of the object at `reference` as `out` has, `at` bytes into it. Racing with a writer they may be
-    /// anything. `false`: they are not in the arena.
+    /// Fills `out` from the object at `reference`, from byte offset `at`. In a race with a writer the words may be
+    /// garbage. `false`: they are not in the arena.
     #[inline]
     pub fn read_words(&self, reference: u32, at: usize, out: &mut [MaybeUninit<u64>]) -> bool {
         let start = reference as usize * 16 + at;
@@ -449,7 +455,7 @@ impl Area {
     /// Appends `len` bytes of the object at `reference`, `at` bytes into it.
     pub fn read(&self, reference: u32, at: usize, len: usize, out: &mut Vec<u8>) {
         self.expect_bytes(reference, at + len);
-        // SAFETY: the bytes lie in the arena, and nobody writes a piece while the shard's lock is held by this thread.
+        // SAFETY: the bytes lie in the arena. This thread holds the shard's lock, so no other thread writes the piece.
         let data = unsafe {
             std::slice::from_raw_parts(self.base.add(reference as usize * 16 + at).as_ptr().cast_const(), len)
         };
@@ -463,7 +469,8 @@ impl Area {
         self.expect(fits, "an object is longer than its page");
     }
 
-    /// Whether the entry's key is `key`. Racing with a writer the answer may be wrong; the pair's generation tells.
+    /// Whether the entry's key is `key`. In a race with a writer the answer may be wrong; the meta's revision shows
+    /// that.
     #[inline]
     pub fn key_is(&self, reference: u32, key: Key<'_>) -> bool {
         let len = key.namespace.len() + key.name.len();
@@ -473,7 +480,7 @@ impl Area {
             && (0..len.div_ceil(8)).all(|i| self.word_of(reference, 8 + i).load(Ordering::Relaxed) == key_word(key, i))
     }
 
-    /// Writes the key of an entry that nobody can reach yet.
+    /// Writes the key of an entry that is not linked yet.
     pub fn write_key(&self, reference: u32, key: Key<'_>) {
         for i in 0..(key.namespace.len() + key.name.len()).div_ceil(8) {
             self.word(reference, 8 + i).store(key_word(key, i), Ordering::Relaxed);
@@ -527,7 +534,8 @@ pub(super) fn tag_of(hash: u64) -> u32 {
 #[inline]
 fn word_of(bytes: &[u8]) -> u64 {
     let len = bytes.len();
-    // A copy of so few bytes would cost more than all else that a hit does: what is read twice falls on itself.
+    // A memcpy would cost more than the rest of a lock-free increment. The loads overlap, but a byte that is read twice
+    // lands in the same position.
     if let Some(whole) = bytes.first_chunk::<8>() {
         u64::from_le_bytes(*whole)
     } else if let (Some(first), Some(last)) = (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
@@ -539,7 +547,7 @@ fn word_of(bytes: &[u8]) -> u64 {
     }
 }
 
-/// Eight bytes of namespace and name in one row, padded with zeros.
+/// Word `index` of the concatenated namespace and name, padded with zeros.
 #[inline]
 fn key_word(key: Key<'_>, index: usize) -> u64 {
     let (namespace, name, at) = (key.namespace, key.name, index * 8);

@@ -1,7 +1,7 @@
-//! Rate limits: deciding and counting a hit in one step. The rules are in [`crate::ratelimit`].
+//! Decides and counts a hit on a rate limit in one step. The rules are in [`crate::ratelimit`].
 //!
-//! A fixed window is a counter with an expiry, so its hits are exact wherever they are counted. What the other policies
-//! remember is a value, which has one writer: the owner.
+//! A fixed window is a counter with an expiry, so hits from all hosts add up exactly. The other policies store a byte
+//! value, which has one writer: the owner.
 
 use super::change::Change;
 use super::item::Kind;
@@ -12,7 +12,7 @@ use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
 
 impl Locked<'_> {
-    /// What `rule` says, and the entry if the hit was counted.
+    /// Returns the decision of `rule`, and the entry if the hit was counted.
     pub fn limit(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(Decision, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
         let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.expires_at != 0);
@@ -28,13 +28,13 @@ impl Locked<'_> {
                 let (_, reference) = self.increment(change, &[delta], Some(rule.window_ms), |_| ())?;
                 return Ok((decision, reference));
             }
-            // What another policy has left.
+            // Replace the state that another policy left.
             let value = delta.to_string();
             let expires_at = self.inner.expiry_after(now_ms, Some(rule.window_ms));
             return Ok((decision, Some(self.replace_at(change, found, value.as_bytes(), expires_at)?)));
         }
         if held.is_some_and(|(_, item)| matches!(item.kind, Kind::Placeholder(_))) {
-            // What there was no room for here. It must not look like nothing.
+            // This host had no memory for the limit's state. The limit must not look unused.
             return Err(Fail::Refused(Refusal::Busy));
         }
         let held = held.filter(|(_, item)| matches!(item.kind, Kind::Bytes(_)));
@@ -50,8 +50,8 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Decides several hits and counts all of them or none, each as whom `role` says. Another thread may see some of them
-    /// counted for a moment. Errors (nothing is left counted): MemoryFull, Busy.
+    /// Decides several hits and counts all of them or none. `role` gives the write role for each rule. Another thread
+    /// may briefly see only some of them counted. Errors (nothing is left counted): MemoryFull, Busy.
     pub fn limit_all(&self, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Result<Vec<Decision>, Refusal> {
         let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
         all_or_none(&hits, |index, hit| {
@@ -60,7 +60,8 @@ impl Store {
         })
     }
 
-    /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull, Busy.
+    /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull,
+    /// Busy.
     #[inline]
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
         let change = self.change(key, role);

@@ -1,8 +1,8 @@
-//! What goes without the lock: increments and reads of a live counter that has no shares but this segment's.
+//! The lock-free path: increments and reads of a live counter with only the own share, and reads of short values.
 //!
-//! The meta is read before the key is compared, and the swap (or a read of the pair) proves that its generation has not
-//! changed since: so the key was this entry's all along. A miss is believed only if the shard's chains did not change, and
-//! so are the bytes of a short value.
+//! The meta is read before the key is compared. The swap (or a read of the pair) then proves that the revision is
+//! unchanged, so the entry had this key throughout. A miss, or the copy of a short value, is valid only if the shard's
+//! sequence lock shows that no chain has changed.
 
 use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
@@ -11,13 +11,13 @@ use super::layout::{Meta, PIECE_HEAD, Shape, pair, shard_of, tag_of, unpair};
 use super::{Counted, StoreCore, Ttl, Value, WriteRole};
 use crate::record::Key;
 
-/// A chain longer than this is walked under the lock: a walker may have been led astray by changes under its feet.
+/// A longer chain is walked under the lock, because concurrent changes may have sent the reader into another list.
 const STEPS: usize = 48;
 
 /// Longest value that is read without the lock, in words.
 const SHORT: usize = 64;
 
-/// Where such a value goes.
+/// The buffer for such a value.
 pub(super) type Short = [MaybeUninit<u64>; SHORT];
 
 enum Lookup {
@@ -36,8 +36,8 @@ pub(super) enum Quick<T> {
     Unsure,
 }
 
-fn same_generation(one: Meta, other: Meta) -> bool {
-    one.0 >> Meta::GENERATION == other.0 >> Meta::GENERATION
+fn same_revision(one: Meta, other: Meta) -> bool {
+    one.0 >> Meta::REVISION == other.0 >> Meta::REVISION
 }
 
 impl StoreCore {
@@ -72,8 +72,8 @@ impl StoreCore {
         Lookup::Unsure
     }
 
-    /// Changes a counter without the lock, if this is a plain hit: from its value, and the milliseconds that it has left,
-    /// `next` makes another value, or the same.
+    /// Changes a counter without the lock. `next` maps the value and the remaining milliseconds to the new value, which
+    /// may be the same. `None`: the caller must take the lock.
     #[inline]
     pub(super) fn hit(
         &self,
@@ -91,13 +91,13 @@ impl StoreCore {
         loop {
             if !meta.has(Meta::LIVE | Meta::COUNTER)
                 || meta.0 & (Meta::CLAIMED | Meta::SHARES) != 0
-                || !same_generation(meta, first)
+                || !same_revision(meta, first)
             {
                 return None;
             }
             let mut ttl_ms = None;
             if meta.expires_at() != 0 {
-                // Read after the pair: an increment never counts past the expiry it saw.
+                // The clock is read after the pair, so an increment never counts past the expiry that it saw.
                 ttl_ms = Some(meta.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
             }
             let after = next(value, ttl_ms)?;
@@ -121,7 +121,7 @@ impl StoreCore {
         }
     }
 
-    /// The pair of a live entry that needs no lock to be understood, and the entry.
+    /// The value, meta and reference of a live entry, read without the lock.
     #[inline]
     fn peek(&self, key: Key<'_>, hash: u64) -> Quick<(i64, Meta, u32)> {
         match self.look(key, hash) {
@@ -130,7 +130,7 @@ impl StoreCore {
             Lookup::Entry(reference, before) => {
                 fence(Ordering::Acquire);
                 let (value, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
-                if !meta.has(Meta::LIVE) || !same_generation(meta, before) {
+                if !meta.has(Meta::LIVE) || !same_revision(meta, before) {
                     return Quick::Unsure;
                 }
                 Quick::Found((value, meta, reference))
@@ -138,7 +138,7 @@ impl StoreCore {
         }
     }
 
-    /// Reads a counter or a short value without the lock; `short` is where the latter goes.
+    /// Reads a counter or a short value without the lock. The bytes are copied to `short`.
     #[inline]
     pub(super) fn peek_value<'s>(&self, key: Key<'_>, hash: u64, short: &'s mut Short) -> Quick<Value<'s>> {
         let seq = &self.area.shard(shard_of(hash)).seq;
@@ -151,7 +151,7 @@ impl StoreCore {
             Quick::Found((value, meta, reference)) if meta.has_bytes() => {
                 let bytes = self.peek_bytes(reference, value as u64, short);
                 fence(Ordering::Acquire);
-                // Whatever changes an entry's bytes, or frees them for others', changes this.
+                // Every transaction that changes or frees an entry's bytes also changes `seq`.
                 let quiet = before & 1 == 0 && seq.load(Ordering::Relaxed) == before;
                 bytes.filter(|_| quiet).map_or(Quick::Unsure, |bytes| Quick::Found(Value::Bytes(bytes)))
             }
@@ -160,12 +160,12 @@ impl StoreCore {
         }
     }
 
-    /// The bytes of an entry whose value says that it has so many, if they are in one piece with nothing before them.
+    /// Copies an entry's bytes, if they are in one piece and no records precede them. `value` is then their length.
     #[inline]
     fn peek_bytes<'s>(&self, reference: u32, value: u64, short: &'s mut Short) -> Option<&'s [u8]> {
         let shape = Shape::decode(self.area.word(reference, 7).load(Ordering::Acquire));
         let len = usize::try_from(value).ok().filter(|len| (1..=SHORT * 8).contains(len))?;
-        // The clock hand has passed: that it is read must be noted.
+        // The CLOCK hand has cleared the flag. Only a read under the lock can set it again.
         if shape.flags & Shape::REFERENCED == 0 {
             return None;
         }
@@ -173,7 +173,7 @@ impl StoreCore {
         let mut head = [MaybeUninit::uninit()];
         let is_read =
             self.area.read_words(shape.chain, 0, &mut head) && self.area.read_words(shape.chain, PIECE_HEAD, words);
-        // SAFETY: `read_words` has filled what it was given; any bytes are valid ones.
+        // SAFETY: if `is_read`, `read_words` has initialised `head` and `words`. Any bit pattern is a valid byte.
         unsafe {
             let whole = is_read && head[0].assume_init() == (len as u64) << 32;
             whole.then(|| std::slice::from_raw_parts(words.as_ptr().cast::<u8>(), len))

@@ -1,13 +1,18 @@
-//! How two states of a key become one.
+//! Merges two states of a key. `docs/design/store.md` has the decision table.
 //!
-//! Shares join: per (origin, incarnation) the larger sequence wins. Everything else about a key is the owner's, by
-//! (term, stamp). A diverged change keeps the stamp it was made over, its base: a clean state of that very stamp does not
-//! replace it, whoever owns the key by now; one that was written meanwhile does (`replay` brings it to the owner). A share whose incarnation is known to have ended does not count: incarnations of the live incarnation's origin that
-//! are older, incarnations listed in a tombstone, and incarnations under a mark (a share whose sequence has the top bit set),
-//! which an owner leaves when a new incarnation follows one of another origin. Marks travel in the owner's states only.
+//! Shares *join*: per (origin, incarnation) the larger sequence wins. For everything else the larger (term, stamp)
+//! wins. A diverged write keeps the stamp of its base until `replay` applies it at the owner. A clean (not diverged)
+//! state with that stamp does not replace it, in any term. A state that was written later does.
 //!
-//! Bytes of one incarnation and one length are the same bytes. So a placeholder never takes away bytes that are still the key's,
-//! and whole bytes complete a placeholder of theirs, whichever of the two states is newer.
+//! A share does not count if its incarnation is known to have ended:
+//!
+//! - The current incarnation has the same origin and is newer.
+//! - A tombstone lists the incarnation.
+//! - An end marker covers it. An owner leaves one when a new incarnation follows one of another origin. A merge accepts
+//!   end markers only from the winning state.
+//!
+//! Values with the same incarnation and length have the same bytes. So a placeholder never replaces its own bytes, and
+//! the bytes complete their placeholder, whichever state is newer.
 
 use std::sync::atomic::Ordering;
 
@@ -18,10 +23,10 @@ use super::sweep::Room;
 use super::{Applied, Fail, Joined, Store};
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 
-/// Expiries of one state that differ by less differ by the usual time on the way.
-const HELD_UP_MS: u64 = 100;
+/// Normal transit time can make two expiries of one state differ by this much.
+const TRANSIT_TOLERANCE_MS: u64 = 100;
 
-/// Joins one share; whether it was new.
+/// Joins one share and returns whether more than its sequence changed.
 fn join(shares: &mut Vec<Share>, share: Share) -> bool {
     match shares.iter_mut().find(|have| have.origin == share.origin && have.incarnation == share.incarnation) {
         Some(have) if have.sequence < share.sequence => {
@@ -58,7 +63,7 @@ fn ended(item: &Item, incarnation: Incarnation) -> bool {
         || item.kind == Kind::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
 }
 
-/// Takes out what has ended under the live incarnation.
+/// Drops the shares of ended incarnations. Shares of the current incarnation stay.
 fn drop_ended(item: &mut Item) {
     let end_markers: Vec<Share> = item.shares.iter().copied().filter(is_end_marker).collect();
     let incarnation = item.incarnation;
@@ -69,7 +74,8 @@ fn drop_ended(item: &mut Item) {
     });
 }
 
-/// Brings this segment's share of the live incarnation into its place, unless it is there already (then that is newer).
+/// Moves this segment's share of the current incarnation from `shares` to `own`. If `own` is set, it is newer and
+/// stays.
 fn adopt_own(item: &mut Item, origin: u64) {
     let mine = |share: &Share| share.origin == origin && share.incarnation == item.incarnation && !is_end_marker(share);
     if let Some(at) = item.shares.iter().position(mine) {
@@ -79,26 +85,26 @@ fn adopt_own(item: &mut Item, origin: u64) {
             item.flags |= Meta::OWN;
         }
     }
-    // An owner has folded it: this segment was taken for gone. What it counts goes on from there.
+    // An owner considered this segment gone and compacted its share. Counting continues from that amount.
     if let Some(amount) = item.compacted_amount(origin).filter(|_| !item.has(Meta::OWN) && item.kind == Kind::Counter) {
         item.own = amount;
         item.flags |= Meta::OWN;
     }
 }
 
-/// Whether both are the same bytes, here or elsewhere.
+/// Whether both states stand for the same bytes. Either may be a placeholder.
 fn same_bytes(local: &Item, state: &State) -> bool {
     local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.kind.len() == Some(len))
 }
 
 enum Verdict<'a> {
     Stale,
-    /// The item to write, its content, and how much is lost by it.
+    /// The item to write, its content, and the amount that counts as lost.
     Write(Item, Content<'a>, u64),
 }
 
-/// Two states of the same bytes: the newer one's expiry and stamp, and the bytes of whichever has them.
-fn completed<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
+/// Merges two states of the same bytes: the newer one gives the expiry and stamp, and either gives the bytes.
+fn merge_same_bytes<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
     let brings = matches!(local.kind, Kind::Placeholder(_)) && matches!(content, Content::Bytes(_));
     if !(newer || brings && local.is_live(now_ms)) {
         return Verdict::Stale;
@@ -109,7 +115,7 @@ fn completed<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, 
     Verdict::Write(item, if brings { content } else { Content::Keep }, 0)
 }
 
-/// The shares that a state has, and how they are written.
+/// A state's shares, and the content to save for it.
 fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
     match &state.body {
         Body::Counter(shares) | Body::Tombstone(shares) => (shares, Content::Shares),
@@ -118,7 +124,7 @@ fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
     }
 }
 
-/// A state as an entry that has no expiry yet.
+/// Converts a state to an item. The caller sets the expiry.
 fn read(state: &State) -> Item {
     let kind = match &state.body {
         Body::Counter(_) => Kind::Counter,
@@ -126,7 +132,7 @@ fn read(state: &State) -> Item {
         Body::Tombstone(_) => Kind::Tombstone,
         Body::Placeholder { len } => Kind::Placeholder(*len),
     };
-    // A diverged change is replayed by whoever holds it: the one who made it may be gone.
+    // Every host that holds a diverged write replays it, because the host that made it may be gone.
     let flags = if state.diverged.is_some() { Meta::PENDING | Meta::DIRTY } else { 0 };
     let (shares, _) = shares_and_content(state);
     let (mut compactions, shares): (Vec<Share>, Vec<Share>) =
@@ -138,14 +144,14 @@ fn read(state: &State) -> Item {
     Item { kind, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, compactions }
 }
 
-/// The value of a counter's state; `None`: it is no counter's.
+/// The total of a counter's state; `None` for any other state.
 pub fn counter_value(state: &State) -> Option<i64> {
-    // Nobody has origin 0, so every share is another's.
+    // No segment has origin 0, so no share is treated as the own one.
     matches!(state.body, Body::Counter(_)).then(|| read(state).total(0))
 }
 
 impl Locked<'_> {
-    /// The entry that a state makes where nothing is known of the key.
+    /// The item for `state` on a host that has no entry for the key.
     fn item_of(&self, state: &State, now_ms: u64, sender_owns: bool) -> Item {
         let mut item = read(state);
         item.expires_at = match item.kind {
@@ -156,15 +162,17 @@ impl Locked<'_> {
         item
     }
 
-    /// The expiry by `state`, which is the one that is here, if it is much the earlier: what is here was held up on its way,
-    /// and did not know for how long.
+    /// The expiry of `state`, if it is clearly earlier than that of `local`, a copy of the same state. In that case the
+    /// local copy was delayed in transit for an unknown time.
     fn earlier_expiry(&self, local: &Item, state: &State, now_ms: u64) -> Option<u64> {
         let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
-        (expires_at != 0 && expires_at + HELD_UP_MS < local.expires_at).then_some(expires_at)
+        (expires_at != 0 && expires_at + TRANSIT_TOLERANCE_MS < local.expires_at).then_some(expires_at)
     }
 
+    /// Decides a merge. The table in `docs/design/store.md` follows this function row by row: keep the two in step.
     fn verdict<'a>(&self, local: Option<&Item>, state: &'a State, now_ms: u64, sender_owns: bool) -> Verdict<'a> {
-        // It has expired on its way, and so have older states of its incarnation; what was counted apart may not have.
+        // A state that expired in transit still ends older states. It leaves a pending entry of another incarnation
+        // alone.
         let over = state.ttl_ms == Some(0) && !matches!(state.body, Body::Tombstone(_));
         let ends = |local: &Item| local.incarnation == state.incarnation || !local.has(Meta::PENDING);
         if over && !local.is_some_and(ends) {
@@ -173,7 +181,7 @@ impl Locked<'_> {
         let origin = self.inner.origin();
         let (theirs, content) = shares_and_content(state);
         let fresh = || self.item_of(state, now_ms, sender_owns);
-        // A change made apart that has expired ends with what it was made over: it is as good as swept.
+        // An expired diverged write is treated as already swept.
         let expired = local.is_some_and(|local| local.has_expired(now_ms));
         let Some(local) = local.filter(|local| !(expired && local.diverged.is_some())) else {
             let lost = local.filter(|local| local.has(Meta::PENDING)).map_or(0, |local| local.own_amount(origin));
@@ -184,19 +192,20 @@ impl Locked<'_> {
         let same = local.incarnation == state.incarnation;
         let at = |diverged: Option<Diverged>| diverged.map_or(0, |diverged| diverged.at);
         if local.diverged.is_some() && state.diverged.is_none() && state.stamp == local.stamp {
-            return self.over_its_base(local, state, theirs);
+            return self.merge_with_base(local, state, theirs);
         }
         let order = (state.term, state.stamp, at(state.diverged)).cmp(&(local.term, local.stamp, at(local.diverged)));
         let newer = order.is_gt() || order.is_eq() && sender_owns && !same;
         let clean = local.diverged.is_none() && state.diverged.is_none();
-        let truer = self.earlier_expiry(local, state, now_ms).filter(|_| sender_owns && order.is_eq() && same && clean);
+        let earlier =
+            self.earlier_expiry(local, state, now_ms).filter(|_| sender_owns && order.is_eq() && same && clean);
         if clean && same_bytes(local, state) {
-            return completed(local, fresh(), newer || truer.is_some(), content, now_ms);
+            return merge_same_bytes(local, fresh(), newer || earlier.is_some(), content, now_ms);
         }
         if newer {
-            return self.replaced(local, fresh(), content, now_ms);
+            return self.merge_newer(local, fresh(), content, now_ms);
         }
-        // Not newer: only its shares can be, and only to a counter.
+        // The state is not newer. It can only contribute shares, and only to a counter.
         let is_counter = matches!(state.body, Body::Counter(_));
         if !is_counter || local.kind != Kind::Counter || !same && ended(local, state.incarnation) {
             return Verdict::Stale;
@@ -208,8 +217,8 @@ impl Locked<'_> {
             let lost = if local.has(Meta::PENDING) { local.own_amount(origin) } else { 0 };
             return Verdict::Write(item, content, lost);
         }
-        let mut item = Item { expires_at: truer.unwrap_or(local.expires_at), ..local.clone() };
-        if !self.join_into(&mut item, theirs) && truer.is_none() {
+        let mut item = Item { expires_at: earlier.unwrap_or(local.expires_at), ..local.clone() };
+        if !self.join_into(&mut item, theirs) && earlier.is_none() {
             return Verdict::Stale;
         }
         if !sender_owns {
@@ -218,8 +227,8 @@ impl Locked<'_> {
         Verdict::Write(item, Content::Shares, 0)
     }
 
-    /// The state that a diverged change was made over: the change stays, in the term that the state has by now.
-    fn over_its_base<'a>(&self, local: &Item, state: &'a State, theirs: &'a [Share]) -> Verdict<'a> {
+    /// Merges a diverged write with its own base. The write stays and takes the higher term.
+    fn merge_with_base<'a>(&self, local: &Item, state: &'a State, theirs: &'a [Share]) -> Verdict<'a> {
         let mut item = local.clone();
         item.term = item.term.max(state.term);
         let counters = matches!(state.body, Body::Counter(_)) && local.kind == Kind::Counter;
@@ -227,7 +236,7 @@ impl Locked<'_> {
         if item.term == local.term && !joined {
             return Verdict::Stale;
         }
-        // Another owner, perhaps: it is told at once.
+        // The owner may have changed, so send the write again at once.
         item.flags |= Meta::PENDING | Meta::DIRTY;
         Verdict::Write(item, if joined { Content::Shares } else { Content::Keep }, 0)
     }
@@ -238,7 +247,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Joins another host's shares, not its marks; whether anything counts that did not before.
+    /// Joins another host's shares and compaction records, but not its end markers. Returns whether any was new.
     pub fn join_into(&self, item: &mut Item, theirs: &[Share]) -> bool {
         let origin = self.inner.origin();
         let mut changed = false;
@@ -261,16 +270,16 @@ impl Locked<'_> {
         changed
     }
 
-    /// The owner's newer state over what is here: what this host has counted and nobody has acknowledged stays, unless
-    /// its incarnation has ended.
-    fn replaced<'a>(&self, local: &Item, mut item: Item, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
+    /// Replaces `local` with the newer `item`. This host's unacknowledged shares stay, unless their incarnation has
+    /// ended or `item` is a byte value.
+    fn merge_newer<'a>(&self, local: &Item, mut item: Item, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
         let origin = self.inner.origin();
         let same = local.incarnation == item.incarnation;
         let pending = local.has(Meta::PENDING);
         let lost = if pending { local.own_amount(origin) } else { 0 };
         let dirty = local.flags & Meta::DIRTY;
         if item.kind.len().is_some() {
-            // Nothing can be added to bytes.
+            // A byte value cannot take shares.
             return Verdict::Write(item, content, lost);
         }
         let inline = Share { origin, incarnation: local.incarnation, sequence: self.inner.hlc(), amount: local.own };
@@ -281,14 +290,14 @@ impl Locked<'_> {
                     || listed(&item.shares, incarnation)
             };
             if local.has(Meta::OWN) && local.is_live(now_ms) && !ends(local.incarnation) {
-                // Counted apart, in an incarnation that the tombstone knows nothing of: it still has to go home.
+                // The tombstone does not cover this incarnation, so the own share still needs hinted handoff.
                 let mut kept = local.clone();
                 kept.shares.retain(|share| share.origin == origin && !is_end_marker(share) && !ends(share.incarnation));
                 (kept.term, kept.stamp, kept.diverged) = (item.term, item.stamp, item.diverged);
                 kept.flags |= Meta::PENDING | Meta::DIRTY;
                 return Verdict::Write(kept, Content::Shares, 0);
             }
-            // What the owner knew of our share is in its list, and was ended by it rather than lost.
+            // The tombstone lists the part of the own share that the owner knew. That part was deleted, not lost.
             let known = item.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
             let known: u64 = known.map(|share| share.amount.unsigned_abs()).sum();
             if same {
@@ -301,7 +310,7 @@ impl Locked<'_> {
             return Verdict::Write(item, content, if pending { lost.saturating_sub(known) } else { 0 });
         }
         if same {
-            // A diverged change is pending, too; what is left of it is not.
+            // PENDING may stem from a diverged write that is now replaced. Keep it only if there is an own share.
             let counted = local.has(Meta::OWN)
                 || local.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
             let kept = Meta::OWN | if counted { Meta::PENDING } else { 0 };
@@ -312,7 +321,7 @@ impl Locked<'_> {
             if local.has(Meta::OWN) && !item.shares.iter().any(known) {
                 item.flags |= Meta::PENDING | Meta::DIRTY;
             }
-            // What has ended is for the owner to say: a mark that its state lacks is no longer one.
+            // The owner decides which incarnations have ended. Drop local end markers that its state lacks.
             local.shares.iter().filter(|share| !is_end_marker(share)).for_each(|share| {
                 join(&mut item.shares, *share);
             });
@@ -328,14 +337,14 @@ impl Locked<'_> {
         for share in local.shares.iter().copied().chain(counted) {
             let over =
                 follows(item.incarnation, share.incarnation) || under_end_marker(&item.shares, share.incarnation);
-            // What was counted here in an incarnation that had ended here and lives on is not taken back.
+            // If the incarnation ended on this host but lives on at the owner, the own share in it still counts.
             let revived = share.origin == origin && share.incarnation == item.incarnation;
             if is_end_marker(&share) || over || !(counts || revived) {
                 continue;
             }
             if share.origin == origin {
                 dropped = dropped.saturating_sub(share.amount.unsigned_abs());
-                // Counted here as the owner, perhaps: then it is pending only now that another has taken over.
+                // If this host counted the share as the owner, it becomes pending only now, after the takeover.
                 let known = item.shares.iter().any(|their| {
                     their.origin == origin && their.incarnation == share.incarnation && their.amount == share.amount
                 });
@@ -352,12 +361,12 @@ impl Locked<'_> {
         Verdict::Write(item, content, if pending { dropped } else { 0 })
     }
 
-    /// Writes the owner's state over a diverged change, whatever their order.
+    /// Replaces a diverged write with the owner's state, regardless of their order.
     pub fn overrule(&mut self, copy: &KeyState, hash: u64, reference: u32, local: &Item) -> Result<(), Fail> {
         let now_ms = self.inner.clock.now_ms();
         let (_, content) = shares_and_content(&copy.state);
         let item = self.item_of(&copy.state, now_ms, true);
-        if let Verdict::Write(item, content, lost) = self.replaced(local, item, content, now_ms) {
+        if let Verdict::Write(item, content, lost) = self.merge_newer(local, item, content, now_ms) {
             self.save(copy.key.as_key(), hash, Some(reference), &item, content, None)?;
             self.inner.lose(lost);
         }
@@ -406,11 +415,11 @@ impl Locked<'_> {
             if same { expired || item.kind != Kind::Counter } else { ended(item, state.incarnation) }
         });
         let bytes = local.as_ref().is_some_and(|item| item.kind.len().is_some() && !expired);
-        // An incarnation that this segment began and has no more has ended: what it has counted in is never evicted.
+        // Counters are never evicted. So if this segment began the incarnation and has no entry, it has ended.
         if local.is_none() && state.incarnation.origin == self.inner.origin() {
             let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
-            let told = State { term, stamp, ttl_ms: None, diverged: None, body, ..state.clone() };
-            // What it tells one host of it has to know itself, or takes an older copy of another for news.
+            let tombstone = State { term, stamp, ttl_ms: None, diverged: None, body, ..state.clone() };
+            // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
             let item = Item {
                 kind: Kind::Tombstone,
                 own: 0,
@@ -424,7 +433,7 @@ impl Locked<'_> {
                 compactions: Vec::new(),
             };
             self.save(key, hash, None, &item, Content::Shares, None)?;
-            return Ok(Joined::Ended(Some(told)));
+            return Ok(Joined::Ended(Some(tombstone)));
         }
         if over || bytes || state.ttl_ms == Some(0) {
             let Some((reference, mut item)) = found.zip(local) else { return Ok(Joined::Ended(None)) };
@@ -432,14 +441,15 @@ impl Locked<'_> {
                 self.unclaim();
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
-            // The sender learns of an expiry as of a delete.
+            // The reply reports an expired key as a tombstone.
             item.term = item.term.max(term);
             if item.diverged.take().is_none() {
                 self.unclaim();
                 (item.kind, item.expires_at, item.stamp) = (Kind::Tombstone, 0, self.inner.hlc());
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
-            // And so does this host, of a change made apart: what that was made over may live on elsewhere.
+            // For an expired diverged write this host also stores the tombstone, because the base may live on
+            // elsewhere.
             item.stamp = self.inner.hlc();
             let pending = item.has(Meta::PENDING);
             let reference = self.end_entry(key, hash, reference, item, pending, Meta::DIRTY)?;
@@ -455,14 +465,14 @@ impl Locked<'_> {
             .filter(|share| share.incarnation == state.incarnation && !is_end_marker(share) && !share.is_compaction());
         let sent_at = sent.map(|share| share.sequence).max().unwrap_or(0);
         if before.as_ref().is_some_and(|item| item.kind == Kind::Tombstone && sent_at < item.stamp) {
-            // On its way since before the delete: its host may have ended the incarnation meanwhile. If it has not, it sends it
-            // again, and knows of the delete by then.
+            // The share was sent before the delete, and its host may have ended the incarnation since. If not, that
+            // host sends the share again, and knows of the delete by then.
             self.unclaim();
             return Ok(Joined::Early);
         }
         if live.is_none() && state.diverged.is_some() {
-            // The change is replayed: shares alone would begin its incarnation without what was set, and the change, no longer
-            // over what it was made over, would yield to them.
+            // The diverged write must be replayed first. Shares alone would begin its incarnation without the integer
+            // that it set. That would change the stamp, and the replay would fail.
             self.unclaim();
             return Ok(Joined::Ended(None));
         }
@@ -496,8 +506,9 @@ impl Locked<'_> {
         Ok(self.state_of(reference, &merged, now_ms).map_or(Joined::Ended(None), Joined::Merged))
     }
 
-    /// Ends the wait for an acknowledgement of every own share that `told` has, and drops those it has dropped.
-    fn settle(&mut self, key: Key<'_>, hash: u64, sent: &Share, told: &[Share]) -> Result<(), Fail> {
+    /// Clears PENDING if `owner_shares` has every own share. Drops the sent share if it is of a former incarnation and
+    /// the owner lacks it.
+    fn acknowledge(&mut self, key: Key<'_>, hash: u64, sent: &Share, owner_shares: &[Share]) -> Result<(), Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.claim(reference);
         let mut item = self.load(reference);
@@ -507,7 +518,7 @@ impl Locked<'_> {
         }
         let origin = self.inner.origin();
         let known = |incarnation: Incarnation| {
-            told.iter().find(|share| share.origin == origin && share.incarnation == incarnation)
+            owner_shares.iter().find(|share| share.origin == origin && share.incarnation == incarnation)
         };
         let mut lost = 0;
         let before = item.shares.len();
@@ -518,7 +529,7 @@ impl Locked<'_> {
                 && share.incarnation == sent.incarnation
                 && share.incarnation != incarnation
                 && known(share.incarnation).is_none()
-                && !Item::has_compacted(told, origin, share.incarnation, share.amount);
+                && !Item::has_compacted(owner_shares, origin, share.incarnation, share.amount);
             lost += if gone { share.amount.unsigned_abs() } else { 0 };
             !gone
         });
@@ -529,7 +540,7 @@ impl Locked<'_> {
                 let said = known(incarnation).is_some_and(|share| {
                     share.amount == amount && (incarnation != sent.incarnation || share.sequence >= sent.sequence)
                 });
-                said || Item::has_compacted(told, origin, incarnation, amount)
+                said || Item::has_compacted(owner_shares, origin, incarnation, amount)
             });
         if acknowledged && item.diverged.is_none() {
             item.flags &= !Meta::PENDING;
@@ -556,8 +567,8 @@ impl Store {
         }
     }
 
-    /// Takes in a copy: shares join, the rest is replaced by a larger (term, stamp), or an equal one where this copy has
-    /// diverged. `sender_owns` false (a pull from somebody who does not own the key) marks what is new as changed.
+    /// Merges a copy into the store, by the table in `docs/design/store.md`. `sender_owns` is false for a copy from a
+    /// host that does not own the key; the merged entry is then marked as dirty.
     pub fn apply_copy(&self, copy: &KeyState, sender_owns: bool) -> Applied {
         self.observe(&copy.state);
         let key = copy.key.as_key();
@@ -572,32 +583,36 @@ impl Store {
         applied.unwrap_or(Applied::Full)
     }
 
-    /// The owner, in `term`, takes in the shares that another host's state has.
+    /// Hinted handoff: as the owner in `term`, merges the shares of another host's state.
     pub fn merge_handoff(&self, copy: &KeyState, term: u64) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
         self.attempt(hash, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
     }
 
-    /// The owner has merged `sent` (the latest own share sent for this key) and answered with its state: takes that in
-    /// and ends the wait for an acknowledgement, unless this host has counted on since. A share of a former incarnation
-    /// that the owner's state lacks is dropped as ended and counted as lost.
+    /// Merges the owner's reply to `sent`, the latest own share that was sent for this key. The share stops being
+    /// pending, unless this host has counted more since. If the owner's state lacks a share of a former incarnation,
+    /// that share is dropped and counted as lost.
     pub fn acknowledge_share(&self, key: Key<'_>, sent: &Share, owner_state: &State) {
         let copy = KeyState { key: crate::record::KeyBuf::new(key), state: owner_state.clone() };
         self.apply_copy(&copy, true);
-        let told = match &owner_state.body {
+        let owner_shares = match &owner_state.body {
             Body::Counter(shares) => shares.as_slice(),
             _ => return,
         };
         let hash = self.inner.area.hash(key);
-        // When it fails the share stays pending, and is sent and acknowledged once more.
-        let _ = self.attempt(hash, |locked| locked.settle(key, hash, sent, told));
+        // On failure the share stays pending, and is sent and acknowledged again.
+        let _ = self.attempt(hash, |locked| locked.acknowledge(key, hash, sent, owner_shares));
     }
 
-    /// This segment owns the key's slot since `term`: its own share is home, and its state is the owner's. With `raise`
-    /// (it holds the lease) that state outranks every copy's, and what was changed without an owner is a change of
-    /// this one; without (a minority that took over: no write of the other side must yield to that) neither. The stamp
-    /// stays where nothing was changed: a takeover is no write. Whether the key is there.
+    /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. The own share needs no
+    /// more hinted handoff. Returns whether the key has an entry.
+    ///
+    /// With `raise` (the node holds the lease), the entry takes `term` and so outranks every copy. A diverged write
+    /// becomes the owner's write, with a new stamp. Other entries keep their stamp: a takeover is not a write.
+    ///
+    /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
+    /// not lose to this entry.
     pub fn settle_own(&self, key: Key<'_>, term: u64, raise: bool) -> bool {
         let hash = self.inner.area.hash(key);
         let settled = self.attempt(hash, |locked| {
@@ -617,8 +632,8 @@ impl Store {
             if item.diverged.is_none() {
                 item.flags &= !Meta::PENDING;
             }
-            // Bytes stay where they are, and with them what was known of the change: a host that is full of such values must
-            // not need room to be rid of them.
+            // A byte value keeps its chain, including the obsolete record of the diverged write. Rewriting the chain
+            // needs memory, which a host that is full of diverged values does not have.
             let content = if converges && item.kind.len().is_none() { Content::Shares } else { Content::Keep };
             locked.save(key, hash, Some(reference), &item, content, None)?;
             Ok(true)

@@ -1,11 +1,12 @@
-//! The store: counters and byte values in the host segment, shared by all its processes.
+//! The store keeps counters and byte values in the host's segment, for all its processes. See `docs/design/store.md`.
 //!
-//! Plain increments of a live counter and reads of one go without a lock: one 16-byte compare-and-swap on the entry's
-//! {value, meta}. Everything else runs under the lock of the key's shard as a redo transaction (`shard`), so a process
-//! may be killed at any instruction.
+//! A plain increment of a live counter takes no lock: it is one 16-byte compare-and-swap on the entry's {value, meta}.
+//! Most reads take none either (`lock_free`). Everything else runs under the lock of the key's shard as a redo
+//! transaction (`shard`), so a process may be killed at any instruction.
 //!
-//! A counter is the sum of its *shares*, one per (origin, incarnation). This segment's own share of the live incarnation lies in
-//! the entry, the others in a chain of pieces (`slab`). How two states of a key become one is `merge`'s business.
+//! A counter is the sum of its *shares*, one per (origin, incarnation). The *own share*, this segment's share of the
+//! current incarnation, lies in the entry. The others lie in a chain of pieces (`slab`). An entry is *pending* while it
+//! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
 
 mod applied;
 mod bitfields;
@@ -51,11 +52,11 @@ pub use merge::counter_value;
 pub use op::{Op, Outcome};
 pub use placeholders::Held;
 
-/// How long a tombstone is kept at the longest, in milliseconds: late copies of what it ended must not bring the key
-/// back. The node publishes in the segment how long it has to be ([`TOMBSTONE_GRACE_SHORT_MS`] when nobody is away).
+/// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
+/// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).
 pub const TOMBSTONE_GRACE_MS: u64 = 600_000;
 
-/// How long a tombstone is kept while every member is there and takes what it is sent.
+/// How long a tombstone is kept while every member is present and acknowledges its batches.
 pub const TOMBSTONE_GRACE_SHORT_MS: u64 = 60_000;
 
 /// How a store is used.
@@ -67,7 +68,7 @@ pub struct StoreOptions {
     pub value_max: u32,
 }
 
-/// Who a change is made as.
+/// The role in which this host makes a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteRole {
     /// This segment owns the key's slot (or there is no cluster: term 0).
@@ -75,19 +76,19 @@ pub enum WriteRole {
         /// The term of the ownership.
         term: u64,
     },
-    /// Nobody to be had who holds the lease: increments count in the own share until an owner acknowledges it;
-    /// other changes diverge from the owner's state until they are replayed.
+    /// No owner that holds the lease is reachable. Increments go to the own share, which is pending until an owner
+    /// acknowledges it. Other changes are diverged writes until they are replayed.
     Degraded,
 }
 
-/// What an increment did.
+/// The result of an increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counted {
     /// The value afterwards.
     pub value: i64,
-    /// The life of the key it was counted in.
+    /// The incarnation that it was counted in.
     pub incarnation: Incarnation,
-    /// Whether this increment began that life.
+    /// Whether this increment began the incarnation.
     pub created: bool,
     /// Remaining milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
@@ -100,7 +101,7 @@ pub enum Value<'a> {
     Int(i64),
     /// Bytes.
     Bytes(&'a [u8]),
-    /// This many bytes, of which this host has none.
+    /// The length of a value whose bytes other hosts keep.
     Placeholder(u32),
 }
 
@@ -115,38 +116,38 @@ pub enum Ttl {
     Ms(u64),
 }
 
-/// What became of a copy.
+/// The result of merging a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// Something in it was new.
+    /// The entry changed.
     Stored,
-    /// Nothing was.
+    /// The copy had nothing new.
     Stale,
-    /// No room (or a stopped process holds the shard): nothing changed.
+    /// Memory is full, or a paused process holds the shard. Nothing changed.
     Full,
 }
 
-/// What became of another host's share at the owner.
+/// The result of merging another host's share at the owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// It is in the count of this state.
+    /// This state includes the share.
     Merged(State),
-    /// Its incarnation has ended here; the state that says so.
+    /// The share's incarnation has ended at the owner. Carries the state that shows this, if any.
     Ended(Option<State>),
-    /// It was sent before the key was deleted, in an incarnation that this host knows nothing of: nothing changed.
+    /// The share was sent before the key was deleted, and the owner does not know its incarnation. Nothing changed.
     Early,
-    /// No room (or a stopped process holds the shard): nothing changed.
+    /// Memory is full, or a paused process holds the shard. Nothing changed.
     Full,
 }
 
-/// What became of a change that was made without an owner.
+/// The result of replaying a diverged write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replayed {
-    /// It is the owner's now; the state.
+    /// The owner applied the write. Carries the new state.
     Applied(State),
-    /// The key was written meanwhile (or has ended): the owner's state, if it has one.
+    /// The write is discarded: the key was written meanwhile or has ended. Carries the owner's state, if any.
     Yielded(Option<State>),
-    /// No room (or a stopped process holds the shard): nothing changed.
+    /// Memory is full, or a paused process holds the shard. Nothing changed.
     Full,
 }
 
@@ -155,26 +156,26 @@ pub enum Replayed {
 pub struct Drain {
     /// Its state.
     pub copy: KeyState,
-    /// It has an own share that no owner has acknowledged.
+    /// It has an own share or a diverged write that no owner has acknowledged.
     pub pending: bool,
 }
 
-/// What [`Store::drain`] hands out.
+/// The output of [`Store::drain`].
 #[derive(Clone, Debug, Default)]
 pub struct Drained {
     /// The latest state of changed entries.
     pub copies: Vec<Drain>,
-    /// (stream, id) of applied requests whose effect is in `copies` or was handed out earlier.
+    /// (stream, id) of applied requests whose effect is in `copies` or was drained earlier.
     pub applied: Vec<(u64, u64)>,
-    /// The call has ended a pass over all that had changed before it began.
+    /// The call finished a pass. A pass covers all entries that changed before it began.
     pub ended: bool,
-    /// It went on with a pass that had begun before: what had changed behind that is for the next.
+    /// The call continued an earlier pass. Changes in pages that were already visited wait for the next pass.
     pub resumed: bool,
-    /// A stopped process holds a part of the store, which that pass leaves out.
+    /// The pass skipped a shard that a paused process holds.
     pub missed: bool,
 }
 
-/// What a sweep did.
+/// The result of a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Swept {
     /// Entries freed.
@@ -192,9 +193,9 @@ pub struct Stats {
     pub tombstones: u64,
     /// Bytes of the entries, values and share lists.
     pub bytes_used: u64,
-    /// Bytes there are for them.
+    /// The capacity for them, in bytes.
     pub bytes_total: u64,
-    /// Entries with a share that no owner has acknowledged (one off per killed process until the next rescan).
+    /// Pending entries. Each killed process may leave this off by one until the next rescan.
     pub pending: u64,
 }
 
@@ -205,7 +206,7 @@ enum Fail {
     Need { class: usize, pages: usize },
     /// Refused.
     Refused(Refusal),
-    /// The request id was used.
+    /// The request id was used before.
     Handled,
 }
 
@@ -217,12 +218,12 @@ struct StoreCore {
     applied: [Mutex<Vec<(u64, u64)>>; SHARDS],
     drain: Mutex<drain::DrainPass>,
     replaced: Mutex<replaced::Replaced>,
-    /// Guesses where a stream's applied ids lie.
+    /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
     streams_seen: [AtomicU32; 64],
 }
 
-/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own: what `call` and
-/// `drain` remember between each other is the process's.
+/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call` passes
+/// request ids to `drain` through process memory.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<StoreCore>,
@@ -238,7 +239,7 @@ impl Store {
         }
     }
 
-    /// Opens the store of `segment`. Errors: the kernel refuses locks, or another process is stopped in the set-up.
+    /// Opens the store of `segment`. Errors: the kernel refuses locks, or another process is paused during the set-up.
     pub fn try_open(segment: Arc<Segment>, clock: Clock, options: StoreOptions) -> Result<Self, SetupError> {
         let inner = StoreCore {
             area: Area::open(segment)?,
@@ -252,10 +253,10 @@ impl Store {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Holds the lock of what `key` lies in, as a stopped process may.
+    /// Holds the lock of the key's shard, as a paused process may.
     #[cfg(test)]
     pub(crate) fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
-        self.inner.lock(layout::shard_of(self.inner.area.hash(key))).expect("nobody has it")
+        self.inner.lock(layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
     }
 
     /// The segment.

@@ -15,7 +15,7 @@ use crate::record::{Key, Limited, RequestId, State};
 /// The operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Increments that waited together, each judged for itself; the TTL applies when the first creates the counter.
+    /// Combined increments, each applied or refused separately. The TTL applies if they create the counter.
     Incr {
         /// At least one delta, all of one sign.
         deltas: Vec<i64>,
@@ -29,7 +29,7 @@ pub enum Op {
         /// Milliseconds.
         ttl_ms: Option<u64>,
     },
-    /// Sets the value unless the key is there. Never degraded.
+    /// Sets the value unless the key exists. Never degraded.
     SetNx {
         /// The value.
         value: Bytes,
@@ -47,7 +47,7 @@ pub enum Op {
         expected: Option<Bytes>,
         /// `None`: delete it.
         new: Option<Bytes>,
-        /// Milliseconds; of the new value.
+        /// The TTL of the new value, in milliseconds.
         ttl_ms: Option<u64>,
     },
     /// Decides a hit by a rate limit, and counts it if it is allowed.
@@ -68,8 +68,7 @@ pub enum Op {
     },
     /// Reads the key's state.
     Get {
-        /// With the bytes of a value. Without them the state may be a placeholder, which knows whether the key is there and
-        /// until when.
+        /// Whether the caller needs the bytes. If not, a placeholder is enough: it shows existence and expiry.
         bytes: bool,
     },
 }
@@ -79,19 +78,19 @@ pub enum Op {
 pub enum Outcome {
     /// Increments: the value after each delta, or why that delta was refused. Append: the new length in bytes.
     Values(Vec<Result<i64, Refusal>>),
-    /// Set: done. SetNx and Cas: whether it was done. Del and Expire: whether the key was there. Get: whether it is.
+    /// Set: always true. SetNx and Cas: whether it was applied. Del, Expire and Get: whether the key existed.
     Done(bool),
-    /// What a rate limit says.
+    /// The decision of a rate limit.
     Decided(Decision),
-    /// What several say, in order.
+    /// The decisions of several rate limits, in order.
     DecidedAll(Vec<Decision>),
     /// Refused as a whole: nothing changed.
     Refused(Refusal),
 }
 
 impl Op {
-    /// Whether the effect depends on the stored value. Only an owner that holds the lease applies such an operation, and a quorum
-    /// confirms it. Any other write must be safe to repeat, unless it is an increment or a hit on a limit.
+    /// Whether the effect depends on the stored value. Only an owner that holds the lease applies such an operation,
+    /// and a quorum confirms it. Any other write must be safe to repeat, unless it is an increment or a hit on a limit.
     pub fn is_conditional(&self) -> bool {
         match self {
             Self::SetNx { .. } | Self::Append { .. } | Self::Cas { .. } => true,
@@ -148,12 +147,13 @@ impl Outcome {
     }
 }
 
-/// What an operation has done under the lock of its shard.
+/// The result of an operation under the lock of its shard.
 struct Executed {
     outcome: Outcome,
     /// The key's entry afterwards.
     reference: Option<u32>,
-    /// When an increment ran, in coarse monotonic milliseconds. Its reply shows the counter even if that has expired since.
+    /// When an increment ran, in coarse monotonic milliseconds. Its reply shows the counter even if that has expired
+    /// since.
     at_ms: Option<u64>,
 }
 
@@ -210,10 +210,11 @@ impl Store {
         outcome.unwrap_or_else(Outcome::Refused)
     }
 
-    /// Applies another host's request at most once: one transaction makes the change and records the request id. It records no id
-    /// for a request that changes nothing, or for [`Op::LimitAll`].
+    /// Applies another host's request at most once: one transaction makes the change and records the request id. It
+    /// records no id for a request that changes nothing, or for [`Op::LimitAll`].
     ///
-    /// Returns the outcome and the key's state afterwards. Error: the id was used before, or [`Store::resolve`] has voided it.
+    /// Returns the outcome and the key's state afterwards. Error: the id was used before, or [`Store::resolve`] has
+    /// voided it.
     pub fn call(
         &self,
         key: Key<'_>,

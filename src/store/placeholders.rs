@@ -1,4 +1,4 @@
-//! Values whose bytes are kept by other hosts: finding them, and letting go of bytes that are.
+//! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
 
 use std::sync::atomic::Ordering;
 
@@ -12,21 +12,22 @@ use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
 /// Pages that one call of [`Store::values`] looks at.
 const PAGES_PER_CALL: usize = 256;
 
-/// A live value that is no counter.
+/// A live byte value or placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Its key.
     pub key: KeyBuf,
-    /// The life of the key it belongs to.
+    /// Its incarnation.
     pub incarnation: Incarnation,
     /// How many bytes it has.
     pub len: u32,
-    /// Whether they are here.
+    /// Whether this host stores the bytes.
     pub whole: bool,
 }
 
 impl Locked<'_> {
-    /// Turns an entry with bytes into a placeholder. Needs no memory: a late share can do bytes no harm, so marks may go.
+    /// Turns a byte value into a placeholder. This needs no memory, because it drops the end markers, too. That is
+    /// safe: a late share cannot change a byte value.
     pub fn make_placeholder(&mut self, reference: u32, key: Key<'_>, hash: u64) -> Result<(), Fail> {
         let mut item = self.load(reference);
         if let Kind::Bytes(len) = item.kind {
@@ -39,7 +40,7 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Lets go of the bytes of a value that has not changed: it becomes a placeholder. Whether it is one now.
+    /// Turns the value into a placeholder, unless it has changed or diverged. Returns whether it is a placeholder now.
     pub fn let_go(&self, held: &Held) -> bool {
         let key = held.key.as_key();
         let hash = self.inner.area.hash(key);
@@ -55,7 +56,7 @@ impl Store {
         done.unwrap_or(false)
     }
 
-    /// What this host has of a value; `None`: no such key, or a counter.
+    /// Describes the local copy of a byte value; `None`: no such key, or a counter.
     pub fn held(&self, key: Key<'_>) -> Option<Held> {
         let hash = self.inner.area.hash(key);
         let locked = self.inner.lock(shard_of(hash)).ok()?;
@@ -70,8 +71,8 @@ impl Store {
         })
     }
 
-    /// An owner gives up a value whose bytes nobody has, unless it has changed: goes on from an older copy of it, until the
-    /// earlier of their expiries, or deletes it if there is none. Whether it did.
+    /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of
+    /// the two expiries; without one, deletes the key. Returns `false` if the key has changed or the write failed.
     pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: u64) -> bool {
         let key = held.key.as_key();
         let change = self.change(key, WriteRole::Owner { term });
@@ -85,7 +86,7 @@ impl Store {
                 Some(Body::Bytes(bytes)) => {
                     let (found, now_ms) = locked.open(&change);
                     let expires_at = older.map_or(0, |older| locked.inner.expiry_after(now_ms, older.state.ttl_ms));
-                    // The earlier one; 0 is none.
+                    // Take the earlier expiry; 0 means none.
                     let expires_at = [expires_at, item.expires_at].into_iter().filter(|at| *at != 0).min().unwrap_or(0);
                     locked.replace_at(&change, found, bytes, expires_at).map(|_| true)
                 }
@@ -95,8 +96,8 @@ impl Store {
         done.unwrap_or(false)
     }
 
-    /// A page of the live values of more than `over` bytes, whole or not, and the cursor of the next. A value that is
-    /// there all the time is seen, unless a stopped process holds its shard.
+    /// Returns the next live values and placeholders of more than `over` bytes, and the next cursor. A scan sees every
+    /// value that exists throughout, unless a paused process holds its shard.
     pub fn values(&self, cursor: u64, over: u32) -> (Vec<Held>, Option<u64>) {
         let area = &self.inner.area;
         let (mut values, mut stuck) = (Vec::new(), Stuck::default());

@@ -1,6 +1,7 @@
-//! What a placeholder has replaced. Of a write that no quorum has confirmed a placeholder may be all that is left: whoever had the bytes
-//! is gone, or has taken them back. Then the value before it is the newest that anybody can read, and the host where the
-//! placeholder came over it may be the only one that had it. So it is kept for a while, in this process's memory.
+//! Keeps values that a placeholder has replaced, for a while and in this process's memory.
+//!
+//! If no quorum confirmed a write, only its placeholder may survive: the hosts with the bytes are gone or have undone
+//! the write. The previous value is then the newest readable one, and this host may have had its only copy.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +10,11 @@ use super::shard::Locked;
 use super::{Store, StoreCore};
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
 
-/// How long after it was replaced, or asked for: an owner looks for the bytes of a placeholder for half a minute before it goes
-/// back to an older value.
+/// How long a value is kept after it was replaced or last requested. An owner looks for the bytes of a placeholder for
+/// half a minute before it falls back to an older value.
 const KEPT_MS: u64 = 60_000;
 
-/// Most values, and most bytes of them; beyond that the oldest go.
+/// Most values, and most bytes in total. Above either limit the oldest values are dropped.
 const VALUES_MAX: usize = 1_024;
 const BYTES_MAX: usize = 16 << 20;
 
@@ -21,7 +22,7 @@ struct Older {
     /// Incarnation and length of the bytes that replaced it.
     by: (Incarnation, u32),
     at_ms: u64,
-    /// When it was asked for last.
+    /// When it was last requested.
     wanted_ms: u64,
     state: State,
 }
@@ -32,7 +33,7 @@ impl Older {
     }
 }
 
-/// Such values, by key.
+/// The replaced values, by key.
 #[derive(Default)]
 pub(super) struct Replaced {
     values: BTreeMap<KeyBuf, Older>,
@@ -64,22 +65,22 @@ impl Replaced {
 }
 
 impl StoreCore {
-    /// Forgets what has been kept for long enough.
+    /// Drops the values that have been kept for [`KEPT_MS`].
     pub(super) fn forget_replaced(&self) {
         self.replaced.lock().drop_old(self.clock.now_ms());
     }
 }
 
 impl Locked<'_> {
-    /// What `placeholder` replaces, if that is readable and the owner's.
+    /// The state that `placeholder` replaces, if it has bytes that an owner wrote.
     pub fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item, now_ms: u64) -> Option<State> {
         let replaces = matches!((local.kind, placeholder.kind), (Kind::Bytes(_), Kind::Placeholder(_)));
         let state = replaces.then(|| self.state_of(reference, local, now_ms))??;
         state.has_owners_bytes().then_some(State { diverged: None, ..state })
     }
 
-    /// `placeholder` has been written over `local`: `replaced` was there. Or nothing readable: where one placeholder follows another, what
-    /// came before the first is still the newest.
+    /// Keeps `replaced` after `placeholder` has overwritten `local`. If `local` was a placeholder, too, the value that
+    /// was kept for it stays: it is still the newest readable one.
     pub fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
         let Kind::Placeholder(len) = placeholder.kind else { return };
         let (by, at_ms) = ((placeholder.incarnation, len), self.inner.clock.now_ms());
@@ -97,8 +98,8 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// What the key had here before the placeholder that it has now, while that is kept. No more than the newest value that this
-    /// host knows the bytes of.
+    /// The value that the key's current placeholder replaced, if it is still kept. It is the newest value whose bytes
+    /// this host has; other hosts may have newer ones.
     pub fn replaced(&self, key: Key<'_>) -> Option<KeyState> {
         let held = self.held(key).filter(|held| !held.whole)?;
         let mut kept = self.inner.replaced.lock();

@@ -1,5 +1,4 @@
-//! Changes that were made without an owner, replayed through one: applied if the key was not written since the state
-//! they were made over.
+//! Replays diverged writes at the owner. The owner applies one only if the key was not written since the write's base.
 
 use super::change::Change;
 use super::item::{Content, Item, Kind};
@@ -9,10 +8,10 @@ use super::{Fail, Replayed, Store, WriteRole};
 use crate::record::{Body, Diverged, KeyState, Share, State};
 
 impl Locked<'_> {
-    /// Whether the owner's entry is not (any more) what the change was made over.
+    /// Whether the owner's entry differs from the base of the diverged write.
     fn was_written(found: Option<&Item>, live: bool, state: &State, at: u64) -> bool {
         let Some(item) = found else { return false };
-        // Made where nothing was known of the key: over one that had ended before.
+        // The writer had no entry for the key. That base matches a dead entry that was last written before `at`.
         let over_nothing = state.stamp == 0 && !live && item.stamp < at;
         item.diverged.is_some() || item.stamp != state.stamp && !over_nothing
     }
@@ -24,7 +23,7 @@ impl Locked<'_> {
         let ended = matches!(state.body, Body::Tombstone(_)) || !made.sets;
         if Self::was_written(item, live, state, made.at) || state.ttl_ms == Some(0) || ended && !live {
             self.unclaim();
-            return Ok(Replayed::Yielded(self.told(found, live, state, now_ms)));
+            return Ok(Replayed::Yielded(self.owner_state(found, live, state, now_ms)));
         }
         let reference = match &state.body {
             Body::Tombstone(_) => {
@@ -40,13 +39,13 @@ impl Locked<'_> {
             }
             Body::Bytes(bytes) => {
                 let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
-                // The write keeps its name: a session's version is in it, and an undo looks for it.
+                // The write keeps its incarnation: it holds a session's version, and an undo finds the write by it.
                 Some(self.replace_in(change, found, bytes, expires_at, Some(state.incarnation))?)
             }
-            // Another host has the bytes that were set, or nobody has.
+            // A set cannot be replayed without its bytes. Another host may still have them.
             Body::Placeholder { .. } => {
                 self.unclaim();
-                return Ok(Replayed::Yielded(self.told(found, live, state, now_ms)));
+                return Ok(Replayed::Yielded(self.owner_state(found, live, state, now_ms)));
             }
             Body::Counter(theirs) => Some(self.adopt(change, found, state, theirs, now_ms)?),
         };
@@ -54,7 +53,7 @@ impl Locked<'_> {
         Ok(applied.map_or(Replayed::Yielded(None), Replayed::Applied))
     }
 
-    /// The shares that come with a new expiry.
+    /// Joins the shares that arrive with a replayed expiry.
     fn join_before(&mut self, change: &Change<'_>, reference: u32, item: &Item, theirs: &[Share]) -> Result<(), Fail> {
         let mut joined = item.clone();
         if joined.kind == Kind::Counter && self.join_into(&mut joined, theirs) {
@@ -64,7 +63,7 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// A set to an integer: the incarnation that it began becomes the owner's, with what was counted on top of it.
+    /// Replays a set to an integer. The owner adopts its incarnation and the shares that were counted on top of it.
     fn adopt(
         &mut self,
         change: &Change<'_>,
@@ -77,7 +76,7 @@ impl Locked<'_> {
         let stamp = self.inner.hlc();
         let mut shares =
             found.as_ref().map_or(Vec::new(), |(_, old)| old.end_markers_for(state.incarnation.origin, stamp));
-        // Shares of this incarnation that came home before the change did.
+        // Keep the shares of this incarnation that reached the owner before the set did.
         let early =
             found.iter().flat_map(|(_, old)| &old.shares).filter(|share| share.incarnation == state.incarnation);
         shares.extend(early.copied());
@@ -97,8 +96,8 @@ impl Locked<'_> {
         self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)
     }
 
-    /// What the owner has instead; that it has nothing is told as a delete, made just now.
-    fn told(&self, found: Option<(u32, Item)>, live: bool, state: &State, now_ms: u64) -> Option<State> {
+    /// The owner's state for the reply to a discarded write. A missing or expired key is reported as a fresh tombstone.
+    fn owner_state(&self, found: Option<(u32, Item)>, live: bool, state: &State, now_ms: u64) -> Option<State> {
         if let Some((reference, item)) = found
             && (live || item.kind == Kind::Tombstone)
         {
@@ -108,7 +107,7 @@ impl Locked<'_> {
         Some(State { stamp: self.inner.hlc(), ttl_ms: None, diverged: None, body, ..state.clone() })
     }
 
-    /// Takes the owner's answer to the change `sent`.
+    /// Merges the owner's reply to the diverged write `sent`.
     fn settle_replay(&mut self, copy: &KeyState, hash: u64, sent: Diverged, applied: bool) -> Result<(), Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
@@ -119,7 +118,7 @@ impl Locked<'_> {
             return Ok(());
         };
         if applied && diverged.at > sent.at {
-            // Changed again since: over what the owner has now.
+            // A later diverged write exists. The owner's new state becomes its base.
             (item.term, item.stamp) = (state.term, state.stamp);
             self.save(key, hash, Some(reference), &item, Content::Keep, None)?;
             return Ok(());
@@ -131,7 +130,7 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// The owner, in `term`, takes a change that was made without it, if the key was not written since.
+    /// As the owner in `term`, applies a diverged write if the key was not written since its base.
     pub fn replay(&self, copy: &KeyState, term: u64) -> Replayed {
         self.observe(&copy.state);
         let change = self.change(copy.key.as_key(), WriteRole::Owner { term });
@@ -139,12 +138,12 @@ impl Store {
         self.attempt(change.hash, |locked| locked.replay(&change, &copy.state, made)).unwrap_or(Replayed::Full)
     }
 
-    /// The owner has answered the change `sent` with its state: takes that in, unless the key was changed again since and
-    /// the owner had `applied` it; then the later change is one over that state.
+    /// Replaces the diverged write `sent` with the state in the owner's reply. If the owner `applied` it and this host
+    /// has written the key again since, the later write stays, with that state as its base.
     pub fn settle_replay(&self, answer: &KeyState, sent: Diverged, applied: bool) {
         self.observe(&answer.state);
         let hash = self.change(answer.key.as_key(), WriteRole::Degraded).hash;
-        // When it fails the change stays, and is replayed and answered once more.
+        // On failure the diverged write stays and is replayed again.
         let _ = self.attempt(hash, |locked| locked.settle_replay(answer, hash, sent, applied));
     }
 }

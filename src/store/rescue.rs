@@ -1,5 +1,5 @@
-//! What a merge by terms and stamps would lose: the newer version of a session, or the bytes of a diverged value that meet
-//! their own placeholder.
+//! Preserves two things that a merge by (term, stamp) would lose: the newer version of a session, and bytes that lose
+//! to their own placeholder when either state is diverged. `docs/design/store.md` has the decision table.
 
 use super::item::{Item, Kind};
 use super::session;
@@ -7,10 +7,11 @@ use super::shard::Locked;
 use crate::record::{Body, Diverged, Key, State};
 
 impl Locked<'_> {
-    /// The state to merge instead of `theirs`, if the one that yields has something that must stay. A newer session becomes a
-    /// change over the other state, so that it is replayed. `overrules`: `theirs` replaces the entry, whatever their order.
+    /// The state to merge instead of `theirs`, if the losing state has something that must stay. A newer session
+    /// becomes a diverged write with the winner as its base, so that it is replayed. With `overrules`, `theirs` is the
+    /// winner regardless of the order.
     pub fn rescue(&self, key: Key<'_>, at: u32, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
-        // Two clean states complete each other in `merge`.
+        // If neither state is diverged, `merge` completes the placeholder itself.
         let is_diverged = item.diverged.or(theirs.diverged).is_some();
         if item.kind == Kind::Counter || !(is_diverged || key.is_session()) {
             return None;
@@ -18,9 +19,9 @@ impl Locked<'_> {
         let now_ms = self.inner.clock.now_ms();
         let ours = self.state_with(at, item, now_ms, false)?;
         let order = |state: &State| (state.term, state.stamp, changed_at(state));
-        // A change stays over its own base, in any term.
+        // A diverged write wins over its own base, in any term.
         let is_base = item.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == item.stamp;
-        // Two hosts can give their changes the same time. Then an owner's state replaces the entry.
+        // Two hosts can give their writes the same time. In such a tie `merge` lets an owner's state replace the entry.
         let ties = order(theirs) == order(&ours) && key.is_session() && session::is_newer(&ours, theirs);
         let replaces = overrules || ties || !is_base && order(theirs) > order(&ours);
         let local = (&ours, matches!(item.kind, Kind::Placeholder(_)));

@@ -1,4 +1,4 @@
-//! A host that was away for too long starts clean: its copies may be of what was deleted since.
+//! Drops the copies of a host that was isolated for too long, because their keys may have been deleted since.
 
 use super::drain::Stuck;
 use super::item::{Content, Item, Kind, is_end_marker};
@@ -10,15 +10,15 @@ use crate::record::{Key, KeyBuf};
 /// Pages per call.
 const PAGES_PER_CALL: usize = 16;
 
-/// Stamp, in term 0, of what is kept although an owner has known its incarnation: that one may have ended it since.
+/// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
 const UNCONFIRMED: u64 = 1;
 
-/// What a walk over the entries does to one.
+/// The action of a walk on each entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Walk {
-    /// Keeps only what nobody else may know.
+    /// Keeps only diverged writes and unacknowledged own shares.
     Forget,
-    /// Ends what no owner has shown since.
+    /// Drops the kept shares that no owner's state has confirmed since.
     Confirm,
 }
 
@@ -37,7 +37,7 @@ impl Locked<'_> {
             return Ok(());
         }
         let origin = self.inner.origin();
-        // What others have counted is theirs to tell, and what it ended too.
+        // The other hosts send their shares and end markers again.
         item.shares.retain(|share| share.origin == origin && !is_end_marker(share));
         item.compactions.clear();
         let known = item.term != 0;
@@ -59,14 +59,14 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Drops every entry (from page `from` on) but diverged ones and counters with an own share that no owner has
-    /// acknowledged, of which it keeps that share only. Where to go on; `None`: all done. Bounded work per call.
+    /// Drops entries, starting at page `from`. Diverged writes stay. A counter with an unacknowledged own share keeps
+    /// only that share. The work per call is bounded. Returns the next page; `None`: done.
     pub fn forget_copies(&self, from: usize) -> Option<usize> {
         self.walk(from, Walk::Forget)
     }
 
-    /// After what [`Store::forget_copies`] left has met every owner's state: drops (and counts as lost) own shares of
-    /// incarnations that owners knew and that none has shown since. Where to go on; `None`: all done.
+    /// Drops own shares of incarnations that an owner knew but no owner has sent since, and counts them as lost. Call
+    /// it after [`Store::forget_copies`] and a pull from every owner. Returns the next page; `None`: done.
     pub fn end_unconfirmed(&self, from: usize) -> Option<usize> {
         self.walk(from, Walk::Confirm)
     }
@@ -80,16 +80,16 @@ impl Store {
                 continue;
             }
             for (_, key) in self.keys_of(page, 0, &mut stuck) {
-                self.judge(&key, walk);
+                self.walk_key(&key, walk);
             }
         }
         (end < area.page_count).then_some(end)
     }
 
-    fn judge(&self, key: &KeyBuf, walk: Walk) {
+    fn walk_key(&self, key: &KeyBuf, walk: Walk) {
         let key = key.as_key();
         let hash = self.inner.area.hash(key);
-        // One that a stopped process holds, or that finds no room to be written in, stays as it is.
+        // If a paused process holds the shard or memory is full, the entry stays as it is.
         let _ = self.attempt(hash, |locked| {
             debug_assert_eq!(shard_of(hash), locked.index);
             match walk {

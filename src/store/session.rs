@@ -1,10 +1,12 @@
-//! What the store does differently for PHP sessions: their versions, and their rank when memory is full.
+//! The store's special rules for PHP sessions: versions, and priority in eviction.
 //!
-//! Without an owner a visitor's requests write its session on several hosts, one after the other. By the rule for other
-//! keys the first of these writes would reach the owner, and the later ones would yield. So the stamp of a session's incarnation
-//! is a *version*. From the top: a flag, 22 random bits that name the session's *life*, 8 that count its deletes, 24 that
-//! count the writes since, and 8 random ones. Of two versions of one life the one with the higher counts wins, whatever
-//! their terms. A delete has the highest count of writes.
+//! Without an owner, a visitor's requests write the session on several hosts in turn. By the rule for other keys, the
+//! owner would apply the first of these writes and discard the later ones. So the stamp of a session's incarnation is a
+//! *version*.
+//!
+//! From the top, a version has a flag, 22 random bits that identify the session's *lineage*, 8 bits that count its
+//! deletes, 24 that count the writes since the last delete, and 8 random bits. Within one lineage the version with the
+//! higher counts wins, regardless of terms. A delete has the highest write count.
 
 use std::sync::atomic::Ordering;
 
@@ -18,14 +20,14 @@ use crate::record::{Body, Incarnation, Key, State, canonical_integer};
 /// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
 const FLAG: u64 = 1 << 62;
 
-/// The bits of a version that name its life.
-const LIFE: u64 = FLAG - (1 << 40);
+/// The bits of a version that identify its lineage.
+const LINEAGE: u64 = FLAG - (1 << 40);
 
 /// Set in the version of a delete.
 const DELETED: u64 = 0xffff_ffff;
 
-/// Used sessions are spared while they are fewer than so many of ten values. A new session needs the rest to live until its
-/// second request.
+/// Eviction spares used sessions while they make up less than this many tenths of all values. The rest lets a new
+/// session survive until its second request.
 const SPARED_OF_TEN: u64 = 9;
 
 /// Time between two warnings about evicted sessions, in milliseconds.
@@ -36,16 +38,17 @@ pub(super) fn is_version(incarnation: Incarnation) -> bool {
     incarnation.stamp & FLAG != 0
 }
 
-/// The version of an incarnation. One of an earlier release begins a life, the same on every host.
+/// The version of an incarnation. A plain stamp from an earlier release begins a lineage, the same on every host.
 fn version(incarnation: Incarnation) -> u64 {
-    if is_version(incarnation) { incarnation.stamp } else { FLAG | mixed(incarnation) & LIFE }
+    if is_version(incarnation) { incarnation.stamp } else { FLAG | mixed(incarnation) & LINEAGE }
 }
 
 fn mixed(incarnation: Incarnation) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(&incarnation.stamp.to_le_bytes(), incarnation.origin)
 }
 
-/// The origins of segments are odd. With an even one a version ends no incarnation of a counter.
+/// The incarnation for a version. Its origin is even and those of segments are odd, so it never ends a counter's
+/// incarnation.
 fn incarnation_of(version: u64, origin: u64) -> Incarnation {
     Incarnation { stamp: version, origin: origin & !1 }
 }
@@ -55,16 +58,16 @@ pub(super) fn deleted(incarnation: Incarnation) -> Incarnation {
     incarnation_of(version(incarnation) | DELETED, incarnation.origin)
 }
 
-/// Whether `a` is of the life of `b`, and has higher counts.
+/// Whether `a` has the lineage of `b` and higher counts.
 fn is_after(a: Incarnation, b: Incarnation) -> bool {
-    is_same_life(a, b) && version(a) >> 8 > version(b) >> 8
+    is_same_lineage(a, b) && version(a) >> 8 > version(b) >> 8
 }
 
-fn is_same_life(a: Incarnation, b: Incarnation) -> bool {
-    version(a) & LIFE == version(b) & LIFE
+fn is_same_lineage(a: Incarnation, b: Incarnation) -> bool {
+    version(a) & LINEAGE == version(b) & LINEAGE
 }
 
-/// Whether a request has made this state: it has not expired, was not evicted, and is no counter.
+/// Whether a request wrote or deleted this session. False for an expired or evicted session, and for a counter.
 fn is_written(state: &State) -> bool {
     match state.body {
         Body::Bytes(_) | Body::Placeholder { .. } => state.ttl_ms != Some(0),
@@ -79,8 +82,8 @@ pub(super) fn is_newer(a: &State, b: &State) -> bool {
 }
 
 impl Locked<'_> {
-    /// The version of `value` as a write over what was `found`; `None`: it is no session. The same bytes keep their version:
-    /// a write without an answer is made twice, by the owner and by the caller.
+    /// The version for writing `value` over `found`; `None`: not a session. Unchanged bytes keep their version, because
+    /// both the owner and the caller make a write whose reply is lost.
     pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Incarnation> {
         if !key.is_session() || canonical_integer(value).is_some() {
             return None;
@@ -112,7 +115,7 @@ impl Locked<'_> {
 }
 
 impl StoreCore {
-    /// The version of a write over the version `over`; `None`: of a new life.
+    /// The version that follows `over`; `None` begins a new lineage.
     fn version_after(&self, over: Option<Incarnation>) -> Incarnation {
         let now = Incarnation { stamp: self.hlc(), origin: self.origin() };
         let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
@@ -120,7 +123,7 @@ impl StoreCore {
         incarnation_of(counts | (mixed(now) % 0xff), now.origin)
     }
 
-    /// Keeps the number of used sessions whose bytes are here, when an entry was one `before` and is one `after`.
+    /// Updates the number of used sessions with local bytes. `before` and `after` say whether the entry counts as one.
     pub(super) fn count_used(&self, before: bool, after: bool) {
         if before != after {
             let change = |count: u64| count.checked_add_signed(if after { 1 } else { -1 });
@@ -138,15 +141,15 @@ impl StoreCore {
 }
 
 impl Store {
-    /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version with
-    /// more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version
+    /// with more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn write_session(&self, key: Key<'_>, read: Incarnation, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
         let change = self.change(key, WriteRole::Degraded);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             let version = self.inner.version_after(Some(read));
             let wins = |held: &Item| {
-                if is_same_life(held.incarnation, read) {
+                if is_same_lineage(held.incarnation, read) {
                     is_after(held.incarnation, version)
                 } else {
                     held.is_live(now_ms)
@@ -162,8 +165,8 @@ impl Store {
         })
     }
 
-    /// Sessions that were evicted since this last gave any: those opened once, and those used again. Gives them to one
-    /// process of the host, at most once a minute.
+    /// The numbers of sessions evicted since the last report: [opened once, used again]. At most one process of the
+    /// host gets a report per minute.
     pub fn evicted_sessions(&self) -> Option<[u64; 2]> {
         let annex = self.segment().annex();
         if annex.evicted_sessions.iter().all(|count| count.load(Ordering::Relaxed) == 0) {
@@ -200,8 +203,8 @@ mod tests {
         values.iter().for_each(|value| store.set(KEY, value.as_bytes(), None, role).unwrap());
     }
 
-    /// What the new owner has in the end, after two writes of its own and what a host that was cut off has done.
-    fn after_a_split(knew_it: bool, cut_off: impl Fn(&Store)) -> Body {
+    /// The new owner's final value, after it has written twice and a partitioned host has run `cut_off`.
+    fn after_a_partition(knew_it: bool, cut_off: impl Fn(&Store)) -> Body {
         let (owner, other) = (host(), host());
         write(&owner, OLD, &["login"]);
         if knew_it {
@@ -217,12 +220,12 @@ mod tests {
     }
 
     #[test]
-    fn the_version_with_more_writes_wins_and_a_logout_wins_over_any() {
+    fn after_a_partition_more_writes_win_and_a_logout_wins_over_any() {
         for role in [OLD, WriteRole::Degraded] {
-            assert_eq!(after_a_split(true, |store| write(store, role, &["x", "y", "z"])), Body::Bytes("z".into()));
-            assert_eq!(after_a_split(true, |store| write(store, role, &["x"])), Body::Bytes("owner's".into()));
+            assert_eq!(after_a_partition(true, |store| write(store, role, &["x", "y", "z"])), Body::Bytes("z".into()));
+            assert_eq!(after_a_partition(true, |store| write(store, role, &["x"])), Body::Bytes("owner's".into()));
             assert_eq!(
-                after_a_split(true, |store| assert_eq!(store.del(KEY, role), Ok(true))),
+                after_a_partition(true, |store| assert_eq!(store.del(KEY, role), Ok(true))),
                 Body::Tombstone(Vec::new())
             );
         }
@@ -234,12 +237,12 @@ mod tests {
             store.del(KEY, WriteRole::Degraded).unwrap();
             write(store, WriteRole::Degraded, &["again"]);
         };
-        assert_eq!(after_a_split(true, again), Body::Bytes("again".into()));
+        assert_eq!(after_a_partition(true, again), Body::Bytes("again".into()));
     }
 
     #[test]
     fn a_host_that_never_had_the_session_does_not_replace_it() {
         let blind = |store: &Store| write(store, WriteRole::Degraded, &["v", "w", "x", "y", "z"]);
-        assert_eq!(after_a_split(false, blind), Body::Bytes("owner's".into()));
+        assert_eq!(after_a_partition(false, blind), Body::Bytes("owner's".into()));
     }
 }

@@ -1,13 +1,13 @@
-//! A shard under its lock, and its transactions.
+//! Locks a shard and runs its redo transactions.
 //!
-//! A transaction is a list of word writes in the shard's journal, in shared memory. It is committed by one store of
-//! their number, then applied in order, then cleared. Whoever takes the lock and finds anything unfinished finishes it
-//! first, however its predecessor ended: killed, or by a panic. So a process may die at any instruction.
+//! A transaction is a list of word writes in the shard's journal, in shared memory. One store of their number commits
+//! it. The writes are then applied in order and the journal is cleared. If a holder of the lock is killed or panics,
+//! the next holder first finishes its work. So a process may die at any instruction.
 //!
-//! Words that shards share (page pool, applied ids, a pooled page's bookkeeping) are tagged; a transaction with such
-//! words holds the global lock too, and names itself in `holder` before it commits. Whoever takes the global lock and
-//! finds a holder applies that shard's tagged words, if committed; whoever recovers a shard takes the global lock first
-//! (so that the tagged words are in) and then applies only the others.
+//! Writes to words common to all shards (page pool, applied request ids, a pooled page's bookkeeping) are tagged. A
+//! transaction with such writes also holds the global lock, and stores its shard in `holder` before it commits. If a
+//! thread takes the global lock and finds `holder` set, it applies that shard's committed tagged writes. So the
+//! recovery of a shard takes the global lock first, and then applies only the untagged writes.
 
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
 
@@ -17,16 +17,16 @@ use crate::error::Refusal;
 use crate::segment::damage::Damaged;
 use crate::segment::mutex::{Busy, Guard, RobustMutex};
 
-/// How long a lock is waited for: a stopped holder must not stop others for longer.
+/// The timeout of one wait for a lock. A paused holder blocks other processes only this long.
 const LOCK_MS: u64 = 20;
-/// A holder that is not stopped but waits for a processor is given this many times as long.
-const TIMEOUT: usize = 10;
+/// Most waits of [`LOCK_MS`] for a holder that is not paused, such as one that waits for a CPU.
+const LOCK_WAITS_MAX: usize = 10;
 
 const PAIR: u64 = 1;
 const GLOBAL: u64 = 2;
 const TAGS: u64 = 7;
 
-/// A locked shard, clean when handed out, with the transaction being built.
+/// A locked and recovered shard, with the transaction being built.
 pub(super) struct Locked<'s> {
     pub inner: &'s StoreCore,
     pub area: &'s Area,
@@ -43,7 +43,7 @@ impl StoreCore {
             return Err(Refusal::Damaged);
         }
         self.area.expect(mutex.is_sound(), "a lock");
-        for _ in 0..TIMEOUT {
+        for _ in 0..LOCK_WAITS_MAX {
             match mutex.lock_timeout(LOCK_MS) {
                 Ok(taken) => return Ok(taken),
                 Err(Busy) if mutex.is_worth_waiting_for() => {}
@@ -53,7 +53,7 @@ impl StoreCore {
         Err(Refusal::Busy)
     }
 
-    /// Locks a shard and finishes whatever a dead predecessor left. Errors: [`Refusal::Busy`], [`Refusal::Damaged`].
+    /// Locks a shard and finishes the work of a dead holder. Errors: [`Refusal::Busy`], [`Refusal::Damaged`].
     pub(super) fn lock(&self, index: usize) -> Result<Locked<'_>, Refusal> {
         let shard = self.area.shard(index);
         let (guard, recovered) = self.take(&shard.lock)?;
@@ -138,7 +138,7 @@ impl Locked<'_> {
     }
 
     fn push(&mut self, tagged: u64, word: u64) {
-        // A kill between these leaves an uncommitted write, which counts for nothing.
+        // A kill between these stores leaves an uncommitted write, which recovery ignores.
         self.shard.journal[self.writes][0].store(tagged, Ordering::Relaxed);
         self.shard.journal[self.writes][1].store(word, Ordering::Relaxed);
         self.writes += 1;
@@ -170,7 +170,7 @@ impl Locked<'_> {
         self.put_tagged(word, value, GLOBAL);
     }
 
-    /// The word as the transaction has it so far.
+    /// Reads a word, including the transaction's uncommitted writes.
     pub fn get(&self, word: &AtomicU64) -> u64 {
         match self.written(self.area.offset_of(word) as u64) {
             Some(i) => self.shard.journal[i][1].load(Ordering::Relaxed),
@@ -178,8 +178,8 @@ impl Locked<'_> {
         }
     }
 
-    /// Adds the write of an entry's pair, once per transaction. A live counter's is written claimed, and stays so until
-    /// the journal is cleared: an increment that came in before, without the lock, would be undone by a recovery.
+    /// Adds the write of an entry's pair, once per transaction. A live counter stays CLAIMED until the journal is
+    /// cleared. Otherwise a recovery, which repeats the write, could undo a lock-free increment.
     pub fn put_pair(&mut self, reference: u32, value: i64, mut meta: Meta) {
         if meta.has(Meta::LIVE | Meta::COUNTER) {
             self.shard.claimed.store(u64::from(reference), Ordering::Release);
@@ -196,7 +196,7 @@ impl Locked<'_> {
         self.commit_then(|_| {});
     }
 
-    /// Commits and applies the transaction that writes the claimed pair.
+    /// Commits and applies the transaction, then releases the claim.
     pub fn finish(&mut self) {
         self.commit_then(|locked| locked.unclaim());
     }
@@ -223,17 +223,17 @@ impl Locked<'_> {
         then(self);
     }
 
-    /// Forgets the transaction being built.
+    /// Discards the transaction being built.
     pub fn forget(&mut self) {
         self.writes = 0;
         self.global = None;
     }
 
-    /// Forgets the transaction being built, lets go of the claim, frees what was built.
+    /// Discards the transaction being built, releases the claim and frees the unlinked chains.
     pub fn abort(&mut self) {
         self.forget();
         self.unclaim();
-        // When the global lock is busy the rest waits for the next holder of this shard.
+        // If the global lock is busy, the shard's next holder frees the rest.
         let _ = self.drain_freeing();
         let _ = self.drop_building();
     }
@@ -268,8 +268,8 @@ impl Locked<'_> {
         }
     }
 
-    /// Changes a pair in one atomic step, racing with lock-free increments; `None` leaves it. Gives what was there
-    /// when it was changed (or left).
+    /// Changes a pair atomically, safe against lock-free increments. If `change` returns `None`, the pair stays.
+    /// Returns the previous value and meta, and whether they were replaced.
     pub fn change_pair(
         &self,
         reference: u32,
@@ -290,7 +290,7 @@ impl Locked<'_> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        // Early returns and panics: what is not committed is nothing, and a claim must not outlive its holder.
+        // After an early return or a panic, uncommitted writes need no cleanup, but the claim must be released.
         if self.shard.committed.load(Ordering::Relaxed) == 0 && !self.area.segment().is_damaged() {
             self.unclaim();
         }

@@ -1,8 +1,8 @@
-//! Pages, objects and chains of pieces.
+//! The slab allocator: pages, objects and chains of pieces.
 //!
-//! A page belongs to a shard and has a class; per shard and class the pages with room form a list. Values and share
-//! lists lie in chains of pieces, built and freed piece by piece in transactions of their own: a chain under
-//! construction hangs on the shard's `building`, one to be freed on `freeing`, so a kill in between leaks nothing.
+//! A page belongs to a shard and has a size class. Per shard and class, the pages with room form a list. Values and
+//! share lists lie in chains of pieces. Each piece is allocated or freed in its own transaction. The shard's `building`
+//! points to a chain under construction and `freeing` to a chain being freed, so a kill leaks nothing.
 
 use std::sync::atomic::Ordering;
 
@@ -19,21 +19,21 @@ fn link(previous: u32, next: u32) -> u64 {
     u64::from(previous) | u64::from(next) << 32
 }
 
-/// Free objects hold the next free one's index plus one: entries in their word 2, because the pair must keep its
-/// generation; pieces in word 0.
+/// The word in which a free object stores the next free index plus one. Pieces use word 0. Entries use word 2, because
+/// the pair must keep its revision.
 fn link_word(class: usize) -> usize {
     if class < ENTRY_CLASSES { 2 } else { 0 }
 }
 
 impl StoreCore {
-    /// Pages that nobody has.
+    /// The number of pages in the pool.
     pub(super) fn pages_free(&self) -> usize {
         self.area.global().pages_free.load(Ordering::Relaxed) as usize
     }
 }
 
 impl Locked<'_> {
-    /// Makes sure that [`Locked::alloc`] of this class succeeds once. Commits; not to be called with writes pending.
+    /// Makes sure that [`Locked::alloc`] of this class succeeds once. Commits, so the transaction must be empty.
     pub fn reserve(&mut self, class: usize) -> Result<(), Fail> {
         let head = &self.shard.classes[class];
         if head.load(Ordering::Relaxed) != 0 {
@@ -157,7 +157,7 @@ impl Locked<'_> {
         self.commit();
     }
 
-    /// Builds a chain with `first` and then `second`, and leaves it on `building`. Its reference; 0 for no bytes.
+    /// Builds a chain of `first` and then `second`, and leaves it on `building`. Returns its reference; 0 for no bytes.
     pub fn build(&mut self, first: &[u8], second: &[u8]) -> Result<u32, Fail> {
         let len = first.len() + second.len();
         let area = self.area;
@@ -202,7 +202,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Frees what hangs on `freeing`. Commits; not to be called with writes pending.
+    /// Frees the chain on `freeing`. Commits, so the transaction must be empty.
     pub fn drain_freeing(&mut self) -> Result<(), Refusal> {
         loop {
             let piece = self.shard.freeing.load(Ordering::Relaxed) as u32;
@@ -217,7 +217,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Frees what hangs on `building`. Commits; not to be called with writes pending.
+    /// Frees the chain on `building`. Commits, so the transaction must be empty.
     pub fn drop_building(&mut self) -> Result<(), Refusal> {
         let chain = self.shard.building.load(Ordering::Relaxed);
         if chain != 0 {

@@ -1,4 +1,4 @@
-//! Collecting what has ended, and making room when memory is full.
+//! Sweeps expired entries and old tombstones, and evicts values when memory is full.
 
 use std::sync::atomic::Ordering;
 
@@ -12,46 +12,45 @@ use crate::placement;
 use crate::record::Key;
 use crate::segment::table::Owner;
 
-/// Pages that one attempt to make room looks at.
+/// Pages of entries that one eviction pass visits for each page that it needs.
 const RECLAIM_PAGES: usize = 512;
-/// Pages that it passes over, at most, to find them.
+/// Most steps of the CLOCK hand in one pass.
 const STEPS_MAX: usize = 1 << 16;
 
-/// A counter that has expired is kept for so long if incarnations had ended in it: a little longer than a share may be on its
-/// way home.
+/// How long the sweep keeps an expired counter that has end markers: a little longer than a share can be in transit.
 const END_MARKERS_OUTLIVE_MS: u64 = 1_500;
 
-/// What room is made for, and so what may give way.
+/// The purpose of an allocation, which decides the entries that it may evict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Room {
-    /// A write that this host makes: other byte values, unless they were read since the last visit.
+    /// This host's own write. It may evict byte values that were not used since the CLOCK hand last passed.
     Own,
-    /// Copies that every host keeps: bytes of other owners' values, which can be read there.
+    /// A copy that every host keeps. It may evict only other owners' values, which stay readable at their owners.
     Copies,
-    /// The bytes of a copy: nothing, since the bytes of others are worth as much.
+    /// The bytes of a copy. They evict nothing, because other values are worth as much.
     Bytes,
 }
 
-/// What a visit to a page may free.
+/// The entries that a visit to a page may free.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Visit {
-    /// What has expired, and old tombstones.
+    /// Expired entries and old tombstones.
     Sweep,
-    /// What may give way to an object of this class as well. `spare`: no session that is in use.
+    /// Also entries that may be evicted for an object of this class. With `spare`, used sessions stay.
     Evict { class: usize, room: Room, spare: bool },
-    /// What tells of evictions and has been sent.
-    Told,
+    /// Also tombstones of evicted values that have been sent.
+    SentEvictions,
 }
 
-/// Whose an entry is, as eviction sees it.
-enum Whose {
-    /// Nobody else has it, or nobody could be asked: what goes is gone.
+/// The owner of an entry, which decides how it is evicted.
+enum EntryOwner {
+    /// There is no cluster, or the slot has no owner. Eviction frees the entry.
     Alone,
-    /// This host's since this term: what goes is deleted everywhere.
+    /// This host, in this term. Eviction deletes the key in the whole cluster.
     Own(u64),
-    /// Another host's: its bytes can be read there.
+    /// Another host, where the bytes stay readable.
     Others,
-    /// Changing hands.
+    /// The slot is in a handover. Nothing is evicted.
     Moving,
 }
 
@@ -71,7 +70,7 @@ impl Locked<'_> {
         free
     }
 
-    /// Visits the entries of a page until `enough`; how many were freed.
+    /// Visits the entries of a page until `enough` holds. Returns how many were freed.
     fn visit(&mut self, page: usize, visit: Visit, enough: impl Fn(&Self) -> bool) -> usize {
         let state = self.area.page_state(page);
         let class = state.class as usize;
@@ -84,11 +83,12 @@ impl Locked<'_> {
             let reference = self.area.reference(page, class, index);
             let (_, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
             let early = !meta.has(Meta::LIVE) && !meta.has(Meta::PENDING) && meta.expired(|| now_ms + early_ms);
-            let over = meta.expired(|| now_ms) && !(visit == Visit::Sweep && self.still_tells(reference, meta, now_ms));
+            let over = meta.expired(|| now_ms)
+                && !(visit == Visit::Sweep && self.has_needed_end_markers(reference, meta, now_ms));
             if early && !self.has_diverged(reference) || over {
                 self.expire_entry(reference, meta);
                 freed += 1;
-            } else if visit == Visit::Told && self.is_told(reference, meta) {
+            } else if visit == Visit::SentEvictions && self.is_sent_eviction(reference, meta) {
                 self.free_entry(reference);
                 freed += 1;
             } else if let Visit::Evict { class: wanted, room, spare } = visit
@@ -108,23 +108,24 @@ impl Locked<'_> {
         freed
     }
 
-    /// Makes an entry that is no counter give way, if it may: its bytes, or (`same_class`: that would help) all of it.
+    /// Evicts a byte value if the rules allow it. Evicts a placeholder only with `same_class`, when the allocation can
+    /// reuse its entry.
     fn evict(&mut self, reference: u32, meta: Meta, room: Room, same_class: bool) -> bool {
         let cell = self.area.word(reference, 7);
         let mut shape = Shape::decode(cell.load(Ordering::Relaxed));
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
-        let whose = self.whose(key);
-        // A limit that is forgotten is one that is not kept, and so is a lock.
+        let entry_owner = self.entry_owner(key);
+        // Evicting a rate limit would reset it, and evicting a session lock would release it.
         if !meta.has(Meta::LIVE) || key.is_limit() || key.is_session_lock() {
             return false;
         }
-        let may = match whose {
-            Whose::Alone | Whose::Own(_) => room == Room::Own && meta.has_bytes(),
-            Whose::Others => room != Room::Bytes && (meta.has_bytes() || same_class),
-            Whose::Moving => false,
+        let may = match entry_owner {
+            EntryOwner::Alone | EntryOwner::Own(_) => room == Room::Own && meta.has_bytes(),
+            EntryOwner::Others => room != Room::Bytes && (meta.has_bytes() || same_class),
+            EntryOwner::Moving => false,
         };
-        // A change that no owner has seen is kept until one has.
+        // A diverged write stays until an owner has seen it.
         if !may || meta.has(Meta::PENDING) {
             return false;
         }
@@ -133,50 +134,50 @@ impl Locked<'_> {
             cell.store(shape.encode(), Ordering::Relaxed);
             return false;
         }
-        let evicted = match whose {
-            Whose::Own(term) => self.delete_evicted(reference, key, hash, term).is_ok(),
-            Whose::Others if meta.has_bytes() => self.make_placeholder(reference, key, hash).is_ok(),
+        let evicted = match entry_owner {
+            EntryOwner::Own(term) => self.delete_evicted(reference, key, hash, term).is_ok(),
+            EntryOwner::Others if meta.has_bytes() => self.make_placeholder(reference, key, hash).is_ok(),
             _ => {
                 self.free_entry(reference);
-                if matches!(whose, Whose::Others) {
+                if matches!(entry_owner, EntryOwner::Others) {
                     self.area.segment().table().dropped_copy();
                 }
                 true
             }
         };
-        if evicted && key.is_session() && !matches!(whose, Whose::Others) {
+        if evicted && key.is_session() && !matches!(entry_owner, EntryOwner::Others) {
             let used = usize::from(shape.flags & Shape::USED != 0);
             self.area.segment().annex().evicted_sessions[used].fetch_add(1, Ordering::Relaxed);
         }
         evicted
     }
 
-    /// Whether this says that a value was evicted, and has been sent: then it may go.
-    fn is_told(&self, reference: u32, meta: Meta) -> bool {
+    /// Whether this is the tombstone of an evicted value and has been sent. It may then be freed.
+    fn is_sent_eviction(&self, reference: u32, meta: Meta) -> bool {
         let flags = Shape::decode(self.area.word(reference, 7).load(Ordering::Relaxed)).flags;
         flags & (Shape::REFERENCED | Shape::DIVERGED) == 0 && !meta.has(Meta::LIVE) && !meta.has(Meta::DIRTY)
     }
 
-    fn whose(&self, key: Key<'_>) -> Whose {
+    fn entry_owner(&self, key: Key<'_>) -> EntryOwner {
         if !self.inner.options.clustered {
-            return Whose::Alone;
+            return EntryOwner::Alone;
         }
         let table = self.area.segment().table();
         match table.ownership(placement::slot(key.name)) {
-            (Owner::Nobody, _) => Whose::Alone,
-            (Owner::Frozen, _) => Whose::Moving,
-            (owner, term) if table.is_self(owner) => Whose::Own(term),
-            (Owner::Member(_), _) => Whose::Others,
+            (Owner::Nobody, _) => EntryOwner::Alone,
+            (Owner::Frozen, _) => EntryOwner::Moving,
+            (owner, term) if table.is_self(owner) => EntryOwner::Own(term),
+            (Owner::Member(_), _) => EntryOwner::Others,
         }
     }
 
-    /// The owner's eviction of a value is its delete: no copy of it may outlive it.
+    /// The owner evicts a value by deleting it, so that no copy outlives it.
     fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: u64) -> Result<(), Fail> {
         let mut item = self.load(reference);
         if item.term > term {
             return Err(Fail::Refused(Refusal::Busy));
         }
-        // No counter: nothing of its chain stays.
+        // The entry is not a counter, so its whole chain is freed.
         let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
         item.diverged = None;
         (item.term, item.stamp) = (term, self.inner.hlc());
@@ -189,9 +190,9 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// Whether this has expired so lately that what was counted in incarnations that had ended before may still come home. Its
-    /// marks keep that from beginning anew.
-    fn still_tells(&self, reference: u32, meta: Meta, now_ms: u64) -> bool {
+    /// Whether this counter has end markers and expired so recently that shares of ended incarnations may still arrive.
+    /// The markers keep those shares from recreating the key.
+    fn has_needed_end_markers(&self, reference: u32, meta: Meta, now_ms: u64) -> bool {
         let lately = !meta.expired(|| now_ms.saturating_sub(END_MARKERS_OUTLIVE_MS));
         let may = lately && meta.has(Meta::COUNTER) && !self.has_diverged(reference);
         may && self.load(reference).shares.iter().any(is_end_marker)
@@ -201,20 +202,20 @@ impl Locked<'_> {
         self.has_flag(reference, Shape::DIVERGED)
     }
 
-    /// Takes away what has expired, or a tombstone that has served.
+    /// Removes an expired entry or an old tombstone.
     fn expire_entry(&mut self, reference: u32, meta: Meta) {
-        if self.is_outlived(reference, meta) && self.bury(reference).is_ok() {
+        if self.needs_tombstone(reference, meta) && self.leave_tombstone(reference).is_ok() {
             return;
         }
-        // Claimed first: a degraded increment may have come in since `meta` was read.
+        // Claim first: a degraded increment may have run since `meta` was read.
         let (_, claimed) = self.claim(reference);
         let lost = self.undelivered(reference, meta.has(Meta::PENDING) || claimed.has(Meta::PENDING));
         self.free_entry(reference);
         self.inner.lose(lost);
     }
 
-    /// What is lost with an entry that is `pending`. On a host that does not hold the lease nothing: nobody else would
-    /// have counted on what that counts as an owner.
+    /// The amount that is lost with a `pending` entry. It is 0 on a host that has lost the lease: there even an owner's
+    /// increments are pending, and no other host expects them.
     fn undelivered(&self, reference: u32, pending: bool) -> u64 {
         if pending && !self.inner.is_lease_status_lost() {
             self.load(reference).own_amount(self.inner.origin())
@@ -223,25 +224,26 @@ impl Locked<'_> {
         }
     }
 
-    /// Whether older copies of what expires here may live on elsewhere. A change made apart ends with what it was made over.
-    pub(super) fn is_outlived(&self, reference: u32, meta: Meta) -> bool {
+    /// Whether this entry must leave a tombstone on expiry, because older copies may live on elsewhere. A diverged
+    /// write leaves none.
+    pub(super) fn needs_tombstone(&self, reference: u32, meta: Meta) -> bool {
         let shortened = meta.has(Meta::LIVE) && self.has_flag(reference, Shape::SHORTENED);
         shortened && self.inner.options.clustered && !self.has_diverged(reference)
     }
 
-    /// Makes a tombstone of what has expired here, because older copies elsewhere may not have: of the same state, so that
-    /// whatever came after it comes after the tombstone, too.
-    pub(super) fn bury(&mut self, reference: u32) -> Result<(), Fail> {
+    /// Turns an expired entry into a tombstone that ends older copies elsewhere. The tombstone keeps the (term, stamp),
+    /// so every later state also comes after it.
+    pub(super) fn leave_tombstone(&mut self, reference: u32) -> Result<(), Fail> {
         let (_, claimed) = self.claim(reference);
         let item = self.load(reference);
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
-        let dirty = if matches!(self.whose(key), Whose::Own(_)) { Meta::DIRTY } else { 0 };
+        let dirty = if matches!(self.entry_owner(key), EntryOwner::Own(_)) { Meta::DIRTY } else { 0 };
         self.end_entry(key, hash, reference, item, claimed.has(Meta::PENDING), dirty).map(|_| ())
     }
 
-    /// Makes the entry at `reference`, which has been claimed, the tombstone of `item`, which may be `pending`; where it is
-    /// then.
+    /// Replaces the claimed entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is
+    /// `pending`, its undelivered amount counts as lost.
     pub(super) fn end_entry(
         &mut self,
         key: Key<'_>,
@@ -261,7 +263,7 @@ impl Locked<'_> {
 }
 
 impl StoreCore {
-    /// How much earlier than their expiry says tombstones may go by now: it was set for the longest grace.
+    /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.
     fn tombstones_early_ms(&self) -> u64 {
         match self.area.segment().table().tombstone_grace_ms.load(Ordering::Relaxed) {
             0 => 0,
@@ -269,8 +271,8 @@ impl StoreCore {
         }
     }
 
-    /// Makes room for an object of `class` in `shard`, or `pages` in the pool. Whether a retry makes sense. No lock is
-    /// held by the caller.
+    /// Makes room for an object of `class` in `shard`, or for `pages` in the pool. Returns whether a retry makes sense.
+    /// The caller must hold no lock.
     pub(super) fn reclaim(&self, shard: usize, class: usize, pages: usize, room: Room) -> bool {
         let area = &self.area;
         if pages > area.page_count {
@@ -284,20 +286,20 @@ impl StoreCore {
         let bytes = |index: usize| area.shard(index).live_bytes.load(Ordering::Relaxed) != 0;
         let mut stuck = Stuck::default();
         if room == Room::Own && class < ENTRY_CLASSES && self.options.clustered {
-            // Before any value has to go: the entries of those that have gone.
+            // Before evicting a value, free the tombstones of earlier evictions.
             for page in 0..area.page_count {
                 let state = area.page_state(page);
                 if state.entries_of() != Some(shard) || state.class as usize != class {
                     continue;
                 }
                 let Some(mut locked) = stuck.lock(self, shard) else { break };
-                locked.visit(page, Visit::Told, enough);
+                locked.visit(page, Visit::SentEvictions, enough);
                 if enough(&locked) {
                     return true;
                 }
             }
         }
-        // First what the shard has itself, then anything; each page twice, since the first visit may only unmark.
+        // Try this shard first, then all shards. Visit each page twice: the first visit may only clear REFERENCED.
         let passes = [(true, true), (true, false), (false, true), (false, false)];
         for (spare, mine) in passes.into_iter().skip(if self.spares_used_sessions() { 0 } else { 2 }) {
             let mut visited = 0;
@@ -328,7 +330,7 @@ impl StoreCore {
 }
 
 impl Store {
-    /// Frees expired entries and old tombstones, looking at about `budget` entries; goes on where the last sweep of any
+    /// Frees expired entries and old tombstones among about `budget` entries. Continues where the last sweep of any
     /// process ended.
     pub fn sweep(&self, budget: usize) -> Swept {
         self.inner.forget_replaced();
@@ -353,8 +355,8 @@ impl Store {
         swept
     }
 
-    /// For processes without a node: a bounded sweep when a share of `interval_ms` has passed since the last one by
-    /// any process. Otherwise one load.
+    /// For processes without a node: runs a bounded sweep if 1/64 of `interval_ms` has passed since any process ran
+    /// one. Otherwise it costs one load and a clock read.
     #[inline]
     pub fn sweep_if_due(&self, interval_ms: u64) {
         let next = self.segment().next_sweep_ms();
@@ -367,7 +369,7 @@ impl Store {
 
     #[cold]
     fn sweep_now(&self, due: u64, now_ms: u64, interval_ms: u64) {
-        // A round must end within the interval, so each call does one part of 64 of the pages.
+        // A round must end within the interval, so each call sweeps 1/64 of the pages.
         const PARTS: u64 = 64;
         let next = now_ms + (interval_ms / PARTS).max(1);
         let won = self.segment().next_sweep_ms().compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed);
@@ -379,8 +381,8 @@ impl Store {
         }
     }
 
-    /// Deletes all live keys of a namespace that pass `filter` (called with no lock held); how many. Keys in a
-    /// shard that a stopped process holds are left.
+    /// Deletes the live keys of a namespace that pass `filter` (called with no lock held), and returns their number.
+    /// Skips shards that a paused process holds.
     pub fn flush(&self, namespace: &[u8], filter: &dyn Fn(Key<'_>) -> bool, role: WriteRole) -> usize {
         let mut stuck = Stuck::default();
         let keys = (0..self.inner.area.page_count).flat_map(|page| self.keys_of(page, 0, &mut stuck));

@@ -1,5 +1,5 @@
-//! Checks that everything in the store fits together. For tests: it takes every lock, one after the other, and expects
-//! that nobody changes anything meanwhile.
+//! Checks the store's consistency, for tests. It takes every lock in turn and assumes that there are no concurrent
+//! writes.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -20,10 +20,10 @@ macro_rules! ensure {
 }
 
 impl Store {
-    /// Checks chains, keys, free lists, counts and pages. Errors: what does not fit, in words.
+    /// Checks chains, keys, free lists, counts and pages. Errors: a description of the first inconsistency.
     pub fn verify(&self) -> Result<(), String> {
         let area = &self.inner.area;
-        // Finishing what dead processes left may give pages back, so that comes first.
+        // Recovery after dead processes may return pages to the pool, so it comes first.
         for index in 0..=SHARDS {
             let mut locked = self.inner.lock(index).map_err(|error| error.to_string())?;
             locked.take_global().map_err(|error| error.to_string())?;
@@ -117,8 +117,8 @@ impl Store {
                     super::item::Kind::Bytes(len) => len as usize,
                     _ => 0,
                 };
-                // A delete, and an owner that takes over, leave the chain as it is: the record of a change that is the owner's by
-                // then included.
+                // A delete or a takeover keeps the chain. So it may still have the record of a write that is no longer
+                // diverged.
                 let left_over = if item.diverged.is_none() { SHARE_LEN } else { 0 };
                 let fits = len == shares + bytes || len == shares + bytes + left_over;
                 ensure!(fits, "{reference}: chain of {len} bytes, not {}", shares + bytes);
