@@ -172,10 +172,12 @@ impl Router {
     }
 
     /// Whether this lock names a process of this host that does not hold it. A session lock from before this node's
-    /// start is an orphan, too: the previous node may have known that it was released.
+    /// start is an orphan, too: the previous node may have known that it was released. So is a session lock of another
+    /// segment: the peer that asks does not know yet that this host has restarted.
     pub fn is_orphan(&self, key: &KeyBuf, value: &[u8]) -> bool {
-        let unknown = self.own_lock(key, value).filter(|lock| !self.locks.is_taken(lock));
-        unknown.is_some_and(|lock| key.as_key().is_session_lock() || lock.process.is_gone())
+        let is_session = key.as_key().is_session_lock();
+        let is_free = |lock: WatchedLock| !self.locks.is_taken(&lock) && (is_session || lock.process.is_gone());
+        self.own_lock(key, value).map_or(is_session, is_free)
     }
 
     /// Deletes the locks that no process holds any more, where an owner can be reached.

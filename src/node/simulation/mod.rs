@@ -162,10 +162,10 @@ fn a_lock_has_one_winner_while_splits_change_the_voters() {
 }
 
 /// A diverged placeholder over its own bytes; two changes of one time; a chain of refused appends; a placeholder over
-/// an undone value; copies of a term that was never announced; a lock without its bytes.
+/// an undone value; copies of a term that was never announced; a lock without its bytes; a lock of a restarted host.
 #[test]
 fn seeds_that_have_found_faults_hold() {
-    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948] {
+    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235] {
         assert_eq!(run(seed, Injection::Nothing).violations, [""; 0], "seed {seed}");
     }
 }
