@@ -60,7 +60,7 @@ pub fn incarnation_state(store: &Store, call: &Call) -> Option<State> {
 /// The sum of a call's absolute deltas: the unit of `ephpm_kv_lost_total`.
 pub fn amount(call: &Call) -> u64 {
     match &call.op {
-        Op::Incr { deltas, .. } => deltas.iter().map(|delta| delta.unsigned_abs()).sum(),
+        Op::Incr { deltas, .. } => deltas.iter().map(|delta| delta.unsigned_abs()).fold(0, u64::saturating_add),
         _ => 0,
     }
 }
