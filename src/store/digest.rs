@@ -189,8 +189,8 @@ impl Store {
             let Some(reference) = locked.find(key, hash) else { return Ok(false) };
             locked.claim(reference);
             let item = locked.load(reference);
-            locked.unclaim();
             if item.diverged.is_some() || item.has(Meta::PENDING) {
+                locked.unclaim();
                 return Ok(false);
             }
             locked.free_entry(reference);

@@ -32,7 +32,6 @@ impl Locked<'_> {
             return Ok(());
         }
         if item.kind != Kind::Counter || !item.has(Meta::PENDING) {
-            self.unclaim();
             self.free_entry(reference);
             return Ok(());
         }

@@ -111,3 +111,34 @@ fn news_of_a_limit_wins_over_an_answer_on_its_way() {
     });
     assert!(remembered.into_inner() > 0, "no answer was ever remembered");
 }
+
+#[test]
+fn dropping_a_copy_loses_no_concurrent_degraded_increment() {
+    let store = store();
+    let key = Key { namespace: b"", name: b"counter" };
+    let (started, dropped) = (AtomicU64::new(0), AtomicU64::new(0));
+    let wait_for = |step: &AtomicU64, turn| {
+        while step.load(Ordering::Acquire) != turn {
+            std::thread::yield_now();
+        }
+    };
+    let mut lost = 0;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for turn in 1..=turns() / 4 {
+                wait_for(&started, turn);
+                store.drop_copy(key);
+                dropped.store(turn, Ordering::Release);
+            }
+        });
+        for turn in 1..=turns() / 4 {
+            let _ = store.set(key, b"0", None, OWNER);
+            started.store(turn, Ordering::Release);
+            (0..turn % 64).for_each(|_| std::hint::spin_loop());
+            let counted = store.incr(key, 1, None, WriteRole::Degraded).is_ok();
+            wait_for(&dropped, turn);
+            lost += u32::from(counted && store.read(key, |_| ()) == Ok(None));
+        }
+    });
+    assert_eq!(lost, 0);
+}
