@@ -20,7 +20,7 @@ use crate::wire::{decode_frame, decode_request, decode_response, encode_request,
 /// How often a thread lets others run before it sleeps, at most.
 const YIELDS_MAX: u32 = 100;
 
-/// Those who let it wait for so long compute.
+/// A yield that takes longer means that other processes are CPU-bound.
 const CPU_BOUND: Duration = Duration::from_millis(2);
 
 /// How a call waits among many that are made at the same moment: it lets others run, which costs less than to fall asleep and to be
@@ -28,7 +28,7 @@ const CPU_BOUND: Duration = Duration::from_millis(2);
 struct Spinner {
     spinning: bool,
     yields: u32,
-    /// Somebody computes.
+    /// Other processes are CPU-bound.
     late: bool,
     /// When the clock was last looked at.
     now: Instant,
@@ -104,7 +104,7 @@ impl Open {
         let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.of.1, now_ms + left_ms, &request);
         spinner.gather(calls, &caller);
-        // Who has little time left does not ask for others, who may have more.
+        // A thread with little time left does not send for others, which may have more.
         let in_time = until.saturating_duration_since(spinner.now) > until.saturating_duration_since(begun) / 2;
         let progress = match caller.progress() {
             CellState::Waiting if !in_time => caller.give_up(),
@@ -155,7 +155,8 @@ impl Open {
         let tickets = || frames.iter().flat_map(|frame| frame.waiting.iter().copied());
         match asked {
             Ok(()) if all_wait => return,
-            // Somebody asks what became of his request: the owner knows that as long as no others follow.
+            // A caller has given up, and will ask for its result. The owner remembers that only if no more requests
+            // follow.
             Ok(()) => {}
             Err(NotApplied(_)) => tickets().for_each(|ticket| _ = calls.answer(ticket, &[])),
             Err(_) => tickets().for_each(|ticket| calls.lose(ticket)),
@@ -190,7 +191,7 @@ impl Open {
         })
     }
 
-    /// A response with the time: whom it is for may have been stopped.
+    /// Encodes a response with the current time, because its caller may be paused before it reads it.
     fn written(&self, response: &Response) -> BytesMut {
         let mut bytes = BytesMut::new();
         bytes.put_u64_le(self.store.clock().now_ms());
@@ -231,7 +232,7 @@ fn join(frames: &mut Vec<CombinedRequest>, ticket: Ticket, request: &[u8]) {
 }
 
 impl CombinedRequest {
-    /// Names the request for all that wait for it; `false`: nobody does any more.
+    /// Gives the request id to every caller that still waits; `false`: none does.
     fn name(&mut self, calls: &Calls, stream: u64, id: u64) -> bool {
         let wait: Vec<bool> = self.waiting.iter().map(|ticket| calls.name(*ticket, stream, id)).collect();
         if wait.contains(&false) {

@@ -1,6 +1,5 @@
-//! Straight to the owner: a thread that often asks for another host's keys gets connections of its own to their owners, which
-//! saves the way through its host's node. Whatever does not get through there goes to the node; it also finds out what became
-//! of a call without an answer.
+//! Direct connections from a PHP thread to the owners that it often calls. They save the detour through the node. A
+//! call that is not applied there goes to the node, and the node resolves calls with an unknown result.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -37,8 +36,7 @@ const CONNECT_PART: u32 = 4;
 /// Most connections of one process, however many threads it has: PHP needs descriptors, too.
 const LINKS_MAX: usize = 128;
 
-/// Longest key, with its namespace, that an owner is asked for like this: what is left for the node has to fit into its
-/// mailbox.
+/// Longest key for a direct call, with its namespace. An unanswered call must fit into the node's mailbox.
 const KEY_MAX: usize = 128;
 
 thread_local! {
@@ -48,7 +46,7 @@ thread_local! {
 /// Connections of this process.
 static OPEN: AtomicUsize = AtomicUsize::new(0);
 
-/// What one thread has.
+/// The links of one thread.
 struct DirectLinks {
     /// The segment whose table numbers the lines.
     origin: u64,
@@ -56,7 +54,7 @@ struct DirectLinks {
     links: Vec<DirectLink>,
 }
 
-/// To one life of one node.
+/// A link to one generation of one node.
 #[derive(Default)]
 struct DirectLink {
     generation: u64,
@@ -70,7 +68,7 @@ struct DirectLink {
 /// To one owner.
 pub(super) struct OwnerConnection {
     pub(super) blocking: Blocking,
-    /// Who has answered there: node id and segment.
+    /// The node id and the origin of the owner.
     pub(super) of: (String, u64),
     /// The cell that its thread has had, to find it free again.
     pub(super) cell: usize,
@@ -129,7 +127,7 @@ impl Open {
         Some(reply)
     }
 
-    /// The thread's connection to `member`, made anew where that is due; `None`: the node is to be asked.
+    /// The thread's connection to `member`; connects if that is due. `None`: the call must go through the node.
     fn connection<'a>(
         &self,
         link: &'a mut DirectLink,
@@ -141,7 +139,7 @@ impl Open {
             return None;
         }
         if link.connection.as_mut().is_some_and(|connection| !connection.blocking.is_open()) {
-            // Whoever asks seldom does not need one.
+            // A thread that calls rarely needs no connection.
             (link.connection, link.calls) = (None, 0);
         }
         if link.connection.is_none() {
@@ -189,8 +187,7 @@ impl Open {
         }))
     }
 
-    /// Tells the node of an owner's silence, and leaves it to it to find out what became of an increment. (A hit is counted by the
-    /// owner or nowhere.)
+    /// Reports an owner's timeout to the node, which resolves an increment later. A hit on a limit is not resolved.
     fn leave_unanswered(&self, unanswered: &Unanswered) {
         let mut message = BytesMut::new();
         encode_unanswered(unanswered, &mut message);
@@ -201,8 +198,8 @@ impl Open {
 }
 
 impl DirectLinks {
-    /// The line to the member at `index`. What another segment or process has left is gone, and so are connections to nodes
-    /// that are.
+    /// The link to the member at `index`. Drops links of another segment or process, and links to nodes that have
+    /// ended.
     fn link<'a>(links: &'a mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> &'a mut DirectLink {
         let usable = links.as_ref().and_then(OfProcess::get).is_some_and(|links| links.origin == origin);
         if !usable {

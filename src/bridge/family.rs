@@ -1,5 +1,5 @@
-//! A start of the module and the processes forked from it: what each of them does at its first request, and what
-//! the first of them does at its end.
+//! A family: one start of the module and the processes forked from it. Handles their first requests and the master's
+//! exit.
 
 use std::os::fd::AsRawFd;
 use std::ptr;
@@ -26,7 +26,7 @@ pub(super) struct Family {
     founder: u32,
     /// The segment as it was found then.
     segment: Arc<Segment>,
-    /// The segment is handed on to what this process executes, until its first request.
+    /// Until its first request, this process passes the segment on over `exec`.
     handed_on: bool,
     leave_timeout: Duration,
     /// Process of this family that has entered last, as this one sees it.
@@ -39,8 +39,8 @@ pub(super) struct Family {
 static FAMILY: AtomicPtr<Family> = AtomicPtr::new(ptr::null_mut());
 
 impl Family {
-    /// Founds one. `forks`: its members are forked, and the end of their master waits for the node's.
-    /// `executes_itself`: the segment is handed on to what this process executes.
+    /// Creates a family. `forks`: the master forks its workers, and waits for the node at its exit. `executes_itself`:
+    /// the process passes the segment on over `exec`.
     pub(super) fn found(
         segment: Arc<Segment>,
         forks: bool,
@@ -50,9 +50,9 @@ impl Family {
         let handed_on = executes_itself && segment.descriptors().describe().map(hand_on).is_ok();
         segment.descriptors().set_inherited(handed_on);
         let (founder, entered) = (pid(), AtomicU32::new(0));
-        // SAFETY: what is stored there is never freed.
+        // SAFETY: the stored family is never freed.
         let master = match unsafe { FAMILY.load(Ordering::Acquire).as_ref() } {
-            // Started anew in one process: that is the master still.
+            // The module has restarted in one process, which stays the master.
             Some(before) => before.master,
             None => shared_word()?,
         };
@@ -95,14 +95,14 @@ fn shared_word() -> std::io::Result<&'static AtomicU32> {
     let (protection, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED);
     // SAFETY: a fresh mapping, which is never unmapped.
     let page = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), size_of::<AtomicU32>(), protection, flags) }?;
-    // SAFETY: mapped for good, aligned to a page, zeroed, and only used as this atomic.
+    // SAFETY: mapped permanently, aligned to a page, zeroed, and only used as this atomic.
     Ok(unsafe { &*page.cast::<AtomicU32>() })
 }
 
-/// The end of a process, in order. When it is the master, its workers are gone: the node leaves if nobody else is
-/// there, and must have the time, because with the first process of a container everything ends.
+/// Runs at a normal exit. The master's workers have exited by then, so the node leaves unless other processes use the
+/// segment. The master waits for that, because a container ends with its first process.
 extern "C" fn at_exit() {
-    // SAFETY: what is stored there is never freed.
+    // SAFETY: the stored family is never freed.
     let Some(family) = (unsafe { FAMILY.load(Ordering::Acquire).as_ref() }) else { return };
     if family.master.load(Ordering::Acquire) != std::process::id() {
         return;

@@ -30,14 +30,14 @@ static KEPT: Mutex<Option<Arc<Segment>>> = Mutex::new(None);
 pub(super) enum SegmentSource {
     /// Made here.
     Fresh,
-    /// Left by this process's former life: the settings may have changed since.
+    /// This process had it before a reload. The settings may have changed since.
     Former,
     /// That of the host's node.
     Node,
 }
 
-/// The segment for this start of the module. `warn` is told why what was there could not be kept. Errors: a fresh
-/// segment cannot be made.
+/// The segment for this start of the module. `warn` gets the reason if an existing segment cannot be kept. Errors: a
+/// fresh segment cannot be made.
 pub(super) fn find(
     config: &Config,
     sapi: &Sapi,
@@ -107,7 +107,7 @@ fn make_room(segment: &Segment, timeout: Duration) {
     }
 }
 
-/// What came of asking the host's node for its segment.
+/// The result of asking the host's node for its segment.
 pub(super) enum AttachResult {
     /// This is it.
     Attached(Arc<Segment>),

@@ -1,11 +1,11 @@
-//! What a fork means for this process's part of the bridge.
+//! Keeps the bridge correct over a fork.
 //!
-//! - prepare: nothing. PHP forks on the thread that calls us, so none of our locks is held by it, and the node's
-//!   thread has a descriptor table of its own, of which a child inherits nothing.
+//! - prepare: nothing. PHP forks on the thread that calls the extension, so that thread holds none of its locks, and
+//!   the node's thread has a descriptor table of its own, of which a child inherits nothing.
 //! - parent: nothing. It keeps its node.
 //! - child: the segment is shared and stays. The node's thread does not exist here: its handle is forgotten, not
-//!   dropped (a join would wait for ever), and the child reaches the node over a connection of its own. What its thread
-//!   has not told the segment's counters yet is the parent's to tell.
+//!   dropped (a join would wait for ever), and the child reaches the node over a connection of its own. The parent
+//!   reports the thread's unflushed statistics.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -76,7 +76,8 @@ extern "C" fn in_child() {
     }
 }
 
-/// Runs `run` with every signal blocked on this thread: what it starts inherits the mask, and PHP's handlers wait.
+/// Runs `run` with every signal blocked on this thread: new threads and processes inherit the mask, and PHP's handlers
+/// wait.
 pub(super) fn with_signals_blocked<T>(run: impl FnOnce() -> T) -> T {
     let mut before = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
     // SAFETY: both sets are valid to write to; `before` is only read after pthread_sigmask has filled it.
@@ -108,7 +109,7 @@ mod tests {
             }
             child => {
                 let mut status = -1;
-                // SAFETY: `status` is valid to write to and `child` is our child.
+                // SAFETY: `status` is valid to write to and `child` is a child of this process.
                 unsafe { libc::waitpid(child, &mut status, 0) };
                 assert_eq!(status, 0);
                 assert_eq!(value.into_inner(), Some(7));

@@ -54,7 +54,7 @@ pub(super) struct Open {
 
 impl Host {
     /// Finds or makes the host segment; starts no thread or process and opens no port. `keyring` has the keys of the
-    /// cluster's secrets. `warn` is told what an operator should know although it is no reason to fail.
+    /// cluster's secrets. `warn` gets warnings for the operator.
     pub fn open(
         mut config: Config,
         keyring: &Keyring,
@@ -153,7 +153,7 @@ impl Host {
         open
     }
 
-    /// Counts here what was counted in a segment that nobody but this family has ever seen.
+    /// Moves the counters of a segment that only this family has used into the current one.
     fn bring_along(&self, from: &Store) {
         let mut cursor = Some(0);
         while let Some(at) = cursor {
@@ -165,7 +165,7 @@ impl Host {
                     Value::Bytes(_) | Value::Placeholder(_) => 0,
                 });
                 let amount = counted.ok().flatten().unwrap_or(0);
-                // Others may still count there: what is taken out is exactly what is counted here.
+                // Other processes may still count there, so subtract exactly the amount that moves.
                 let taken = amount != 0
                     && amount.checked_neg().is_some_and(|by| from.incr(key, by, None, WriteRole::Degraded).is_ok());
                 if taken && self.incr(key, amount, copy.state.ttl_ms).is_err() {
@@ -199,7 +199,7 @@ impl Host {
         }
     }
 
-    /// At the end of the process (or before the module starts anew in it): the node leaves in order.
+    /// Makes the node leave gracefully, at the end of the process or before the module restarts in it.
     pub fn shutdown(&self) {
         if let Ok(Open { launcher: Some(launcher), .. }) = self.current() {
             launcher.stop();
@@ -207,8 +207,8 @@ impl Host {
     }
 }
 
-/// Leaves the keys of the secrets in the segment, for its node. Where they cannot be had, those that are there will do: a
-/// slip at a reload must not take a host out of its cluster, and whoever may not read the secret takes part through the
+/// Stores the keys of the secrets in the segment, for its node. If the secrets are unreadable, the stored keys stay. So
+/// a mistake at a reload does not remove a host from its cluster, and a user without access to the secret can use the
 /// host's node.
 fn settle_secret(
     config: &mut Config,
@@ -262,7 +262,7 @@ impl Open {
         }
     }
 
-    /// Publishes what a segment without a node has to say of itself.
+    /// Publishes the state and the reason of a segment without a node.
     fn describe(&self) {
         let (state, reason) = match (&self.config.refusal, &self.launcher) {
             (Some(refusal), _) => (NodeState::Alone, refusal.as_str()),
@@ -278,8 +278,8 @@ impl Open {
         }
     }
 
-    /// A segment with a node is swept by it; one without by whoever passes: at the ends of requests, and where keys are made,
-    /// since a request may last for days.
+    /// Sweeps a segment that has no node. Runs at the ends of requests and when keys are created, since a request may
+    /// last for days.
     pub(super) fn sweep(&self) {
         if self.launcher.is_none() {
             self.store.sweep_if_due(self.config.sweep_interval_s * 1_000);

@@ -1,4 +1,4 @@
-//! What `ephpm_kv_info()`, `ephpm_kv_owner()`, `ephpm_kv_metrics()` and phpinfo show.
+//! The data of `ephpm_kv_info()`, `ephpm_kv_owner()`, `ephpm_kv_metrics()` and phpinfo.
 
 use std::sync::atomic::Ordering;
 

@@ -35,7 +35,7 @@ pub(super) struct NodeLauncher {
     cli: bool,
     segment: Arc<Segment>,
     log: LogSink,
-    /// Hash of what the node is started with.
+    /// Hash of the node's settings and of the module's file.
     config_hash: u64,
     /// A request has begun: not before that.
     armed: AtomicBool,
@@ -108,7 +108,7 @@ impl NodeLauncher {
             return false;
         }
         self.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
-        // Held only to look: the node takes it for good.
+        // This only probes the lock. A running node holds it all the time.
         self.segment.claim().try_lock().is_some()
     }
 
@@ -223,7 +223,7 @@ impl NodeLauncher {
         node_id
     }
 
-    /// Ends the node if it is this process's, in order.
+    /// Stops the node gracefully, if it runs in this process.
     pub(super) fn stop(&self) {
         let Some(running) = self.running.lock().take().and_then(OfProcess::into_inner) else { return };
         let timeout = Duration::from_millis(self.config.leave_timeout_ms);
@@ -240,8 +240,8 @@ impl NodeLauncher {
         if running.thread.is_finished() {
             let _ = running.thread.join();
         } else {
-            // It touches only what outlives it (the module stays mapped): the process may end under it. Its bell
-            // must not be closed under it.
+            // The thread uses only memory that outlives it, and the module stays mapped, so the process may exit. Its
+            // eventfd must stay open.
             std::mem::forget(running);
         }
     }

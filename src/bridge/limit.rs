@@ -37,9 +37,9 @@ impl Host {
         Ok((decision?, degraded))
     }
 
-    /// Decides several hits and counts all of them or none; whether any was decided without its owner. Keys of one slot are
-    /// one step at their owner. Others are asked one after the other, and what was counted is given back when a later one says
-    /// no.
+    /// Decides several hits and counts all of them or none; whether any was decided without its owner. Keys of one slot
+    /// are one step at their owner. Others are asked one after the other, and earlier hits are refunded if a later one
+    /// is denied.
     pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
         let open = self.open_host()?;
         let slot = |call: &Limited| placement::slot(call.key.as_key().name);
@@ -66,7 +66,7 @@ impl Host {
         Ok(decisions)
     }
 
-    /// Forgets what was counted for a key; whether anything was.
+    /// Resets the limit of a key. Returns whether it had a count.
     pub fn reset_limit(&self, key: Key<'_>) -> Result<bool, Refusal> {
         let was_there = self.del(key);
         if let Ok(open) = self.open_host() {

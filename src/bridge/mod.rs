@@ -1,4 +1,4 @@
-//! What PHP calls: one [`Host`] per process, all hosts' processes over one segment.
+//! The interface for the PHP layer: one [`Host`] per process. All processes of a host share one segment.
 //!
 //! Operations on keys that this host owns, and all reads, run in the calling thread. The others go to the node: over
 //! a queue when it is a thread of this process, over the host's socket when another process of the segment runs it. An owner

@@ -225,7 +225,7 @@ impl Host {
 }
 
 impl Open {
-    /// Whether what this host says of its own keys is the cluster's word.
+    /// Whether this host holds the lease. Without a cluster it always does.
     pub(super) fn holds_lease(&self) -> bool {
         if !self.clustered {
             return true;
@@ -252,7 +252,7 @@ impl Open {
         route_read(table, placement::slot(key.name), now)
     }
 
-    /// Whether there is a node that may find what is not here.
+    /// Whether a node runs that can fetch a value from another host.
     pub(super) fn can_ask(&self) -> bool {
         let table = self.segment.table();
         self.clustered && table.state() != NodeState::Alone && !table.node_is_silent(self.store.clock().now_ms())
@@ -271,8 +271,8 @@ impl Open {
         route(table, placement::slot(key.name), now)
     }
 
-    /// Whether the slot changed hands while this thread changed the key as its owner: then the change, which can be
-    /// repeated, is made again where the owner is now. (An increment is not: it goes home as a share.)
+    /// Whether the slot moved while this thread wrote the key as its owner. Then the thread repeats the write at the
+    /// new owner. An increment is not repeated: hinted handoff delivers its share.
     fn has_moved(&self, key: Key<'_>, role: WriteRole) -> bool {
         self.clustered && has_moved(self.segment.table(), placement::slot(key.name), role)
     }
@@ -292,8 +292,8 @@ impl Open {
         }
     }
 
-    /// A set, delete or new deadline. `asked` makes the result of the node's reply, and of what was done here before, if
-    /// anything was.
+    /// Runs a set, a delete or a new expiry. `asked` builds the result from the node's reply and from an earlier local
+    /// attempt, if any.
     fn write<T>(
         &self,
         key: Key<'_>,

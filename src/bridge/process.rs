@@ -3,8 +3,8 @@
 //!
 //! - prepare: all signals are blocked, so that none of PHP's handlers runs in the child.
 //! - parent: waits for the intermediate child, which ends at once.
-//! - child: forks again, so that the node is nobody's child, in a process group of its own; then it drops what it
-//!   inherited and runs. It never returns to PHP, runs none of its exit handlers, and touches nothing of Zend.
+//! - child: forks again, so that the node has no PHP parent, in a process group of its own; then it drops its inherited
+//!   resources and runs. It never returns to PHP, runs none of its exit handlers, and touches nothing of Zend.
 
 use std::ffi::{CString, c_char, c_int};
 use std::io;
@@ -18,8 +18,8 @@ const NAME: &std::ffi::CStr = c"ephpm_kv";
 /// is on its way. Errors: no process can be had.
 pub(super) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
     super::fork::with_signals_blocked(|| {
-        // SAFETY: the child runs `middle`, which does not return. The memory of other threads' (PHP's servers that
-        // fork have none) is not touched by it beyond what the C library makes safe after a fork.
+        // SAFETY: the child runs `middle`, which does not return. It uses only functions that the C library makes safe
+        // after a fork. PHP's forking servers have no other threads.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => middle(title, keep, main),
@@ -31,7 +31,7 @@ pub(super) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Re
 fn wait(child: libc::pid_t) -> io::Result<()> {
     let mut status = 0;
     loop {
-        // SAFETY: `status` is valid to write to, `child` is ours.
+        // SAFETY: `status` is valid to write to, `child` is a child of this process.
         match unsafe { libc::waitpid(child, &mut status, 0) } {
             -1 => match io::Error::last_os_error() {
                 error if error.kind() == io::ErrorKind::Interrupted => {}
@@ -113,8 +113,8 @@ fn close_range(first: u32, last: u32) {
     }
 }
 
-/// Signals do what they do by default; a broken pipe is an error of the write. Those that end the node stay blocked, so that
-/// it leaves in order however early they come.
+/// Resets signals to their defaults, and makes a broken pipe a write error. Termination signals stay blocked, so that
+/// even an early one causes a graceful leave.
 fn drop_signals() {
     for signal in 1..=libc::SIGRTMAX() {
         let action = if signal == libc::SIGPIPE { libc::SIG_IGN } else { libc::SIG_DFL };
@@ -125,8 +125,8 @@ fn drop_signals() {
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &crate::node::stop_signals(), std::ptr::null_mut()) };
 }
 
-/// Gives back memory that PHP shares between its processes (opcache's, APCu's, the server's scoreboard): after a
-/// reload nobody but the node would hold it.
+/// Unmaps memory that PHP shares between its processes (opcache's, APCu's, the server's scoreboard): after a reload
+/// only the node would hold it.
 fn drop_memory() {
     let Ok(maps) = std::fs::read_to_string("/proc/self/maps") else { return };
     for line in maps.lines() {

@@ -1,4 +1,4 @@
-//! What kind of process PHP runs in.
+//! The kind of process that PHP runs in.
 
 use crate::config::Runtime;
 
@@ -36,7 +36,7 @@ impl Sapi {
         }
     }
 
-    /// Whether its master executes itself anew to reload (php-fpm, SIGUSR2).
+    /// Whether its master re-executes itself to reload (php-fpm, SIGUSR2).
     pub(super) fn executes_itself(&self) -> bool {
         self.name == "fpm-fcgi"
     }

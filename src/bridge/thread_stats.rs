@@ -1,12 +1,12 @@
-//! What this thread's calls have come to. An addition in shared memory costs a tenth of an increment, so calls that were
-//! answered here are counted by the thread, and told to the segment many at a time.
+//! The call statistics of one thread. An addition in shared memory costs a tenth of an increment, so the thread counts
+//! its local calls and flushes them in batches.
 
 use std::cell::Cell;
 
 use super::fork::pid;
 use crate::metrics::{Metrics, OP_KINDS, OpKind, Path};
 
-/// Calls of one kind that the segment is told of at once, if nobody asks before.
+/// The thread flushes after this many calls of one kind.
 const MANY: u64 = 256;
 
 struct ThreadStats {
@@ -45,7 +45,7 @@ pub(super) fn flush(metrics: &Metrics) {
     });
 }
 
-/// In a child, which must not tell what its parent will.
+/// Discards the counts in a forked child; the parent reports them.
 pub(super) fn discard() {
     STATS.with(|stats| stats.local.iter().for_each(|local| local.set(0)));
 }
@@ -55,7 +55,7 @@ pub(super) fn degraded() -> bool {
     STATS.with(|stats| stats.degraded.get())
 }
 
-/// Overrules what [`degraded`] says; gives what it said.
+/// Sets the result of [`degraded`], and returns the previous one.
 pub(super) fn set_degraded(degraded: bool) -> bool {
     STATS.with(|stats| stats.degraded.replace(degraded))
 }
