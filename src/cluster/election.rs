@@ -17,7 +17,7 @@ use super::vote::{Ballot, Vote};
 /// would not count when it returns.
 const VOTERS_KEPT: usize = 3;
 
-/// What a quorum has confirmed reaches the other members within this time, in milliseconds.
+/// A confirmed write reaches the other members within this time, in milliseconds.
 pub(super) const ON_ITS_WAY_MS: u64 = 200;
 
 /// A node that may own slots, as this node last heard of it.
@@ -30,7 +30,7 @@ pub(super) struct Elector<'a> {
     pub vote: &'a Vote,
 }
 
-/// What this node knows of itself for one step.
+/// This node's inputs for one step.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
     pub node_id: &'a str,
@@ -58,7 +58,7 @@ pub(super) struct Election {
 }
 
 impl Election {
-    /// What this node publishes.
+    /// The vote that this node publishes.
     pub fn vote(&self) -> &Vote {
         &self.vote
     }
@@ -169,7 +169,8 @@ impl Election {
         }
     }
 
-    /// Whether this node has what quorums of the old set have confirmed. To be asked once all members have promised.
+    /// Whether this node has the writes that quorums of the old set have confirmed. Valid once all members have
+    /// promised.
     fn has_data_for(&mut self, change: &str, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
         // The slots of a voter that goes have just moved, and their new owners send every key once more.
         let wait_ms = if self.vote.voters.contains(change) { ON_ITS_WAY_MS } else { 0 };
@@ -215,7 +216,7 @@ impl Election {
     }
 }
 
-/// Whether a node is out of the view without having left in order.
+/// Whether a node is out of the view without a graceful leave.
 fn is_dead(all: &[Elector<'_>], node_id: &str) -> bool {
     find(all, node_id).is_none_or(|it| !it.present && !it.phase.leaves())
 }

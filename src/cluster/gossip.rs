@@ -1,9 +1,8 @@
-//! The gossip: chitchat over our own UDP transport, supervised.
+//! The gossip: a supervised chitchat task over the UDP transport of this crate.
 //!
-//! chitchat carries what is small and changes slowly (who is there, phase, role, a few numbers), never keys or values.
-//! Its task can end by a panic while the process lives; then it is started again under a new chitchat generation on the
-//! same socket. What peers see as the node's generation is a published value that stays the same, so that a restart of
-//! the gossip alone is not taken for a restart of the node.
+//! chitchat carries small data that changes slowly (liveness, phase, role, a few numbers), never keys or values. If its
+//! task panics, the supervisor restarts it on the same socket with a new chitchat generation. The node's own generation
+//! is a published value and stays, so peers do not take this for a restart of the node.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
@@ -36,10 +35,10 @@ pub const NUMBERS_MAX: usize = 40;
 const HEALTHY: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Seeds addressed in one tick while nobody is heard, or this node joins.
+/// Most seeds to greet in one tick while no peer is live or this node joins.
 const SEEDS_PER_TICK: usize = 16;
 
-/// What the gossip needs to know.
+/// The settings of the gossip.
 #[derive(Clone, Debug)]
 pub struct GossipConfig {
     /// Nodes of other clusters are ignored.
@@ -60,9 +59,9 @@ pub struct GossipConfig {
     pub origin: u64,
     /// This node owns nothing.
     pub client: bool,
-    /// The protocol version it speaks.
+    /// Its protocol version.
     pub protocol: u16,
-    /// What datagrams are sealed with.
+    /// The keys that seal datagrams.
     pub seals: Option<Arc<Seals>>,
 }
 
@@ -136,7 +135,7 @@ impl Gossip {
         Ok(Self { commands, snapshots, stats, advertise, supervisor })
     }
 
-    /// What is known, refreshed on every change and at least once per interval.
+    /// The latest snapshot, refreshed on every change and at least once per interval.
     pub fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshots.clone()
     }
@@ -193,7 +192,7 @@ impl Drop for Gossip {
     }
 }
 
-/// What this node publishes and may change; outlives chitchat's task.
+/// The changing values that this node publishes. They outlive chitchat's task.
 struct Words {
     phase: Phase,
     numbers: BTreeMap<String, u64>,
@@ -203,16 +202,16 @@ struct Words {
 struct Supervisor {
     cfg: GossipConfig,
     words: Words,
-    /// The chitchat generation of the current life.
+    /// The chitchat generation of the current task.
     life_id: u64,
     socket: UdpSocket,
     stats: Arc<GossipStats>,
     seeds: Seeds,
     publish: watch::Sender<Arc<Snapshot>>,
     commands: mpsc::UnboundedReceiver<Command>,
-    /// What the current life last saw.
+    /// The peers that the current task saw last.
     seen: Vec<Seen>,
-    /// What the life before saw live: taken for true until the new one has had the time to see for itself.
+    /// The live peers of the previous task. They count as live until the new task has had time to hear them.
     carried: Vec<Seen>,
     carried_until: Instant,
     ticks: usize,
@@ -278,7 +277,7 @@ impl Supervisor {
         }
     }
 
-    /// Attends one life of chitchat to its end.
+    /// Supervises one chitchat task until it ends.
     async fn attend(&mut self, life: Life) -> GossipEnd {
         let mut tick = tokio::time::interval(self.interval());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -359,9 +358,9 @@ impl Supervisor {
         self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
     }
 
-    /// Addresses seeds that are not heard: all at each tick while nobody is, or while this node joins (hosts that start
-    /// together must not found several clusters), else one. A seed without seeds of its own that has restarted must hear
-    /// of its cluster before it founds another.
+    /// Greets silent seeds: one per tick, or all while no peer is live or this node joins. Hosts that start together
+    /// must not found several clusters. A restarted seed without seeds of its own must hear of its cluster before it
+    /// founds another.
     fn greet_seeds(&self, life: &Life) {
         let alone = !self.seen.iter().any(|seen| seen.peer.live);
         let eager = alone || self.words.phase == Phase::Joining;

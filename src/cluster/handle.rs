@@ -1,4 +1,4 @@
-//! What the node needs of its gossip, whatever carries it.
+//! The node's interface to its gossip, real or simulated.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use tokio::sync::watch;
 
 use super::{Gossip, Phase, Snapshot, Vote};
 
-/// Says how this node is, and shows what is heard of the others.
+/// Publishes this node's state, and shows the state of the others.
 #[async_trait]
 pub trait GossipHandle: Send + Sync {
-    /// What is known, refreshed on every change and now and then.
+    /// The latest snapshot, refreshed on every change and periodically.
     fn watch(&self) -> watch::Receiver<Arc<Snapshot>>;
 
     /// Publishes this node's phase. Returns when it is on its way.

@@ -1,5 +1,5 @@
-//! From what gossip and pings say to the view: who is a member, whether this node has joined, whether its side may
-//! hold the lease. Pure: no I/O, no clock; times are milliseconds of any monotonic clock the caller likes.
+//! Computes the view from gossip and pings: the members, whether this node has joined, and whether it has a quorum. It
+//! does no I/O and reads no clock. Times are milliseconds of the caller's monotonic clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ mod voters;
 /// A member that is gone is remembered this long after it was last alive.
 pub const REMEMBER_MS: u64 = 10 * 60 * 1000;
 
-/// [`REMEMBER_MS`], unless a test has to see what happens afterwards.
+/// [`REMEMBER_MS`], unless a test overrides it.
 pub fn remember_ms() -> u64 {
     testing_number("EPHPM_KV_TEST_REMEMBER_MS").unwrap_or(REMEMBER_MS)
 }
 
-/// A node with our id that was there before us may be a corpse that gossip still takes for alive; after this time it
-/// is not.
+/// An earlier node with this node's id may be dead while gossip still reports it live. After this time it really is
+/// live.
 const NAMESAKE_TIMEOUT_MS: u64 = 2_000;
 
 /// One member of a view.
@@ -37,21 +37,21 @@ pub struct Member {
     pub last_heard_ms: u64,
 }
 
-/// Who is there. Two views of one node with the same epoch differ in `last_heard_ms` at most.
+/// The live nodes. Two views of one node with the same epoch differ in `last_heard_ms` at most.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// Raised by one with each change; local to this node and its run, starting at 1.
     pub epoch: u64,
     /// Sorted by node id; this node included.
     pub members: Vec<Member>,
-    /// Who counts for the quorum, in the view or not.
+    /// The nodes that count for the quorum, in the view or not.
     pub voters: Voters,
     /// Members that do not know this node's latest voter set. This node does not vouch for them.
     pub outdated: BTreeSet<String>,
     /// See [`View::misses_anyone`].
     anyone_away: bool,
-    /// Another node that may own slots (for a member also: a client that has joined) has been seen alive since the start,
-    /// or there is nobody to join.
+    /// Another node that may own slots (for a member also: a client that has joined) has been seen alive since the
+    /// start, or no other seed is configured.
     pub joined: bool,
     /// This side may hold the lease: joined, and more than half of the voters are alive here, or
     /// exactly half with the lowest node id among them.
@@ -79,7 +79,7 @@ impl View {
         self.me().info.node_id == node_id
     }
 
-    /// Whether a settled member is away, which may come back.
+    /// Whether a default voter is out of the view and may return.
     pub fn misses_anyone(&self) -> bool {
         self.anyone_away
     }
@@ -106,10 +106,10 @@ struct KnownNode {
     peer: GossipPeer,
     liveness: Liveness,
     last_heard_ms: u64,
-    /// Seen ready, or when this node and it were founding the cluster, and not a client, and not
-    /// known to have left in order since.
+    /// It is a voter while no set is agreed: it was ready or founded the cluster with this node, is no client, and has
+    /// not left gracefully.
     default_voter: bool,
-    /// Since when it is known to leave in order.
+    /// When this node learned of its graceful leave.
     left_ms: Option<u64>,
 }
 
@@ -118,12 +118,12 @@ impl KnownNode {
         self.liveness != Liveness::Dead
     }
 
-    /// Takes over what the node says of itself. `founding`: see [`Membership::is_founding`].
+    /// Updates the entry from the peer's gossip. `founding`: see [`Membership::is_founding`].
     fn learn(&mut self, peer: &GossipPeer, founding: bool) {
         self.default_voter = match peer.phase {
             _ if peer.info.client => false,
             Phase::Ready => true,
-            // A settled member that was started anew is expected back.
+            // A default voter stays one over a restart.
             Phase::Joining => self.default_voter || founding,
             Phase::Leaving | Phase::Gone => self.default_voter,
         };
@@ -134,7 +134,7 @@ impl KnownNode {
 #[derive(Debug)]
 struct Namesake {
     peer: GossipPeer,
-    /// It was there before us. Decided when it is first seen, since both sides' phases change later.
+    /// It was there before this node. Decided when it is first seen, since both sides' phases change later.
     precedes: bool,
     since_ms: u64,
     answered: bool,
@@ -157,8 +157,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// A membership that knows only this node, joining. `seeds_others`: there is somebody to join
-    /// (see [`names_others`](super::names_others)).
+    /// A membership that knows only this node, joining. `seeds_others`: the seeds name another node (see
+    /// [`names_others`](super::names_others)).
     pub fn new(me: NodeInfo, seeds_others: bool) -> Self {
         Self {
             me,
@@ -174,13 +174,12 @@ impl Membership {
         }
     }
 
-    /// As of when this node has all that the ready members own, by what each of them has answered; `None`: it lacks
-    /// something.
+    /// Sets the time up to which this node has all keys of the ready members, by their replies; `None`: it lacks some.
     pub fn set_in_sync(&mut self, as_of_ms: Option<u64>) {
         self.in_sync_ms = as_of_ms;
     }
 
-    /// Takes in what gossip knows.
+    /// Updates the members from a gossip snapshot.
     pub fn observe(&mut self, snapshot: &Snapshot, now_ms: u64) {
         self.joined |= snapshot.seeds_are_me;
         self.observe_namesakes(&snapshot.namesakes, now_ms);
@@ -236,9 +235,9 @@ impl Membership {
         self.phase == Phase::Joining && !all.any(is_ready)
     }
 
-    /// Who leaves in order counts no more, but only once this node has all that the others have agreed on with it: two
-    /// quorums, one with it and one without, may have nobody in common. So as long as another is missing, or has not answered
-    /// since, the leaver still counts.
+    /// Removes default voters that have left gracefully, once this node has every write that they confirmed. A quorum
+    /// with the leaver and one without it may be disjoint. So the leaver counts while another member is missing or has
+    /// not answered since.
     fn release_those_who_left(&mut self) {
         let left = |known: &KnownNode| known.peer.phase.leaves();
         let missing = |known: &KnownNode| known.default_voter && !known.in_view() && !left(known);
@@ -249,7 +248,7 @@ impl Membership {
     }
 
     fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
-        // At our address, or with our segment, it is this host's previous life, which gossip does not know dead yet.
+        // With this node's address or segment it is the previous generation, which gossip still reports live.
         let is_other = |s: &&GossipPeer| s.live && s.info.address != self.me.address && s.info.origin != self.me.origin;
         let others: BTreeMap<SocketAddr, &GossipPeer> =
             peers.iter().filter(is_other).map(|peer| (peer.info.address, peer)).collect();
@@ -293,7 +292,7 @@ impl Membership {
     }
 
     /// Nodes to be pinged now: members that gossip calls dead while no ping has failed since (they stay members until
-    /// one does), and nodes that have our id and were there before us.
+    /// one does), and earlier nodes with this node's id.
     pub fn suspects(&self) -> Vec<NodeInfo> {
         let silent = self.known.values().filter(|known| known.liveness == Liveness::Suspect);
         let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
@@ -306,7 +305,7 @@ impl Membership {
         dead.map(|known| known.peer.info.clone()).collect()
     }
 
-    /// Whether a settled member is away: it may come back with copies of what is deleted meanwhile.
+    /// Whether a default voter is out of the view. It may return with copies of keys that were deleted since.
     pub fn anyone_away(&self, now_ms: u64) -> bool {
         let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         self.known.values().any(|known| known.default_voter && !known.in_view() && remembered(known))
@@ -352,9 +351,9 @@ impl Membership {
     }
 }
 
-/// The sighting that stands for a node id. A node that moved to another address and a second node with the same id
-/// look alike at first; whoever is in the view stays until it is dead, as it would itself (`observe_namesakes`).
-/// `None`: nothing to take in, such as a node that was never seen live.
+/// Chooses the peer that stands for a node id. A node that changed its address looks like a second node with the same
+/// id. So the one in the view stays until it is dead, as in `observe_namesakes`. `None`: no peer qualifies, for example
+/// because none was ever live.
 fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
     let seated = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
     if known.is_some_and(KnownNode::in_view) || seated.is_some_and(|peer| peer.live) {

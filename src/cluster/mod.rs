@@ -1,7 +1,7 @@
-//! Membership: who the nodes of the cluster are, which of them live, and whether this side holds the lease.
+//! Membership: the nodes of the cluster, their liveness, and the quorum.
 //!
-//! [`gossip`] runs chitchat over UDP and reports what it sees as a [`Snapshot`]; [`membership`] turns snapshots and
-//! the results of TCP pings into the [`View`] that placement and quorum are computed from. The latter is pure.
+//! [`gossip`] runs chitchat over UDP and reports the peers as a [`Snapshot`]; [`membership`] turns snapshots and the
+//! results of TCP pings into the [`View`] that placement and quorum are computed from. The latter is pure.
 
 mod election;
 pub mod gossip;

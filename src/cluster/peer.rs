@@ -1,4 +1,4 @@
-//! What gossip knows of other nodes.
+//! The nodes as gossip reports them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::vote::Vote;
 
-/// How far a node is in its life.
+/// The stage of a node between its start and its exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
     /// Catching up; owns nothing yet.
@@ -15,7 +15,7 @@ pub enum Phase {
     Ready,
     /// On its way out; owns nothing any more.
     Leaving,
-    /// Has left in order, and others know all that was asked of it.
+    /// It has left gracefully, and the others have its applied request ids.
     Gone,
 }
 
@@ -58,7 +58,7 @@ pub struct NodeInfo {
     pub protocol: u16,
 }
 
-/// What gossip knows of one other node.
+/// Another node, as gossip reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipPeer {
     /// Its identity.
@@ -85,6 +85,6 @@ pub struct Snapshot {
     pub namesakes: Vec<GossipPeer>,
     /// Whether every seed is known to be this node itself (also: there is no seed).
     pub seeds_are_me: bool,
-    /// Whether some seed is not heard: its name is not known (yet), or nobody lives at its address.
+    /// Whether a seed is silent: its name does not resolve, or no live node has its address.
     pub seeds_silent: bool,
 }

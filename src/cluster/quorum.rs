@@ -1,4 +1,4 @@
-//! Who counts when it is asked whether this side may hold the lease, and how many of them it takes.
+//! The voters, and how many of them make a quorum.
 
 use std::collections::BTreeSet;
 

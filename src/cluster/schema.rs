@@ -1,4 +1,4 @@
-//! What a node publishes of itself in the gossip, name by name, and what others make of it.
+//! The gossip schema: the keys that a node publishes, and their parser.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,8 +24,7 @@ pub(super) const NUMBER: &str = "n.";
 pub(super) const CLIENT: &str = "client";
 pub(super) const MEMBER: &str = "member";
 
-/// The node that published `values` (names and texts). `None` while its introduction is incomplete, or when it is not one
-/// of ours.
+/// The node that published `values` (names and texts). `None`: a key is missing or invalid.
 pub fn parse_peer<'a>(
     node_id: &str,
     address: SocketAddr,

@@ -1,8 +1,8 @@
 //! The seeds of `ephpm_kv.join`: names looked up in the background, this node's own address left out.
 //!
-//! chitchat's own look-up runs at its start, which it delays, and then once a minute. A name that appears a moment after
-//! the first node (a container's, say) would cost up to that minute, so names are looked up here, every
-//! [`RETRY`] until they are known, and the gossip is told addresses.
+//! chitchat's own look-up runs at its start, which it delays, and then once a minute. A name that appears a moment
+//! after the first node (a container's, say) would cost up to that minute, so names are looked up here, every [`RETRY`]
+//! until they are known, and the gossip gets addresses.
 
 use std::future::Future;
 use std::io;
@@ -34,8 +34,8 @@ pub(super) fn system_lookup() -> Lookup {
     })
 }
 
-/// Whether `seeds` name anybody but this node, as far as can be said without looking names up: a name counts as
-/// somebody else, except `localhost` with this node's port. Once names are known,
+/// Whether `seeds` name another node, as far as can be said without looking names up: a name counts as another node,
+/// except `localhost` with this node's port. Once names are known,
 /// [`Snapshot::seeds_are_me`](super::Snapshot::seeds_are_me) says it exactly.
 pub fn names_others(seeds: &[HostPort], listen: SocketAddr, advertise: SocketAddr) -> bool {
     let own = Own { listen, advertise };

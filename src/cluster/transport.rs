@@ -1,6 +1,5 @@
-//! The UDP socket under chitchat, sealed where the cluster has a secret. Whatever a datagram holds, it cannot end the
-//! gossip from here: what does not open or decode is dropped and counted, and a send that fails is a datagram lost, as on
-//! any network.
+//! The UDP socket under chitchat, sealed where the cluster has a secret. No datagram can end the gossip: one that does
+//! not open or decode is dropped and counted, and a send that fails is a datagram lost, as on any network.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -18,13 +17,13 @@ use crate::log_throttle::{KeyedLogThrottle, LogThrottle};
 use crate::seal::Seals;
 use crate::seal::datagram::{Exchange, Opened};
 
-/// Largest datagram in bytes, sent or accepted: what UDP over IPv4 carries.
+/// Largest datagram in bytes, sent or accepted: the limit of UDP over IPv4.
 pub(super) const DATAGRAM_MAX: usize = 65_507;
 
 /// Receive buffer asked for, in bytes: a burst of saturated replies from many nodes must not be dropped by the kernel.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// A datagram that somebody has kept back is taken for this long at the most.
+/// A delayed datagram is accepted for at most this long.
 const TOKEN_LIFE: Duration = Duration::from_secs(60);
 
 /// So many receive errors in a row mean that the socket is broken.
@@ -37,7 +36,7 @@ pub struct GossipStats {
     pub received: AtomicU64,
     /// Datagrams dropped: too long, not decodable, or with bytes left over.
     pub undecodable: AtomicU64,
-    /// Datagrams dropped that nobody with this cluster's secret has sealed.
+    /// Dropped datagrams that were not sealed with this cluster's secret.
     pub unopened: AtomicU64,
     /// Datagrams dropped because they belong to another cluster.
     pub foreign: AtomicU64,
@@ -48,7 +47,7 @@ pub struct GossipStats {
 }
 
 impl GossipStats {
-    /// Datagrams that were turned away, whatever for.
+    /// All rejected datagrams.
     pub fn refused(&self) -> u64 {
         [&self.undecodable, &self.unopened, &self.foreign].map(|counter| counter.load(Ordering::Relaxed)).iter().sum()
     }
@@ -66,7 +65,7 @@ pub fn bind(listen: SocketAddr) -> Result<UdpSocket, SetupError> {
 /// Makes a bound socket fit for gossip: non-blocking, with a large receive buffer where the system allows one.
 pub(super) fn prepare(socket: &UdpSocket) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    // Beyond net.core.rmem_max only with CAP_NET_ADMIN; without it the kernel caps what it grants.
+    // Beyond net.core.rmem_max only with CAP_NET_ADMIN; without it the kernel caps the size.
     if rustix::net::sockopt::set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER).is_err() {
         let _ = rustix::net::sockopt::set_socket_recv_buffer_size(socket, RECEIVE_BUFFER);
     }
@@ -85,8 +84,8 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
     ip.is_loopback() || source().is_ok_and(|source| source.ip() == ip)
 }
 
-/// Opens gossip sockets on one bound UDP socket. Each is a duplicate, so that the port stays ours while the gossip task
-/// is started again.
+/// Opens gossip sockets on one bound UDP socket. Each is a duplicate, so that the port stays bound while the gossip
+/// task is started again.
 pub(super) struct UdpTransport {
     socket: UdpSocket,
     cluster_id: String,
@@ -120,7 +119,7 @@ impl Transport for UdpTransport {
 }
 
 fn random(bytes: &mut [u8]) {
-    // Every supported kernel has the call, and fills up to 256 bytes whatever happens.
+    // Every supported kernel has the call, and always fills up to 256 bytes.
     let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty());
     assert_eq!(filled, Ok(bytes.len()), "random numbers");
 }
@@ -128,7 +127,7 @@ fn random(bytes: &mut [u8]) {
 struct GossipSocket {
     socket: tokio::net::UdpSocket,
     cluster_id: String,
-    /// What seals and opens, if there is a secret.
+    /// Seals and opens datagrams, if there is a secret.
     exchange: Option<Exchange>,
     token_since: Instant,
     stats: Arc<GossipStats>,
@@ -216,7 +215,7 @@ impl Socket for GossipSocket {
 }
 
 impl GossipSocket {
-    /// Answers and logs here what chitchat would answer and log at every datagram of another cluster.
+    /// Rejects datagrams of another cluster here, because chitchat would log each one.
     fn is_ours(&mut self, from: SocketAddr, message: &ChitchatMessage) -> bool {
         match message {
             ChitchatMessage::Syn { cluster_id, .. } if *cluster_id != self.cluster_id => {

@@ -1,4 +1,4 @@
-//! What a node publishes about the voter set, and its text in the gossip.
+//! A node's vote on the voter set, and its text in the gossip.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -41,7 +41,7 @@ impl Vote {
         &self.voters ^ &BTreeSet::from([node_id.to_owned()])
     }
 
-    /// Reads what `Display` writes; `None`: another text.
+    /// Parses the text of `Display`; `None`: invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let ballot = |line: &str| match line.split_once(' ') {
             Some((round, node_id)) => Some(Some(Ballot { round: round.parse().ok()?, node_id: node_id.to_owned() })),

@@ -1,4 +1,4 @@
-//! One life of chitchat's task, and what is read from its state.
+//! One run of chitchat's task, and the snapshots of its state.
 
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
@@ -37,14 +37,14 @@ fn failure_detector(interval: Duration) -> FailureDetectorConfig {
     FailureDetectorConfig::new(PHI, 1, interval * 3 / 2, interval, DEAD_NODE_GRACE)
 }
 
-/// A sighting and the chitchat generation it belongs to.
+/// A peer and the chitchat generation it belongs to.
 #[derive(Clone)]
 pub(super) struct Seen {
     pub peer: GossipPeer,
     life_id: u64,
 }
 
-/// One life of chitchat's task; it ends when this is dropped.
+/// One run of chitchat's task; it ends when this is dropped.
 pub(super) struct Life {
     handle: ChitchatHandle,
 }
@@ -79,7 +79,7 @@ impl Life {
             (VOTE.to_owned(), words.vote.to_string()),
         ];
         state.extend(words.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
-        // Last, since keys travel in this order: who has seen the phase has seen all.
+        // Keys travel in this order, so a peer that has the phase has all keys.
         state.push((PHASE.to_owned(), words.phase.as_str().to_owned()));
         let transport = UdpTransport::new(socket, cfg.cluster_id.clone(), cfg.seals.clone(), stats);
         Ok(Self { handle: spawn_chitchat(config, state, &transport).await? })
@@ -160,9 +160,9 @@ fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
     Some(Seen { peer, life_id: id.generation_id })
 }
 
-/// The snapshot that follows from what was seen; nothing in it of seeds that are silent.
+/// Builds the snapshot of these peers, without the state of the seeds.
 pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> Snapshot {
-    // A dead newer life does not hide a live older one: a clock that was set back makes a restart look older.
+    // A dead newer generation does not hide a live older one: a clock that was set back makes a restart look older.
     let better = |a: &Seen, b: &Seen| (a.peer.live, a.life_id) > (b.peer.live, b.life_id);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {

@@ -11,7 +11,7 @@ use crate::cluster::{GossipPeer, Membership, NodeInfo};
 use crate::config::secret::keys;
 
 const INTERVAL_MS: u64 = 100;
-/// For what must happen, but not at a certain time.
+/// The deadline for events without a fixed time.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn socket() -> UdpSocket {
@@ -190,7 +190,7 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_life() {
             .await;
     println!("restart seen after {took:?}");
     assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
-    // What the restarted node hears of its own past is nobody else.
+    // The restarted node does not take its own previous generation for a peer.
     let (snapshot, _) = wait(&restarted, "n0", |snapshot| sees(snapshot, "n0")).await;
     assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
     assert!(snapshot.namesakes.iter().all(|namesake| namesake.info.address == address));

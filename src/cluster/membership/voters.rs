@@ -1,4 +1,4 @@
-//! The voters of a view: the agreed set, or the settled members while no set is agreed.
+//! The voters of a view: the agreed set, or the default voters while no set is agreed.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ impl Membership {
         self.joined = true;
     }
 
-    /// What this node publishes about the voters.
+    /// The vote that this node publishes.
     pub fn vote(&self) -> &Vote {
         self.election.vote()
     }
@@ -27,7 +27,7 @@ impl Membership {
         let default_voter = self.default_voter(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
         let hosts = self.known.values().filter(|known| !known.peer.info.client);
-        // A host of a release without voter sets counts the settled members, and all hosts must count alike.
+        // A host of a release without voter sets counts the default voters, and all hosts must count alike.
         if hosts.clone().any(|known| known.peer.vote.is_none() && (known.default_voter || known.in_view())) {
             return self.election.install(0, default_voter);
         }
