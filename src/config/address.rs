@@ -1,11 +1,11 @@
-//! From what was written to what can be bound and dialled, or the reason why no cluster may start.
+//! Resolves the configured addresses, or gives the reason why no cluster may start.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use super::HostPort;
 
-/// What the machine knows about addresses.
+/// Name resolution and the addresses of this machine.
 pub trait Network {
     /// All addresses of a name, or of an address written as text.
     fn resolve(&self, target: &HostPort) -> io::Result<Vec<SocketAddr>>;

@@ -1,7 +1,7 @@
-//! Plain validated settings. Reading php.ini is `php::ini`'s business; what is allowed is decided here.
+//! The validated settings. `php::ini` reads php.ini; this module decides which values are allowed.
 //!
-//! [`settings`] is the table of all entries, [`parse`] knows what a value may look like, [`secret`] makes keys of secrets,
-//! and [`address`] turns what was written into what can be bound and dialled, or says why no cluster may start.
+//! [`settings`] lists all entries, [`parse`] parses values, [`secret`] derives keys, and [`address`] resolves
+//! addresses.
 
 pub mod address;
 pub mod parse;
@@ -11,7 +11,7 @@ pub mod settings;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// A number in the environment that only a build for tests looks at: times that nobody can wait for, mostly.
+/// A number from the environment, in test builds only. Tests use it mostly to shorten long times.
 pub fn testing_number(name: &str) -> Option<u64> {
     if cfg!(feature = "testing") { std::env::var(name).ok()?.parse().ok() } else { None }
 }
@@ -30,7 +30,7 @@ pub enum Role {
 /// Where the node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Runtime {
-    /// What fits the SAPI.
+    /// The SAPI decides.
     Auto,
     /// A background thread of the process that starts it.
     Thread,
@@ -96,7 +96,7 @@ pub struct Config {
     pub node_id: String,
     /// `ephpm_kv.cluster_id`
     pub cluster_id: String,
-    /// `ephpm_kv.secret` or `secret_file` is set: whatever leaves the host is sealed.
+    /// `ephpm_kv.secret` or `secret_file` is set: all traffic between hosts is sealed.
     pub secret: bool,
     /// `ephpm_kv.insecure`: beyond loopback without a secret.
     pub insecure: bool,
@@ -112,7 +112,7 @@ pub struct Config {
     pub replicate_ms: u64,
     /// `ephpm_kv.replicas`: copies of large values.
     pub replicas: u32,
-    /// `ephpm_kv.copy_all_max`: up to this many members everyone holds every small entry.
+    /// `ephpm_kv.copy_all_max`: up to this many members every host holds every small entry.
     pub copy_all_max: u32,
     /// `ephpm_kv.small_value_max`
     pub small_value_max: u32,
@@ -139,12 +139,12 @@ pub struct Config {
     /// `ephpm_kv.log_level`
     pub log_level: tracing::Level,
     /// Why no cluster may start although one is configured, in words for an operator. Then the host counts alone and
-    /// every answer is degraded, whatever `bind` says, unless another process of the host runs a node.
+    /// every answer is degraded, regardless of `bind`, unless another process of the host runs a node.
     pub refusal: Option<String>,
 }
 
 impl Default for Config {
-    /// What an empty php.ini gives: no cluster, 64 MiB.
+    /// The settings of an empty php.ini: no cluster, 64 MiB.
     fn default() -> Self {
         Self {
             enabled: true,

@@ -1,4 +1,4 @@
-//! What a value in php.ini may look like. Every parser returns `None` for a value that is not allowed.
+//! Parsers for the values of php.ini. Every parser returns `None` for a value that is not allowed.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

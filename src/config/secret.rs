@@ -1,4 +1,4 @@
-//! The cluster's secrets: from what stands in php.ini, or in a file, to one key each. The text goes no further.
+//! Derives one key from each secret in php.ini or in a file. The secret's text does not leave this module.
 
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -17,7 +17,7 @@ const FILE_LEN_MAX: u64 = 16 << 10;
 /// Length of a key in bytes.
 pub const KEY_LEN: usize = 32;
 
-/// What a secret comes down to. Wiped when dropped, and never shown.
+/// The key derived from a secret. Wiped when dropped, and never shown.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey(pub [u8; KEY_LEN]);
 
@@ -31,7 +31,7 @@ impl SecretKey {
         key
     }
 
-    /// The key for one purpose: who has it knows neither this one nor that of another purpose (the second step).
+    /// Derives the key for one purpose (the second step). It reveals neither this key nor that of another purpose.
     pub fn for_purpose(&self, purpose: &str) -> Self {
         let mut derived = Self([0; KEY_LEN]);
         let keyed = Hkdf::<Sha256>::from_prk(&self.0).expect("a key is as long as the hash");
@@ -56,7 +56,7 @@ impl std::fmt::Debug for SecretKey {
 pub type Keyring = Vec<SecretKey>;
 
 /// The keys of comma-separated secrets; blanks around them do not count. `None`: one of them is empty, there are more
-/// than [`SECRETS_MAX`], or the text is not UTF-8 (whoever decoded it has left a replacement character).
+/// than [`SECRETS_MAX`], or the text is not UTF-8 (it has a replacement character).
 pub fn keys(text: &str) -> Option<Keyring> {
     if text.is_empty() {
         return Some(Keyring::new());
@@ -68,7 +68,7 @@ pub fn keys(text: &str) -> Option<Keyring> {
 }
 
 /// The keys of the secrets in a file, separated by commas or line ends. Errors, in words for an operator: it cannot be
-/// read, others than its owner and group may read it, or [`keys`] does not take what it holds.
+/// read, others than its owner and group may read it, or [`keys`] rejects its content.
 pub fn keys_in(path: &Path) -> Result<Keyring, String> {
     let fail = |why: &dyn std::fmt::Display| format!("ephpm_kv.secret_file {}: {why}", path.display());
     let file = std::fs::File::open(path).map_err(|error| fail(&error))?;

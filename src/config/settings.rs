@@ -1,4 +1,4 @@
-//! The table of all settings: name, default, meaning, what is allowed, and how a value gets into a [`Config`].
+//! The table of all settings: name, default, meaning, allowed values, and how a value gets into a [`Config`].
 
 use std::path::PathBuf;
 
@@ -14,9 +14,9 @@ pub struct Setting<D: 'static = Draft> {
     pub name: &'static str,
     /// The default, as it would be written in php.ini.
     pub default: &'static str,
-    /// What it is for, in one sentence without a full stop.
+    /// Its purpose, in one sentence without a full stop.
     pub meaning: &'static str,
-    /// What is allowed, as the warning about a bad value names it.
+    /// The allowed values, as the warning about a bad value names them.
     pub allowed: &'static str,
     /// Never shown, neither by phpinfo nor in a warning.
     pub hidden: bool,
@@ -30,7 +30,7 @@ impl<D: Default> Setting<D> {
         (self.apply)(&mut D::default(), value).is_some()
     }
 
-    /// The warning about a value that is not allowed: entry, value, what is allowed, what is used instead.
+    /// The warning about a value that is not allowed: entry, value, allowed values, and the replacement.
     pub fn complaint(&self, value: &str) -> String {
         let Self { name, default, allowed, hidden, .. } = self;
         if *hidden {
@@ -42,7 +42,7 @@ impl<D: Default> Setting<D> {
     }
 }
 
-/// Settings while they are being read: addresses are still as they were written, secrets apart.
+/// The settings while they are read. Addresses are not resolved yet, and secrets are kept separately.
 pub struct Draft {
     config: Config,
     bind: Option<HostPort>,
@@ -90,7 +90,7 @@ macro_rules! settings {
 
 pub(crate) use settings;
 
-/// Sets what a value was understood as.
+/// Stores a parsed value.
 pub(crate) fn put<T>(slot: &mut T, value: Option<T>) -> Option<()> {
     *slot = value?;
     Some(())
@@ -205,7 +205,7 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
 /// where it is not set; that of a secret is wiped.
 ///
 /// A value that is not allowed counts as not set; for the secrets it makes the cluster refuse to start. Addresses are
-/// resolved through `network`; what stands against starting a cluster is in [`Config::refusal`].
+/// resolved through `network`; the reason why no cluster may start is in [`Config::refusal`].
 pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Config, Keyring) {
     let mut draft = Draft::default();
     for setting in all() {
