@@ -1,10 +1,9 @@
-//! How old what arrives is.
+//! Measures how long a message was in transit.
 //!
-//! A connection keeps its order, and holds what it cannot deliver: over a cut line a call, or a copy with its remaining
-//! time to live, may arrive seconds after it was sent. So each side says now and then what its clock shows, between the
-//! frames. The clocks of two hosts have nothing to do with each other, but their difference stays: what is more than
-//! usual is time spent on the way. A call that is too old is refused, since its caller was answered long ago; remaining
-//! times are shortened.
+//! TCP buffers data during a partition, so a call or a copy may arrive seconds late. Each side therefore sends its
+//! clock between the frames. The clocks of two hosts are unrelated, but their offset is stable: any excess over the
+//! usual offset is transit time. The receiver rejects a call that is too old, since its caller has timed out, and
+//! shortens TTLs.
 
 use std::time::Duration;
 
@@ -20,14 +19,14 @@ const EVERY_MS: u64 = 10;
 /// Clocks drift apart by at most one part in this many.
 const DRIFT: u64 = 5_000;
 
-/// What is late for this long is so because one of the clocks stood still, as in a sleep (milliseconds).
+/// If all messages are late for this long, one clock has stood still, as in a suspend (milliseconds).
 const ALWAYS_LATE_MS: u64 = 5_000;
 
-/// Who sends changes, or brings home what was counted or changed apart, waits for an answer so long, and then begins anew:
-/// what is still on its way may be of an incarnation that has ended meanwhile and left nothing behind.
+/// The sender of a batch or a hinted handoff waits this long for the reply, and then starts again. An older message may
+/// belong to an incarnation that has ended without a tombstone.
 pub const CHANGE_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Says what this side's clock shows.
+/// Writes this side's clock between the frames.
 #[derive(Debug, Default)]
 pub struct Stamper {
     last_ms: Option<u64>,
@@ -57,7 +56,7 @@ struct ClockOffset {
     usual: i64,
     heard_ms: u64,
     late_ms: u64,
-    /// Since when the least lateness is watched, and what it was.
+    /// The start of the current measurement, and its smallest offset.
     since_ms: u64,
     least: i64,
 }

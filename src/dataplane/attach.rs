@@ -1,6 +1,5 @@
-//! Handing a segment to another process of the host: whoever connects to the host's socket is sent the segment's
-//! descriptors, or the reason why not, and nothing is asked of it but what the kernel knows. So no caller can keep the
-//! node waiting.
+//! Passes a segment to another process of the host. A process that connects to the host socket gets the descriptors or
+//! a refusal. The node reads only the kernel's credentials, so no caller can make it wait.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -17,7 +16,7 @@ use super::UnixAddr;
 use super::server::HostListener;
 use crate::segment::descriptors::Descriptors;
 
-/// Begins every answer; the last byte is the version of what follows.
+/// Begins every answer; the last byte is the version of the format.
 const MAGIC: [u8; 8] = *b"EPKVATT\x01";
 
 /// Longest answer in bytes: the magic, and a reason.
@@ -26,7 +25,7 @@ const ANSWER_MAX: usize = 512;
 /// Pause after a failed accept (out of descriptors, say).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Who asks for the segment, as the kernel knows it.
+/// The kernel's credentials of a process that asks for the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credentials {
     /// Its user.
@@ -35,18 +34,18 @@ pub struct Credentials {
     pub pid: i32,
 }
 
-/// What came of asking.
+/// The result of [`attach`].
 #[derive(Debug)]
 pub enum Attached {
     /// The host has a node, and this is its segment.
     Segment(Descriptors),
-    /// Nobody serves there.
+    /// No process listens there.
     Nobody,
-    /// Somebody serves there and will not, or cannot, share; in words for an operator.
+    /// The listener does not share its segment; the reason is for an operator.
     Refused(String),
 }
 
-/// Answers everybody who connects to `listener` with what `hand_out` decides. Runs until it is dropped.
+/// Answers each connection to `listener` with the result of `hand_out`. Runs until it is dropped.
 pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Result<Descriptors, String>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -59,7 +58,7 @@ pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Res
         if let Err(reason) = &answer {
             tracing::info!(user = caller.uid, pid = caller.pid, "refused to attach a process: {reason}");
         }
-        // A fresh socket's buffer takes this at once; who has gone away needs no answer.
+        // A fresh socket's buffer takes this at once; a caller that has disconnected needs no answer.
         let _ = send(stream.as_fd(), &answer);
     }
 }
@@ -80,13 +79,13 @@ fn send(socket: std::os::fd::BorrowedFd<'_>, answer: &Result<Descriptors, String
     Ok(())
 }
 
-/// Asks whoever serves at `address` for its segment, for at most twice `timeout`.
+/// Asks the listener at `address` for its segment, for at most twice `timeout`.
 pub fn attach(address: &UnixAddr, timeout: Duration) -> Attached {
     match ask(address, timeout) {
         Ok(attached) => attached,
         Err(error) => match error.kind() {
-            // A file that may not be opened is no node's: those let everybody connect. What it is, the node says that
-            // would listen there.
+            // A node lets every user connect, so an inaccessible file is no node's socket. The node that tries to
+            // listen there reports it.
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
                 Attached::Nobody
             }

@@ -31,13 +31,13 @@ use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_reques
 /// No connection was made; nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nobody serves there, or not in time, or as another user.
+    /// No node listens there, it answers too late, or it runs as another user.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The node refused.
     #[error("{0}")]
     Refused(#[from] HelloRefused),
-    /// What answered is no node.
+    /// The listener is not a node.
     #[error("{0}")]
     Wire(#[from] WireError),
     /// It has another secret.
@@ -50,9 +50,9 @@ pub enum ConnectError {
 pub struct Far {
     /// The address that it advertises.
     pub address: SocketAddr,
-    /// Who must answer there.
+    /// The expected node id.
     pub node_id: String,
-    /// What connections are sealed with; `None`: nothing.
+    /// The key that seals connections; `None`: no encryption.
     pub key: Option<SecretKey>,
 }
 
@@ -62,11 +62,10 @@ const QUIET_MAX: Duration = Duration::from_millis(10);
 /// One that has been idle for longer is closed: in a moment the other side will do so ([`super::server`]).
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// How often a caller that waits awake looks for its answer before it sleeps, and lets others run in between: some 50 us where
-/// nobody else wants to run.
+/// How often a spinning caller polls and yields before it sleeps. On an idle machine that takes about 50 us.
 const YIELDS_MAX: u32 = 100;
 
-/// Others who let it wait for so long compute: then it sleeps, too.
+/// A longer wait means that other processes are CPU-bound. Then the caller sleeps.
 const SPINNING_MAX: Duration = Duration::from_millis(1);
 
 /// A connection to a node.
@@ -79,7 +78,7 @@ pub struct Blocking {
     /// When something was sent, and when the other side was last looked after.
     used: Instant,
     looked: Instant,
-    /// This call waits awake.
+    /// This call spins.
     spinning: bool,
     spin_policy: SpinPolicy,
     read: BytesMut,
@@ -95,7 +94,7 @@ impl std::fmt::Debug for Blocking {
     }
 }
 
-/// What only connections between hosts have.
+/// The extra state of a connection to another host.
 #[derive(Default)]
 struct Beyond {
     session: Option<Cipher>,
@@ -132,7 +131,7 @@ impl Blocking {
         Ok(blocking)
     }
 
-    /// Connects to another host's node and shakes hands, within `timeout`; what it says of itself.
+    /// Connects to another host's node and shakes hands, within `timeout`. Returns the peer's hello, too.
     pub fn connect_far(
         far: &Far,
         hello: &LocalHello,
@@ -219,7 +218,7 @@ impl Blocking {
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
-    /// Decides whether the next call waits awake; `None`: as has been quicker here.
+    /// Sets whether the next call spins; `None`: the spin policy decides.
     pub fn begin(&mut self, spinning: Option<bool>) {
         self.spinning = spinning.unwrap_or_else(|| self.spin_policy.next_spins());
     }
@@ -229,9 +228,9 @@ impl Blocking {
         self.spin_policy.learn(self.spinning, took);
     }
 
-    /// As [`Blocking::call`], for several requests that are sent at once with the ids that follow the last one's. `answered` gets
-    /// each response with its request's place. Of several that were sent to another host nobody can say how many have arrived:
-    /// then it is never [`NotApplied`].
+    /// As [`Blocking::call`], for several requests that are sent at once with the ids that follow the last one's.
+    /// `answered` gets each response with its request's index. If sending several fails, some may have arrived, so the
+    /// result is never [`NotApplied`].
     pub fn call_all<'r>(
         &mut self,
         requests: impl IntoIterator<Item = &'r Request>,
@@ -290,8 +289,8 @@ impl Blocking {
             let frame = match self.receive(self.frame_max, deadline) {
                 Ok(Waited::Frame(frame)) => frame,
                 Ok(Waited::TimedOut) => return Err(Unknown(Cause::TimedOut)),
-                // What a Unix socket reports when the other side has gone and left something unread: that is this
-                // request, the last that was sent.
+                // A Unix socket reports this when its peer closed with unread data. That data is this request, the last
+                // one sent.
                 Ok(Waited::Lost(error)) if self.far.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
                     return Err(NotApplied(Cause::Disconnected));
                 }
@@ -315,8 +314,8 @@ impl Blocking {
         self.lost = true;
     }
 
-    /// Whether requests may be sent. After a pause this looks whether the other side has hung up meanwhile: what was sent then
-    /// would be lost, and nobody could tell.
+    /// Whether requests may be sent. After an idle time it checks that the peer has not closed: a request sent then
+    /// would have an unknown result.
     pub fn is_open(&mut self) -> bool {
         let now = Instant::now();
         if now.saturating_duration_since(self.used.max(self.looked)) > QUIET_MAX {
@@ -341,8 +340,7 @@ impl Blocking {
         }
     }
 
-    /// Anybody can listen under a name that is free, as any user, so what counts is the process. The kernel knows which
-    /// one it was that listened.
+    /// Any user can listen under a free name, so this asks the kernel which process listens.
     fn check_process(&self, node_pid: u32) -> io::Result<()> {
         let listens = super::peer_pid(self.socket.as_fd())?;
         if u32::try_from(listens) == Ok(node_pid) {
@@ -430,13 +428,13 @@ impl Blocking {
         }
     }
 
-    /// Reads what is there.
+    /// Reads without waiting.
     fn read_now(&mut self) -> Result<usize, Errno> {
         let (count, _) = rustix::net::recv(&self.socket, &mut self.scratch[..], RecvFlags::DONTWAIT)?;
         Ok(count)
     }
 
-    /// Reads what comes before it is time to sleep.
+    /// Spins until data arrives or it is time to sleep.
     fn read_spinning(&mut self) -> Result<usize, Errno> {
         let begun = Instant::now();
         for _ in 0..YIELDS_MAX {

@@ -28,7 +28,7 @@ const LINGER_BYTES_MAX: usize = 256 << 10;
 /// Why serving ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum End {
-    /// The connection is gone, or what came on it makes no sense.
+    /// The connection is gone, or its data cannot be decoded.
     #[error("{0}")]
     Broken(#[from] Broken),
     /// The peer does not read its answers.
@@ -52,9 +52,9 @@ pub(super) struct Connection<S> {
     later: JoinSet<(u64, Response)>,
     ages: Ages,
     stamper: Stamper,
-    /// Peers are; a process of the host would not know what to do with it.
+    /// Whether to send this side's clock. Only other hosts use it.
     tells_time: bool,
-    /// Runs while the peer leaves unread what was written to it.
+    /// Runs while the peer does not read its responses.
     stalled: Option<Pin<Box<Sleep>>>,
     limits: Limits,
     /// Frames that have come.
@@ -62,7 +62,7 @@ pub(super) struct Connection<S> {
 }
 
 impl<S: Stream> Connection<S> {
-    /// Takes over after the handshake; `read` holds what came behind it.
+    /// Takes over after the handshake; `read` holds the bytes that followed it.
     pub(super) fn new(stream: S, read: BytesMut, limits: Limits) -> Self {
         let (ages, stamper) = (Ages::default(), Stamper::default());
         Self {
@@ -84,7 +84,7 @@ impl<S: Stream> Connection<S> {
         self.taken.clone()
     }
 
-    /// Whether what has come and was not taken yet begins like this.
+    /// Whether the unprocessed input starts with `bytes`.
     pub(super) fn begins_with(&self, bytes: &[u8]) -> bool {
         self.read.starts_with(bytes)
     }
@@ -221,12 +221,12 @@ impl<S: Stream> Connection<S> {
         self.later.abort_all();
     }
 
-    /// Writes what is left and closes, and reads nothing more.
+    /// Flushes and closes, and reads nothing more.
     pub(super) async fn hang_up(mut self) {
         let _ = timeout(LINGER, write_all(&mut self.stream, &mut self.write)).await;
     }
 
-    /// Writes what is left and closes, so that the peer gets to read it: closing with unread input would reset the
+    /// Flushes and closes, so that the peer gets to read the last responses: closing with unread input would reset the
     /// connection and take the last answers with it. Takes at most twice [`LINGER`].
     pub(super) async fn close(mut self) {
         if !matches!(timeout(LINGER, write_all(&mut self.stream, &mut self.write)).await, Ok(Ok(()))) {

@@ -1,4 +1,4 @@
-//! Who may connect: how many at a time, in all and from one place, and how many of them before they have shown who they are.
+//! Limits on connections: in total, per source, and before the handshake.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use super::Limits;
 
-/// Who is calling, as far as the kernel knows.
+/// The source of a connection, as the kernel reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Caller {
     /// Over TCP, from this address.
@@ -19,7 +19,7 @@ pub(super) enum Caller {
 }
 
 impl Caller {
-    /// What counts as one place: an address, or the 64-bit network that one IPv6 host has to itself.
+    /// The unit of the limit per source: an address, or the 64-bit network that one IPv6 host has to itself.
     fn place(self) -> Self {
         match self {
             Self::Remote(ip) => match ip.to_canonical() {
@@ -34,15 +34,15 @@ impl Caller {
 /// One place may have this part of all connections.
 const PLACE_SHARE: usize = 4;
 
-/// PHP processes that ask for themselves may have this part of what there is for everybody: they can ask through their host's
-/// node as well, which must always find room.
+/// Direct connections of PHP processes get at most this part of all connections. Nodes need the rest, and a process can
+/// use its node.
 const PROCESS_SHARE: usize = 2;
 
 /// A connection whose handshake is not done.
 struct HalfOpen {
     id: u64,
     place: Caller,
-    /// Told when it has to go.
+    /// Notified when the connection must close.
     push: Arc<Notify>,
 }
 
@@ -80,8 +80,8 @@ impl Gate {
         Arc::new(Self { limits, counts: Mutex::default() })
     }
 
-    /// Lets a connection in unless there are too many already. Among those whose handshake is not done the newest are let
-    /// in and the oldest have to go: whoever means it is through in a moment.
+    /// Admits a connection unless there are too many. Among unfinished handshakes the oldest is closed first, since a
+    /// real peer finishes quickly.
     pub(super) fn enter(self: &Arc<Self>, caller: Caller) -> Option<Permit> {
         let place = caller.place();
         let limits = &self.limits;

@@ -34,16 +34,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 /// Why a connection is over.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
-    /// By the other side, in order.
+    /// The peer closed it.
     #[error("closed by the peer")]
     Closed,
     /// By the network.
     #[error("{0}")]
     Io(io::Error),
-    /// What came was sealed for another connection, or changed on its way.
+    /// The data was sealed for another connection, or changed on its way.
     #[error("{0}")]
     Unopened(Unopened),
-    /// What came makes no sense.
+    /// The data cannot be decoded.
     #[error("{0}")]
     Wire(#[from] WireError),
 }
@@ -56,7 +56,7 @@ impl From<io::Error> for Broken {
     }
 }
 
-/// Sets what every TCP connection has: no waiting for full packets, and an end when the peer's host is gone.
+/// Sets the options of every TCP connection: no delay, and detection of a dead peer.
 pub(super) fn tune(stream: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_socket_keepalive(stream, true)?;

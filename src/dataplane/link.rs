@@ -37,16 +37,16 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 pub struct LinkTarget {
     /// The address that the peer advertises.
     pub address: SocketAddr,
-    /// Who must answer there; `None`: anybody of the cluster.
+    /// The expected node id; `None`: any node of the cluster.
     pub expected_node_id: Option<String>,
 }
 
-/// What happens to a [`Link`], in order.
+/// An event of a [`Link`]. Events arrive in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// Connected, on a new stream.
     Up {
-        /// Who answered.
+        /// The node that answered.
         peer: Peer,
     },
     /// The connection was lost, or an attempt failed. Another attempt follows.
@@ -94,15 +94,16 @@ pub trait PeerLink: Send + Sync {
 
 /// Makes a node's connections.
 pub trait Dialer: Send + Sync {
-    /// Starts connecting to `target`, on the current runtime, until the link is dropped. `events` is told what happens.
+    /// Starts connecting to `target`, on the current runtime, until the link is dropped. `events` gets the link's
+    /// events.
     fn dial(&self, target: LinkTarget, events: mpsc::UnboundedSender<LinkEvent>) -> Arc<dyn PeerLink>;
 }
 
 /// Over TCP.
 pub struct TcpDialer {
-    /// What this node says of itself.
+    /// This node's hello.
     pub hello: Arc<LocalHello>,
-    /// What its connections are sealed with.
+    /// The keys that seal its connections.
     pub seals: Option<Arc<Seals>>,
     /// Of each connection.
     pub limits: Limits,
@@ -130,7 +131,7 @@ type ReplySender = oneshot::Sender<CallResult<Response>>;
 struct LinkState {
     /// The peer while connected.
     peer: Option<Peer>,
-    /// Closed for good.
+    /// Closed permanently.
     closed: bool,
     /// Frames that the task has not taken yet, in order of their ids.
     out: BytesMut,
@@ -160,8 +161,7 @@ impl LinkShared {
     }
 }
 
-/// A connection to one peer that is made anew whenever it is lost. Calls may come from any thread. Dropping it closes
-/// it.
+/// A connection to one peer that reconnects whenever it is lost. Calls may come from any thread. Dropping it closes it.
 pub struct Link {
     shared: Arc<LinkShared>,
     task: AbortHandle,
@@ -224,7 +224,7 @@ impl Link {
         self.shared.state.lock().peer.clone()
     }
 
-    /// Closes for good: unanswered requests are lost, no event follows.
+    /// Closes permanently: unanswered requests are lost, no event follows.
     pub fn close(&self) {
         self.shared.state.lock().closed = true;
         self.shared.down();
@@ -294,7 +294,7 @@ async fn run(
                 let _ = events.send(LinkEvent::Up { peer });
                 let (mut write, mut ages, since) = (BytesMut::new(), Ages::default(), Instant::now());
                 let broken = poll_fn(|cx| poll(&mut stream, &mut read, &mut write, &mut ages, &shared, cx)).await;
-                // Down before the event, so that whoever hears of it finds it so.
+                // Mark the link as down first, so that the receiver of the event sees that state.
                 guard.0.down();
                 let _ = events.send(LinkEvent::Down { reason: broken.to_string(), was_up: true });
                 // A peer that accepts and hangs up again is no better than one that does not accept.
@@ -353,7 +353,7 @@ async fn shake_hands<S: Stream>(
         return Err(Failed::Refused(HelloRefused { code: RefusalCode::OtherNode, reason }));
     }
     let version = hello.judge(&answer).map_err(Failed::Refused)?;
-    // Whatever the answer repeats: the name is this side's to give.
+    // This side names the stream, regardless of the answer.
     answer.stream = name;
     Ok(Peer::new(answer, version, false))
 }

@@ -35,7 +35,7 @@ use crate::wire::message::{Request, Response};
 
 const _: () = assert!(placement::SLOTS == table::SLOTS);
 
-/// Bounds of connections, their queues and their patience.
+/// Bounds of connections, their queues and their timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Largest frame, as its length says, in bytes.
@@ -148,7 +148,7 @@ impl Peer {
     }
 }
 
-/// What a [`Handler`] makes of a request.
+/// A [`Handler`]'s answer to a request.
 pub enum Answer {
     /// Known at once: written with all other answers of the same read.
     Now(Response),
@@ -159,12 +159,12 @@ pub enum Answer {
     Nothing,
 }
 
-/// What stands behind a listener. Called on the runtime's thread: it must not block.
+/// Answers the requests of a listener. Called on the runtime's thread: it must not block.
 pub trait Handler: Send + Sync + 'static {
     /// A handshake has succeeded. An `Err` refuses the peer and tells it the reason.
     fn connected(&self, peer: &Peer) -> Result<(), String>;
 
-    /// A connection was turned away, or ended for what came on it.
+    /// A connection was rejected, or closed because of invalid data.
     fn refused(&self) {}
 
     /// The connection of a peer that was not refused is gone. Called exactly once for each.
@@ -175,7 +175,7 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer;
 }
 
-/// Whether somebody listens at `address`: connects without waiting, and says nothing.
+/// Whether a process listens at `address`: connects without waiting, and sends nothing.
 pub fn is_served(address: &UnixAddr) -> bool {
     address.to_rustix().and_then(connect_without_waiting).is_ok()
 }
@@ -185,7 +185,7 @@ fn connect_without_waiting(address: rustix::net::SocketAddrUnix) -> std::io::Res
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     match rustix::net::connect(&socket, &address) {
-        // A full backlog is somebody's, too.
+        // A full backlog also means that a process listens.
         Ok(()) | Err(rustix::io::Errno::AGAIN) => Ok(socket),
         Err(error) => Err(error.into()),
     }
@@ -219,7 +219,7 @@ fn random() -> u64 {
     loop {
         let filled = rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty());
         let number = u64::from_ne_bytes(bytes);
-        // Every supported kernel has the call; what can happen is a signal.
+        // Every supported kernel has the call; only a signal can interrupt it.
         if filled == Ok(bytes.len()) && number != 0 {
             return number;
         }

@@ -24,11 +24,11 @@ pub(super) struct Channel<S> {
 
 struct Sealing {
     session: Cipher,
-    /// What came and is not complete yet.
+    /// Received bytes of an incomplete record.
     sealed_in: BytesMut,
-    /// What was opened and is not read yet.
+    /// Decrypted bytes that are not read yet.
     plain_in: BytesMut,
-    /// What is sealed and not written yet, and how many of the caller's bytes that are.
+    /// Sealed bytes that are not written yet, and how many plain bytes they hold.
     sealed_out: BytesMut,
     accepted: usize,
 }
@@ -66,7 +66,7 @@ impl<S: Stream> Channel<S> {
         stream.write_all(&bytes).await?;
         let mut answered = [0; ANSWER_LEN];
         match stream.read_exact(&mut answered).await {
-            // Who cannot open it hangs up.
+            // A peer that cannot decrypt it closes the connection.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(Unopened.into()),
             result => result?,
         };

@@ -43,8 +43,8 @@ pub async fn bind(address: SocketAddr) -> io::Result<PeerListener> {
     TcpListener::bind(address).await
 }
 
-/// Listens for the host's own processes. A socket file that nobody listens on any more is replaced. Errors: somebody
-/// listens there (`AddrInUse`), or the file system refuses.
+/// Listens for the host's own processes. A socket file without a listener is replaced. Errors: a process listens there
+/// (`AddrInUse`), or the file system refuses.
 pub fn bind_unix(address: &UnixAddr) -> io::Result<HostListener> {
     use std::os::unix::net::UnixListener as Listener;
     let listener = match address {
@@ -60,7 +60,7 @@ pub fn bind_unix(address: &UnixAddr) -> io::Result<HostListener> {
                 }
                 result => result?,
             };
-            // Who may do what is decided by what the kernel says of the caller, whatever the umask was.
+            // The caller's credentials decide about access, not the umask.
             std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o666))?;
             listener
         }
@@ -106,7 +106,7 @@ trait Listener: Send + 'static {
 
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
 
-    /// What the kernel says about the caller, before a byte is read.
+    /// The kernel's facts about the caller, before a byte is read.
     fn admit(stream: &Self::Stream) -> io::Result<()>;
 }
 
@@ -163,7 +163,7 @@ impl ServerShared {
     }
 }
 
-/// Tells the handler that a peer is gone, whatever ended its connection.
+/// Tells the handler that a peer is gone, however its connection ended.
 struct Connected<'a> {
     handler: &'a dyn Handler,
     peer: &'a Peer,
@@ -212,7 +212,7 @@ async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut sto
     while connections.join_next().await.is_some() {}
 }
 
-/// Ends when `stop` is true or nobody is left to say so.
+/// Ends when `stop` is true or its sender is dropped.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
@@ -296,7 +296,7 @@ async fn attend<S: Stream>(
     connection.abandon();
     drop(connected);
     match end {
-        // A process of the host is told by the kernel that what it has just sent was not read.
+        // The kernel then reports to the PHP process that its last request was not read.
         None if local => connection.hang_up().await,
         None | Some(End::Broken(Broken::Closed)) => connection.close().await,
         Some(end @ End::Broken(Broken::Wire(_))) => {
@@ -320,7 +320,7 @@ async fn is_idle(taken: &AtomicU64) {
     }
 }
 
-/// A caller that does not seal its traffic as this node does. One that seals nothing at all is told what it lacks.
+/// Rejects a caller that does not seal its traffic as this node does. A caller without encryption gets the reason.
 async fn turn_away<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: Unsealed) {
     if let Unsealed::Io(error) = why {
         return tracing::debug!("no handshake: {error}");

@@ -1,15 +1,15 @@
-//! Whether a caller waits awake for its answer or sleeps: whichever has been quicker on its connection.
+//! Decides whether a caller spins or sleeps until its reply. It picks the way that was faster on the connection.
 //!
-//! Falling asleep and being woken takes longer than many an answer, and where several callers wait awake their requests are
-//! read together. But among processes that compute, who sleeps has his turn sooner; and over slow lines waiting awake only
-//! costs processor time.
+//! Sleeping and waking often takes longer than the reply, and the requests of spinning callers are read together. But
+//! among CPU-bound processes the scheduler runs woken threads first, and on a slow network spinning only wastes
+//! processor time.
 
 use std::time::Duration;
 
 /// Calls after which the other way is tried again: at first, and when it has been slower many times.
 const TRY_EVERY: (u32, u32) = (32, 2_048);
 
-/// What both ways have taken on one connection, in nanoseconds; 0: not known.
+/// The latency of both ways on one connection, in nanoseconds; 0: not known.
 #[derive(Debug, Default)]
 pub(super) struct SpinPolicy {
     sleeping: u64,
@@ -20,7 +20,7 @@ pub(super) struct SpinPolicy {
 }
 
 impl SpinPolicy {
-    /// Whether the next call is to wait awake.
+    /// Whether the next call spins.
     pub fn next_spins(&mut self) -> bool {
         let usual = self.is_spinning_better();
         if let Some(left) = self.left.checked_sub(1) {
@@ -55,7 +55,7 @@ impl SpinPolicy {
 mod tests {
     use super::*;
 
-    /// How many of 10,000 calls wait awake where that takes `spinning` microseconds, and sleeping `sleeping`.
+    /// How many of 10,000 calls spin if that takes `spinning` microseconds, and sleeping `sleeping`.
     fn spinning_calls(spin_policy: &mut SpinPolicy, sleeping: u64, spinning: u64) -> u32 {
         let mut calls = 0;
         for call in 0..10_000_u64 {

@@ -1,4 +1,4 @@
-//! Real sockets on ports that the system chooses. What is waited for is waited for with a deadline, never for a while.
+//! Real sockets on ports that the system chooses. Every wait has a deadline.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ mod blocking;
 mod link;
 mod server;
 
-/// Longer than anything may take, shorter than a person's patience.
+/// The deadline of every wait.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(what: impl Future<Output = T>) -> T {
@@ -272,7 +272,7 @@ impl Raw {
         in_time(async {
             loop {
                 match decode_frame(&mut self.read, 64 << 20).unwrap() {
-                    // What the other side's clock shows goes between the frames.
+                    // The peer sends its clock between the frames.
                     Some(frame) if crate::wire::frame::time_of(&frame).is_some() => continue,
                     Some(frame) => return Some(frame),
                     None => {}

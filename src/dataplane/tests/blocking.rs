@@ -46,7 +46,7 @@ impl Host {
         Blocking::connect(&self.address, std::process::id(), &local("node"), limits().frame_max, TIMEOUT).unwrap()
     }
 
-    /// Opens the gate of `name` once somebody waits there, after `delay` and from another thread.
+    /// Opens the gate of `name` once a request waits there, after `delay` and from another thread.
     fn release_after(&self, delay: Duration, name: &'static str, response: Response) -> std::thread::JoinHandle<()> {
         let handler = self.handler.clone();
         std::thread::spawn(move || {
@@ -310,12 +310,12 @@ fn a_process_calls_another_hosts_node() {
         let peer = host.handler.peers.lock()[0].clone();
         assert!(peer.is_process() && !peer.local && peer.client);
         assert_eq!((peer.node_id.as_str(), peer.stream), ("near", blocking.stream()));
-        // A late answer is nobody else's here, either.
+        // A late reply does not answer another request.
         let outcome = blocking.call(&get("slow"), Instant::now() + Duration::from_millis(20));
         assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
         host.handler.release("slow", value(-1));
         assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(105));
-        // Closed while nobody looked.
+        // The peer closes the idle connection.
         drop(host);
         let gone = Instant::now() + TIMEOUT;
         while blocking.is_open() {
@@ -340,7 +340,7 @@ fn another_node_another_secret_or_none_is_refused() {
     assert!(host.handler.peers.lock().len() <= 1);
 }
 
-/// Does nothing; that it is called is what interrupts the system call.
+/// Does nothing. Its call interrupts the system call.
 extern "C" fn ignore(_: libc::c_int) {}
 
 #[test]

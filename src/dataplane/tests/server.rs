@@ -69,7 +69,7 @@ async fn random_bytes_end_only_their_own_connection() {
         let mut raw = if round % 2 == 0 { Raw::connect(&node).await } else { Raw::greeted(&node).await };
         let mut bytes = vec![0; 1 + rng.next_u32() as usize % 3_000];
         rng.fill_bytes(&mut bytes);
-        // Half of them announce a length that is believed, so that what follows is looked at.
+        // Half of them announce a valid length, so that the server decodes the body.
         if round % 4 < 2 {
             bytes.splice(..0, (9 + rng.next_u32() % 200).to_le_bytes());
         }
