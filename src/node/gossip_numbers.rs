@@ -9,16 +9,16 @@ const TELL_POSITION_MS: u64 = 1_000;
 /// Name of the gossiped number of the last batch.
 const POSITION: &str = "position";
 
-/// Name of the number that is 1 while a host is apart.
+/// Name of the number that is 1 while a host is isolated.
 pub(super) const ISOLATED: &str = "apart";
 
-/// Name of the number that is 1 while a ready member has no quorum: whoever joins only such ones waits.
+/// Name of the number that is 1 while a ready member has no quorum. A joining node that sees only such members waits.
 const MINORITY: &str = "minority";
 
 /// Name of the number that is 1 while a member misses another that may come back: new hosts have never heard of that one.
 const MISSES: &str = "misses";
 
-/// What gossip says that `node_id`, as the view knows it, publishes under `name`.
+/// The number that `node_id`, in the view's generation, publishes under `name`.
 fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Option<u64> {
     let member = view.member(node_id)?;
     let same = |s: &&GossipPeer| s.info.node_id == node_id && s.info.generation == member.info.generation;
@@ -37,7 +37,7 @@ pub(super) struct PublishedNumbers {
 }
 
 impl PublishedNumbers {
-    /// Publishes what has changed; the position once a second at the most. `minority`: this member has no quorum.
+    /// Publishes the changed numbers; the position once a second at the most. `minority`: this member has no quorum.
     pub(super) async fn tell(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
         let isolated = node.segment.table().is_isolated();
         for (name, is_so, told) in [
@@ -70,7 +70,7 @@ impl PublishedNumbers {
     }
 }
 
-/// Takes in how far the others say that they are, and whether they miss somebody.
+/// Reads the peers' batch positions, and whether they miss a member.
 pub(super) fn hear_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
     let mut misses = false;
     for member in view.members.iter().filter(|member| !member.is_me) {
@@ -82,7 +82,7 @@ pub(super) fn hear_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
     node.peers.others_miss(misses);
 }
 
-/// Tells of a member's node id whether that is apart.
+/// Returns a test of whether the member with a node id is isolated.
 pub(super) fn is_isolated<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
     move |node_id| number_of(snapshot, view, node_id, ISOLATED) == Some(1)
 }

@@ -39,7 +39,8 @@ impl HostSockets {
         server::bind_unix(address)
     }
 
-    /// Hands out `segment` to whom it may concern. `own_process`: the node must hold no write end of the lifeline.
+    /// Passes `segment` to the processes that may have it. `own_process`: the node must hold no write end of the
+    /// lifeline.
     pub(super) fn begin(listener: HostListener, address: &UnixAddr, segment: Arc<Segment>, own_process: bool) -> Self {
         let serving = attach::serve(listener, move |caller| {
             admit(&segment, caller)?;
@@ -72,7 +73,7 @@ fn duplicate(segment: &Segment, own_process: bool) -> std::io::Result<Descriptor
     Ok(Descriptors { memory, alive: Descriptors::revive(hangup.as_fd())?, hangup })
 }
 
-/// Who may have the segment: root, its owner, this node's user, and users whose PHP processes have it anyway.
+/// Admits root, its owner, this node's user, and users whose PHP processes have it anyway.
 fn admit(segment: &Segment, caller: Credentials) -> Result<(), String> {
     if caller.pid == 0 {
         return Err("it is in another pid namespace, and the locks use thread ids of this one".to_string());

@@ -1,11 +1,10 @@
-//! Who is away, and whether this host itself was: how long tombstones are kept, and when a node starts clean.
+//! Long isolation: how long tombstones stay, and when a node drops its copies.
 //!
-//! Members remember who is gone, and keep tombstones for it, for a while. A host that was away from the side that speaks
-//! for the cluster for nearly that long is *apart*: what it holds may have been deleted since, and nobody knows any
-//! more. When it meets members it keeps still and asks them. If one has been with the cluster all along, the host
-//! starts clean. If none has, as after the sleep of a whole cluster, nobody has deleted anything meanwhile that the
-//! others do not know of, and they go on together. Members that were with it all along, and those that join it anew,
-//! are *companions*, which need not be asked.
+//! Members remember an absent member for a limited time, and keep tombstones for it. A host that has had no quorum for
+//! nearly that long is *isolated*: its keys may have been deleted without a trace. When it meets members, it stops
+//! serving and asks them. If one was connected all along, the host drops its copies. If none was, as after a suspend of
+//! the whole cluster, no delete was missed and all keep their copies. It need not ask its *companions*: members that
+//! were with it all along or have joined it since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,9 +27,9 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) struct Isolation {
     grace_short_ms: u64,
     grace_long_ms: u64,
-    /// Away for this long: apart.
+    /// A host without a quorum for this long is isolated.
     away_max_ms: u64,
-    /// When somebody was last away (coarse monotonic milliseconds).
+    /// When a member was last away (coarse monotonic milliseconds).
     somebody_away_ms: u64,
     /// When this was last looked at (milliseconds since boot).
     looked_ms: u64,
@@ -40,7 +39,7 @@ pub(super) struct Isolation {
     epoch: u64,
     /// It has met others and asks them.
     still: bool,
-    /// What was kept over a clean start is still to be confirmed.
+    /// The shares that were kept over a reset still need confirmation.
     confirming: bool,
 }
 
@@ -63,7 +62,7 @@ impl Isolation {
         }
     }
 
-    /// How long tombstones are to be kept. One who has just come back is given time to take them.
+    /// How long tombstones stay. A member that has just returned gets time to pull them.
     pub(super) fn grace_ms(&mut self, anyone_away: bool, now_ms: u64) -> u64 {
         if anyone_away {
             self.somebody_away_ms = now_ms;
@@ -93,8 +92,8 @@ impl Isolation {
         strangers.map(|member| member.info.node_id.clone()).collect()
     }
 
-    /// Nobody is to be asked (any more). A host that keeps still has met only members that were apart, too. When these
-    /// are more than half of those it was last together with, no other side can have lived on.
+    /// No member is left to ask: the host has met only isolated members. If they are more than half of its last
+    /// cluster, no other side can have had a quorum.
     fn go_on(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         let here = self.settled.iter().filter(|node_id| view.member(node_id).is_some()).count();
         if here * 2 > self.settled.len() {
@@ -124,7 +123,7 @@ impl Isolation {
         }
     }
 
-    /// A new host becomes a member: of a side that is apart, if all that it joins are.
+    /// A new host becomes a member. It is isolated if all members that it joins are.
     pub(super) fn joined(&mut self, table: &Table, view: &View, is_isolated: impl Fn(&str) -> bool) {
         let ready = || view.members.iter().filter(|m| !m.is_me && !m.info.client && m.phase == Phase::Ready);
         let fresh = table.connected_ms.load(Ordering::Acquire) == 0;
@@ -140,15 +139,15 @@ fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
     connected_ms != 0 && since_boot_ms.saturating_sub(connected_ms) >= away_max_ms
 }
 
-/// Away for this long: apart. Nobody keeps tombstones for clients. With some time to spare, since others' clocks and
-/// news are not ours.
+/// The time after which a host is isolated. No member keeps tombstones for clients. The margin covers clock drift and
+/// gossip delay.
 fn away_max_ms(client: bool) -> u64 {
     let grace_short_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS);
     let remember_ms = remember_ms();
     if client { grace_short_ms / 2 } else { remember_ms - remember_ms / 10 }
 }
 
-/// The answer to one who asks: whether this host has been with its cluster all along.
+/// Whether this host was connected to its cluster all along.
 pub(super) fn was_connected(node: &Node) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
     let client = node.peers.view().me().info.client;
@@ -157,7 +156,7 @@ pub(super) fn was_connected(node: &Node) -> bool {
         && !is_away(table, away_max_ms(client), since_boot_ms)
 }
 
-/// A host that is apart and has met `strangers`: asks them, and starts clean if one of them has lived on.
+/// An isolated host has met `strangers`. It asks them, and drops its copies if one of them was connected all along.
 pub(super) async fn host_socket(
     node: &Arc<Node>,
     gossip: &dyn GossipHandle,
@@ -194,7 +193,7 @@ pub(super) async fn host_socket(
     }
 }
 
-/// Becomes a joining node again that owns nothing, and that nobody can pull from.
+/// Becomes a joining node again, which owns nothing and serves no pulls.
 async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     let table = node.segment.table();
     table.lease_until_ms.store(0, Ordering::Release);
@@ -220,7 +219,7 @@ async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     gossip.set_phase(Phase::Joining).await;
 }
 
-/// Drops what others may have deleted and forgotten, and catches up with them as if this node had just joined.
+/// Drops the copies, whose keys may have been deleted, and catches up as a new node does.
 async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
     tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
@@ -238,7 +237,7 @@ async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mu
     gossip.set_number(ISOLATED, 0).await;
 }
 
-/// Before a node that started clean is ready: what it counted in incarnations that have ended meanwhile has ended, too.
+/// After a reset and before the node is ready: drops its shares of incarnations that have ended.
 pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
     let mut page = std::mem::take(&mut isolation.confirming).then_some(0);
     while let Some(from) = page {

@@ -1,4 +1,4 @@
-//! The orderly end of a node: what it owns and what it counted goes to others first.
+//! The graceful leave of a node: it hands over its slots and its shares first.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,8 +13,8 @@ use crate::segment::table::NodeState;
 /// How long a node that has handed everything over waits for the last answers.
 const TELL_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A script may count and end before its node has found the cluster: what it counted has nowhere to go until then. Waits
-/// for that, but not in a node that has been looking for longer.
+/// A script may count and end before its node has found the cluster. Waits for owners that can take its shares, unless
+/// the node has already searched for longer.
 pub(super) async fn find_owners(node: &Arc<Node>, until: Instant) {
     while Instant::now() < until {
         let (foreign, _) = node.replicator.tick();
@@ -27,21 +27,21 @@ pub(super) async fn find_owners(node: &Arc<Node>, until: Instant) {
     }
 }
 
-/// Whether another member may own what this one does.
+/// Whether another member can take this node's slots.
 fn has_heirs(node: &Node) -> bool {
     node.peers.view().owners_eligible().iter().any(|member| !member.is_me)
 }
 
-/// Whether there is nobody who may take what this node has, nor will be: to a side without a quorum (`isolated`) the members
-/// that it remembers are only cut off, and may be there again in a moment.
+/// Whether no member can take this node's data, now or soon. Without a quorum (`isolated`), remembered members may
+/// return at any moment.
 fn nobody_will_come(node: &Node, isolated: bool) -> bool {
     let view = node.peers.view();
     let is_away = |node_id: &str| view.member(node_id).is_none();
     !(has_heirs(node) || isolated && view.voters.any(is_away))
 }
 
-/// Hands slots and shares over, tells the cluster, and waits until it knows. That it has gone it says only if others know
-/// all that it would be asked after: then what they know nothing of was not applied.
+/// Hands slots and shares over, announces the leave, and waits until the cluster knows. It publishes `Gone` only if the
+/// others have all its applied request ids. Then an id that they lack was not applied.
 pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
     let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
     hand_over(node, gossip, deadline).await;
@@ -66,7 +66,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     node.membership.lock().set_phase(Phase::Leaving);
     gossip.set_phase(Phase::Leaving).await;
     loop {
-        // What others did not answer in time is this host's to count, if they say that it is not in their count.
+        // Resolve the unanswered calls. This host counts those that the owner did not apply.
         node.read_mail();
         let resolved = table.unresolved.load(Ordering::Relaxed) == 0;
         let (foreign, _) = node.replicator.tick();
@@ -94,7 +94,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
         let (_, foreign) = node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
         node.handoff.take(foreign);
     }
-    // What was sent last is still being answered, and a thread that was stopped in the middle may count only now.
+    // The last requests are still in flight, and a paused thread may count only now.
     let told_by = Instant::now() + TELL_TIMEOUT;
     loop {
         isolated |= !node.peers.view().quorum;
@@ -112,8 +112,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     gossip.set_phase(Phase::Gone).await;
 }
 
-/// Whether whoever asks after a request of this node's will hear of it: a quorum of the others knows what it applied, and
-/// whoever asks has a quorum of them to ask. So do those in the view that do not count yet.
+/// Whether a quorum of the others has this node's applied request ids, and so do the members that are no voters yet. A
+/// node that resolves a call asks a quorum, so it will find them.
 fn all_is_told(node: &Node) -> bool {
     let (view, told) = (node.peers.view(), |node_id: &str| node.replicator.has_told(node_id));
     let others = view.voters.without(&view.me().info.node_id);

@@ -67,7 +67,7 @@ pub(super) async fn live(start: Start) {
                 Ok(listener) => {
                     host_sockets = Some(HostSockets::begin(listener, &address, segment.clone(), own_process));
                 }
-                // Somebody was faster: this segment's processes move there.
+                // Another node was faster. This segment's processes move to its segment.
                 Err(_) if !segment.table().has_had_node() && is_served(&address) => return,
                 Err(error) if is_served(&address) => {
                     tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
@@ -156,7 +156,7 @@ pub(super) async fn live(start: Start) {
     let mut tasks = timers::start(&node, news, gossip.clone());
     tasks.push(tokio::spawn(look_after(gossip.clone(), seals, segment.clone(), secrets)));
     let timeout = work(&node, &mut shutdown).await;
-    // Whoever comes now is not part of what leaves.
+    // A process that starts now must not attach to a segment that leaves.
     drop(host_sockets);
     let deadline = Instant::now() + timeout;
     find_owners(&node, begun + timeout).await;
@@ -178,7 +178,7 @@ fn host_seed(config: &Config) -> Option<HostPort> {
     Some(HostPort { host: address.ip().to_string(), port: address.port() }).filter(|seed| !config.join.contains(seed))
 }
 
-/// Takes jobs until told to stop; returns the time to leave in.
+/// Takes jobs until the shutdown. Returns the timeout of the leave.
 async fn work(node: &Arc<Node>, shutdown: &mut Shutdown) -> Duration {
     let take = &mut |job| match job {
         Job::Call { ticket, call, deadline, done } => node.submit(ticket, call, deadline.into(), done),
@@ -192,14 +192,14 @@ async fn work(node: &Arc<Node>, shutdown: &mut Shutdown) -> Duration {
     shutdown.obey(take).await
 }
 
-/// Waits for `time` while no cluster can be had; calls are counted in this host's share. `true`: told to stop.
+/// Waits for `time` without a cluster; calls count in this host's share. `true`: the node must stop.
 async fn wait_alone(shutdown: &mut Shutdown, time: Duration) -> bool {
     // A dropped `done` tells the caller that nothing was decided: it counts for itself.
     tokio::time::timeout(time, shutdown.obey(&mut drop)).await.is_ok()
 }
 
-/// What traffic is sealed with; `None`: there is no secret. The segment knows better than a process that attached to it
-/// with other settings; where only that one has a secret, nobody is spoken to.
+/// The keys that seal traffic; `None`: there is no secret. The segment's keys win over the settings of an attached
+/// process. If only that process has a secret, it reaches no peer.
 pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
     let keyring = segment.table().keyring();
     if keyring.is_empty() {
@@ -208,7 +208,8 @@ pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
     Some(Arc::new(Seals::new(&keyring)))
 }
 
-/// Takes new secrets that a reload has left in the segment since `version`, and counts there what the gossip has refused.
+/// Takes new secrets that a reload has left in the segment since `version`, and counts the datagrams that the gossip
+/// has rejected.
 async fn look_after(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
     let mut refused = 0;
     loop {
@@ -259,7 +260,8 @@ async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError>
         let udp = cluster::bind(address)?;
         return Ok(Ports { listen: address, tcp, udp });
     }
-    // The host's port is its node's. What the system gives for one protocol may be taken for the other.
+    // Only the host's node uses the configured port. A port that the system picks for one protocol may be in use for
+    // the other.
     let mut tries = 0;
     loop {
         let tcp = server::bind(SocketAddr::new(address.ip(), 0)).await.map_err(in_use)?;
@@ -272,7 +274,7 @@ async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError>
     }
 }
 
-/// What must agree between the nodes of a cluster.
+/// The settings that must agree between the nodes of a cluster.
 pub fn settings_of(config: &Config) -> Settings {
     let slots = crate::segment::table::SLOTS as u32;
     Settings { replicas: config.replicas, copy_all_max: config.copy_all_max, slots }

@@ -63,7 +63,7 @@ impl LogSink {
     pub fn install(&self) -> tracing::subscriber::DefaultGuard {
         let layer = tracing_subscriber::fmt::layer().with_writer(self.clone()).with_ansi(false).with_target(false);
         let level = self.level;
-        // What chitchat has to say is said by `cluster`, rate limited.
+        // `cluster` logs chitchat's events itself, throttled.
         let wanted = move |event: &tracing::Metadata<'_>| {
             let most = if event.target().starts_with("chitchat") { tracing::Level::ERROR } else { level };
             *event.level() <= most
@@ -73,12 +73,12 @@ impl LogSink {
     }
 }
 
-/// Where a server starts the module anew in one process, what is open from before leads to the new place: what still
-/// logs there follows (the file may have been rotated), and descriptors do not pile up.
+/// If the module restarts in one process, points the previous descriptor at the new file. Its users then follow a
+/// rotation, and descriptors do not pile up.
 fn replace_last(descriptor: OwnedFd) -> Arc<OwnedFd> {
     let mut last = LAST.lock();
     if let Some(kept) = &*last {
-        // SAFETY: both are open; that what the second one led to is closed in the same step is what is wanted.
+        // SAFETY: both are open. The call closes the second one's file atomically, as intended.
         if unsafe { libc::dup3(descriptor.as_raw_fd(), kept.as_raw_fd(), libc::O_CLOEXEC) } >= 0 {
             return kept.clone();
         }

@@ -44,7 +44,7 @@ const CLAIM_TIMEOUT_MS: u64 = 10;
 /// Time between two looks at whether the segment is damaged.
 const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// What PHP threads of the node's own process ask of it.
+/// A request from a PHP thread of the node's own process.
 pub enum Job {
     /// Decide this call by the deadline.
     Call {
@@ -66,7 +66,7 @@ pub enum Job {
         /// Receives whether every owner did.
         done: Box<dyn FnOnce(bool) + Send>,
     },
-    /// Leave in order, within this time, and end.
+    /// Leave gracefully within this time, and exit.
     Stop {
         /// For leaving.
         timeout: Duration,
@@ -86,7 +86,7 @@ pub enum RunsAs {
     Process,
 }
 
-/// What the node is to its host.
+/// The role of the node on its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
     /// The host's node: on the host's port, and the one to attach to.
@@ -94,15 +94,15 @@ pub enum NodeRole {
     /// The host's node serves another segment: this one is a client on a port that the system gives, until that one
     /// has gone.
     Guest,
-    /// A CLI script's own: the same, for good.
+    /// The node of a CLI script: always a client, on a port that the system picks.
     Script,
 }
 
-/// What a node is started with.
+/// The arguments of a node.
 pub struct Start {
     /// The settings.
     pub config: Config,
-    /// What it is to its host.
+    /// Its role on the host.
     pub node_role: NodeRole,
     /// Owns nothing. Always so for guests and scripts.
     pub client: bool,
@@ -114,7 +114,7 @@ pub struct Start {
     pub segment: Arc<Segment>,
     /// Where it runs.
     pub runs_as: RunsAs,
-    /// Hash of what it is started with.
+    /// Hash of its settings and of the module's file.
     pub config_hash: u64,
     /// Where to log.
     pub log: LogSink,
@@ -123,8 +123,7 @@ pub struct Start {
 /// Runs the node on this thread until it is stopped. Returns at once when another process of the segment has one.
 ///
 /// The thread must be the node's alone. In a PHP process it must have all signals blocked, and gets a descriptor table
-/// of its own, so that nothing the node opens is inherited by what PHP forks or starts, and holds nothing that PHP has
-/// open.
+/// of its own, so that PHP's children inherit none of the node's descriptors, and the node holds none of PHP's.
 pub fn run(start: Start) {
     let segment = start.segment.clone();
     // Others hold it for a moment only, to look.
@@ -160,10 +159,10 @@ pub fn run(start: Start) {
     std::mem::forget(claim);
 }
 
-/// What a node before this one left in the segment's table is not this one's.
+/// Clears the state that a previous node left in the table.
 fn forget_predecessor(segment: &Segment) {
     let table = segment.table();
-    // What it owned is not ours until the cluster says so.
+    // This node must claim the previous node's slots again.
     for slot in 0..crate::segment::table::SLOTS as u16 {
         table.set_owner(slot, crate::segment::table::Owner::Nobody, table.term(slot));
     }
@@ -212,11 +211,11 @@ fn isolate_descriptors(keep: &[RawFd]) {
         if first < fd || fd == u32::MAX {
             let last = if fd == u32::MAX { u32::MAX } else { fd - 1 };
             // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of
-            // the table, in which nobody else uses a descriptor.
+            // the table, which no other thread uses.
             let result =
                 unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE as libc::c_uint) };
             if result != 0 {
-                // An old kernel: the node works, but what PHP starts inherits its descriptors' lifetimes.
+                // An old kernel: the node works, but PHP's children keep its descriptors open.
                 return;
             }
         }

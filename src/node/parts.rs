@@ -1,4 +1,4 @@
-//! What a running node consists of.
+//! The parts of a running node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,15 +40,15 @@ pub(super) struct Node {
     pub(super) membership: Mutex<Membership>,
     /// Owners, with their generation, that have answered a call under their lease while this node joined.
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
-    /// The node hands over what it has.
+    /// The node is handing over its slots and shares.
     pub(super) leaving: watch::Sender<bool>,
     /// The node takes no more calls.
     pub(super) closing: AtomicBool,
 }
 
 impl Node {
-    /// Puts a node together over the host's `store`, with `dialer` for its connections; nothing runs yet. `seeds_others`:
-    /// there is somebody to join. The receiver gets the news of its links.
+    /// Puts a node together over the host's `store`, with `dialer` for its connections; nothing runs yet.
+    /// `seeds_others`: the seeds name another node. The receiver gets the events of its links.
     pub(super) fn over(
         config: Config,
         store: Store,
@@ -88,7 +88,7 @@ impl Node {
         (Arc::new(node), news)
     }
 
-    /// Takes what PHP processes have left.
+    /// Handles the messages in the segment's mailbox.
     pub(super) fn read_mail(&self) {
         self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
             Some(unanswered) => self.router.find_out(unanswered),
@@ -124,7 +124,7 @@ impl Node {
             asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
         }
         let table = self.segment.table();
-        // A slot whose owner is gone has nobody to ask.
+        // A slot whose owner has left the view cannot be flushed.
         let asked_of = |slot: u16| match table.owner(slot) {
             Owner::Member(index) => table.member(index).is_present(),
             Owner::Nobody | Owner::Frozen => false,

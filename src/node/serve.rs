@@ -1,4 +1,4 @@
-//! What the node answers: to peers over TCP, and to the host's other processes over its socket.
+//! Dispatches requests: from peers over TCP, and from the host's processes over its socket.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

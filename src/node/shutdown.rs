@@ -1,4 +1,4 @@
-//! What tells a node to stop, and in a PHP process brings it the calls of its threads.
+//! Waits for the events that stop a node. In a PHP process it also receives the calls of PHP threads.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -50,7 +50,7 @@ struct ProcessWatch {
     looks: tokio::time::Interval,
 }
 
-/// A descriptor that stays open whatever this runtime does, as one of this runtime.
+/// Registers with this runtime a descriptor that must outlive it.
 fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: the bell and the lifeline are open in this thread's descriptor table for as long as the node runs.
     let borrowed = unsafe { BorrowedFd::borrow_raw(descriptor) };
@@ -76,14 +76,15 @@ impl Shutdown {
         Ok(Self { of, leave_timeout: Duration::from_millis(config.leave_timeout_ms), host: None })
     }
 
-    /// The node is a guest while somebody serves at `host`.
+    /// The node is a guest while another node listens at `host`.
     pub(super) fn end_without(&mut self, host: UnixAddr, node_role: NodeRole) {
         if node_role == NodeRole::Guest {
             self.host = Some((host, tokio::time::interval(GUEST_LOOK_EVERY)));
         }
     }
 
-    /// Gives every job to `take` until told to stop; the time to leave in. May be dropped and called again.
+    /// Gives every job to `take` until the shutdown, and returns the timeout of the leave. May be dropped and called
+    /// again.
     pub(super) async fn obey(&mut self, take: &mut dyn FnMut(Job)) -> Duration {
         let Self { of, leave_timeout, host } = self;
         let told = async {
@@ -105,7 +106,7 @@ impl Shutdown {
     }
 }
 
-/// Waits until nobody serves at the place of a guest's host; for ever if the node is none.
+/// Waits until the host socket of a guest has no listener. Never ends for other nodes.
 async fn is_free(host: &mut Option<(UnixAddr, tokio::time::Interval)>) {
     let Some((address, looks)) = host else { return std::future::pending().await };
     loop {
@@ -181,7 +182,7 @@ fn signals() -> io::Result<AsyncFd<OwnedFd>> {
     if descriptor < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: just opened, nobody else's; `OwnedFd` names it until the AsyncFd drops it.
+    // SAFETY: just opened, with no other owner; `OwnedFd` names it until the AsyncFd drops it.
     Ok(unsafe { AsyncFd::register(OwnedFd::from_raw_fd(descriptor)) }?)
 }
 
@@ -195,12 +196,12 @@ async fn told(signals: &AsyncFd<OwnedFd>) {
     }
 }
 
-/// Waits until nobody holds the lifeline's other end.
+/// Waits until no process holds the lifeline's other end.
 async fn hung_up(hangup: &AsyncFd<OwnedFd>) {
     while let Ok(mut ready) = hangup.readable().await {
         match rustix::io::read(hangup.get_ref(), &mut [0_u8; 64]) {
             Ok(0) => return,
-            // Nobody has any business to write there.
+            // No process should write to the lifeline; ignore the bytes.
             Ok(_) => {}
             Err(_) => ready.clear_ready(),
         }

@@ -1,4 +1,4 @@
-//! What the node tells the PHP processes of its host: its state, the reason for it, and the lease.
+//! Publishes the node's state, its reason and the lease to the PHP processes of the host.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,7 +49,7 @@ pub(super) fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
     view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.info.client)
 }
 
-/// As of when this node has what all ready members own; `None`: it lacks something.
+/// The time up to which this node has all keys of the ready members; `None`: it lacks some.
 pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     let view = node.peers.view();
     if awaited(node, &view).next().is_some() {
@@ -60,7 +60,7 @@ pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     Some(now.saturating_sub(longest.as_millis() as u64))
 }
 
-/// Why answers are degraded when a live member speaks no protocol that this node does: it may own what we ask for.
+/// The reason for degraded answers if a live member has an incompatible protocol. That member may count the same keys.
 fn foreign(view: &View) -> Option<String> {
     let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
     let mut foreign = others.filter(|member| !is_compatible(member.info.protocol));
@@ -70,8 +70,8 @@ fn foreign(view: &View) -> Option<String> {
     })
 }
 
-/// Until when this host may hold the lease: as long after a quorum was there to answer as others wait before they
-/// take over from one that is gone. So one that the others do not hear stops in time, whatever it hears of them.
+/// The end of the lease: the time of a quorum's last reply plus the time that a successor waits. So a node that its
+/// peers do not hear loses the lease in time, even if it hears them.
 pub(super) fn may_lease_until(node: &Node, now: u64) -> u64 {
     node.peers.quorum_answered_ago().map_or(0, |ago| now.saturating_sub(ago.as_millis() as u64) + LEASE_MS)
 }
@@ -144,7 +144,7 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     }
     table.set_lease_status_held(lease != 0);
     if lease != 0 && !held {
-        // What was changed without an owner is settled, or replayed, now.
+        // Diverged writes are now adopted or replayed.
         node.store.rescan_dirty();
     }
     able

@@ -1,4 +1,4 @@
-//! What the node does by itself, again and again.
+//! The periodic tasks of the node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ const SWEEP_STEP_MIN: usize = 512;
 /// Steps of the sweeper a second.
 const SWEEPS_PER_SECOND: u64 = 10;
 
-/// What happens often happens at multiples of this, in milliseconds, so that a node without work wakes up for all of it at once.
+/// Frequent tasks run at multiples of this many milliseconds, so that an idle node wakes once for all of them.
 const BEAT_MS: u64 = 20;
 
 /// After so many looks without a change a host looks for changes half as often, until there is one.
@@ -69,7 +69,7 @@ impl Tempo {
     }
 }
 
-/// They start together and keep in step, whatever holds one up: a node that has nothing to do wakes up for all at once.
+/// All intervals start together and stay aligned after a delay, so that an idle node wakes once for all of them.
 fn every(period: Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -94,7 +94,7 @@ pub(super) fn start(
     ]
 }
 
-/// Passes on what happens to links.
+/// Dispatches the events of links.
 async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String, PeerEvent)>) {
     while let Some((node_id, event)) = news.recv().await {
         let node = node.clone();
@@ -102,7 +102,7 @@ async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String
     }
 }
 
-/// Sends what changed, every `replicate_ms`, and when somebody waits for it.
+/// Replicates changes every `replicate_ms`, and at once for a commit.
 async fn replicate(node: Arc<Node>) {
     let period = Tempo::of(&node.config).replicate;
     let (mut often, mut seldom, mut in_vain) = (every(period), every(2 * period), 0);
@@ -130,7 +130,7 @@ async fn replicate(node: Arc<Node>) {
     }
 }
 
-/// Brings slots where they belong, and shares home.
+/// Runs claims and hinted handoff.
 async fn keep_slots(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(BEAT_MS));
     loop {
@@ -146,7 +146,7 @@ async fn keep_slots(node: Arc<Node>) {
     }
 }
 
-/// Reads what PHP processes have left, and frees the locks of those that have ended. A takeover must not delay this.
+/// Reads the mailbox, and frees the locks of processes that have ended. A takeover must not delay this.
 async fn serve_processes(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(BEAT_MS));
     while !node.closing.load(Ordering::Relaxed) {
@@ -156,7 +156,7 @@ async fn serve_processes(node: Arc<Node>) {
     }
 }
 
-/// Sweeps the store, and finds what a killed process left unmarked.
+/// Sweeps the store, and finds changes that a killed process did not mark.
 async fn housekeep(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
     let steps = Tempo::of(&node.config).sweep_interval_s.max(1) * SWEEPS_PER_SECOND;
@@ -176,8 +176,8 @@ async fn housekeep(node: Arc<Node>) {
     }
 }
 
-/// Finds what a killed process left unmarked, and shares that are still to go home. A host apart owns most of what it
-/// has counted; that need not be sent again and again.
+/// Finds changes that a killed process did not mark, and shares that await hinted handoff. An isolated host owns most
+/// of its pending keys, and need not send them repeatedly.
 fn rescan(node: &Node) {
     let table = node.segment.table();
     if !table.is_isolated() {
@@ -212,7 +212,7 @@ async fn ping_members(node: Arc<Node>) {
                         node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
                         && let Some(index) = node.peers.index_of(&node_id)
                     {
-                        // Nothing may be on its way to it but this: what it has written meanwhile is not here.
+                        // This ping may be the only request to the peer, and the peer's latest writes are missing here.
                         node.peers.timed_out(index);
                     }
                     asking.lock().remove(&node_id);
@@ -301,7 +301,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         }
         told.tell_vote(gossip.as_ref(), vote);
         if *node.leaving.borrow() {
-            // Until its slots have moved it speaks for them; one that never spoke for the cluster does not begin to.
+            // A leaving node keeps its lease until its slots have moved. It does not acquire a new one.
             if !node.closing.load(Ordering::Relaxed) && view.quorum && node.segment.table().holds_lease(now) {
                 node.segment.table().lease_until_ms.store(may_lease_until(&node, now), Ordering::Release);
             }
@@ -350,14 +350,14 @@ fn look_for_lost(node: &Arc<Node>) {
     }
 }
 
-/// Who may own slots. Clients come and go as scripts do, which must not keep a node from becoming ready.
+/// The members that may own slots. Clients come and go as scripts do, which must not keep a node from becoming ready.
 fn names(view: &View) -> Vec<(&str, u64)> {
     let owners = view.members.iter().filter(|member| !member.info.client);
     owners.map(|member| (member.info.node_id.as_str(), member.info.generation)).collect()
 }
 
-/// A joining node is ready once it has met the cluster and holds what the ready members own. Where there is no cluster
-/// yet, whoever founds it gives silent seeds some time: they may be founding one themselves, with others.
+/// A joining node is ready once it has met the cluster and has the keys of the ready members. A node that founds a
+/// cluster first waits for silent seeds, which may be founding another.
 fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u64) -> bool {
     let tempo = Tempo::of(&node.config);
     let founding = !view.me().info.client && ready_others(view).next().is_none();
