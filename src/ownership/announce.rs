@@ -1,4 +1,4 @@
-//! Saying who owns which slot, hearing it from others, and what follows when two say it of one slot.
+//! Sends and receives announcements of ownership, and resolves slots with two owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::wire::message::{Request, Response, SlotRange};
 /// Deadline of an announcement.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time between two reminders to a node that should own what we still own.
+/// Time between two reminders to a node that should claim slots of this node.
 const REMIND_EVERY: Duration = Duration::from_millis(200);
 
-/// How long slots may have no owner here before those who should own them are asked: longer than a takeover takes.
+/// How long a slot may have no owner before this node asks its intended owner. A takeover takes less.
 const LEADERLESS_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
-    /// Tells `node_id` that this node owns `ranges` since `term`; if it cannot be told now it is told everything later.
+    /// Announces to `node_id` that this node owns `ranges` since `term`. After a failure it announces all slots later.
     pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: u64) {
         let request = Request::Announce { slots: ranges.to_vec(), term };
         let (ownership, node_id) = (self.clone(), node_id.to_string());
@@ -44,8 +44,8 @@ impl Ownership {
         }
     }
 
-    /// The same for one who claims what we own, now and then: two who both think so would go on for ever, each answer
-    /// answered by as many as there are terms.
+    /// Announces all slots to a rival owner, throttled. Otherwise two rivals would answer each announcement with one
+    /// per term, for ever.
     fn tell_back(self: &Arc<Self>, node_id: &str) {
         {
             let mut inner = self.inner.lock();
@@ -68,7 +68,7 @@ impl Ownership {
         by_term
     }
 
-    /// Somebody else owns slots of ours, since later: we claim them anew, if they should be ours.
+    /// A peer knows a higher term of these slots. This node claims them again if it should own them.
     fn contest(&self, ranges: &[SlotRange]) {
         if ranges.is_empty() {
             return;
@@ -78,9 +78,8 @@ impl Ownership {
         inner.stale = true;
     }
 
-    /// Whether this node may speak for what it owns, if it is `able` to (joined, on the majority's side) and its lease has
-    /// been `held` all the time. One that has not spoken for a while asks every member first: another may have taken its
-    /// slots over meanwhile, and two must not speak for one key.
+    /// Whether this node may hold the lease. `able`: it has joined and has a quorum. `held`: the lease never ran out.
+    /// After a gap it asks every member first, because another node may have taken its slots over.
     pub fn may_hold_lease(self: &Arc<Self>, able: bool, held: bool) -> bool {
         let mut inner = self.inner.lock();
         let lease = &mut inner.lease;
@@ -129,8 +128,8 @@ impl Ownership {
         confirmed && self.make_sure(&view).await && self.peers.view().epoch == view.epoch
     }
 
-    /// Slots that this node took over without a quorum may have been changed with the cluster's word, before or after that:
-    /// before it speaks for them it takes in what each member has of them. By now they know that they are this node's.
+    /// Merges every member's copies of the provisional slots. A quorum may have confirmed writes in them that this node
+    /// lacks. The members have accepted its ownership by now.
     async fn make_sure(self: &Arc<Self>, view: &View) -> bool {
         let by_term = {
             let mut inner = self.inner.lock();
@@ -156,7 +155,7 @@ impl Ownership {
         true
     }
 
-    /// Tells everything to those who could not be told.
+    /// Repeats the announcements that failed.
     pub(super) fn retell(self: &Arc<Self>) {
         let reachable: BTreeSet<String> = {
             let mut inner = self.inner.lock();
@@ -168,9 +167,9 @@ impl Ownership {
         reachable.iter().for_each(|node_id| self.link_up(node_id));
     }
 
-    /// What we own and should not: its rightful owner is told, in case it believes to own it already. And what has no owner
-    /// here for long: its rightful owner is asked what it owns. It may never have heard of the one that is gone, whose term
-    /// was later than its own.
+    /// Announces slots to their intended owner, which may believe that it owns them already. If a slot has long had no
+    /// owner, or copies outrank its owner, asks the intended owner for an announcement. That node may never have seen
+    /// the higher term.
     pub(super) fn remind(self: &Arc<Self>) {
         let table = self.peers.table();
         let mut by_node: BTreeMap<(String, u64), Vec<u16>> = BTreeMap::new();
@@ -207,7 +206,7 @@ impl Ownership {
         silent.iter().for_each(|node_id| self.announce(node_id, &[], 0));
     }
 
-    /// `peer` owns the slots since `term`. With no slots it asks what this node owns.
+    /// `peer` owns the slots since `term`. With no slots it asks for this node's announcement.
     pub fn take_announcement(self: &Arc<Self>, peer: &Peer, ranges: &[SlotRange], term: u64) -> Response {
         let Some(index) = self.peers.index_of_life(peer) else {
             return Response::Error("the sender is not in the view: retry later".to_string());
@@ -220,7 +219,7 @@ impl Ownership {
         for slot in ranges.iter().flat_map(slots_of) {
             let (mine, before) = (self.holds(slot), table.owner(slot));
             if mine && Self::is_for_me(&self.inner.lock(), slot) {
-                // Both own it, after a split: we should, so we claim it with a higher term.
+                // Both own it after a partition. This node should, so it claims it with a higher term.
                 self.inner.lock().contested.insert(slot);
                 contested.push(slot);
             } else if self.peers.learn_owner(slot, index, term) {
@@ -237,11 +236,11 @@ impl Ownership {
             self.peers.has_taken_over(&peer.node_id);
         }
         if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
-            // It may not know of us.
+            // The peer may not know that this node owns them.
             self.tell_back(&peer.node_id);
         }
         if !superseded.is_empty() {
-            // We did not know that we had been replaced: what we counted meanwhile goes home.
+            // This node was replaced without knowing it. Its shares need hinted handoff.
             tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
             let ownership = self.clone();
             tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! The bytes of large values that come with slots: a new owner that has only placeholders gets them from whoever has them.
+//! Fetches the bytes of large values for a new owner that has only their placeholders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::placement;
 use crate::record::{KeyBuf, KeyState};
 use crate::store::Held;
 
-/// Time between two rounds of asking everyone: at first, and when that has taken longer than they should be on their way.
+/// Time between two rounds of fetches: at first, and after the bytes are overdue.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
 
@@ -22,7 +22,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_millis(2_000);
 /// How long bytes are asked for while some member does not answer, or is away: it may have been stopped only, or cut off.
 const GIVE_UP_ON_SILENCE_AFTER: Duration = Duration::from_secs(30);
 
-/// What is known of a value whose bytes are not here.
+/// A value whose bytes this host lacks.
 struct Lacking {
     held: Held,
     /// Since when they have been looked for.
@@ -91,7 +91,7 @@ impl Ownership {
             let Some(copies) = self.peers.fetch(node_id, &mut keys, true).await else { return false };
             for copy in copies {
                 let lacks = || self.store.held(copy.key.as_key()).is_some_and(|held| !held.whole);
-                // What has ended meanwhile must not begin anew.
+                // A key that has ended meanwhile must not come back.
                 if lacks() {
                     self.store.apply_copy(&copy, false);
                 }
@@ -106,9 +106,8 @@ impl Ownership {
         true
     }
 
-    /// Gets the bytes that this host lacks of what it owns. A value whose bytes no reachable member has is lost: this host
-    /// goes on from the newest copy of it that any has the bytes of. If there is none it is deleted, so that the key can be
-    /// used again and no host promises what nobody can read.
+    /// Fetches the missing bytes of this host's keys. If no reachable member has them, the value is lost. The host then
+    /// restores the newest whole copy, or deletes the key so that it can be used again.
     pub fn bring_bytes(self: &Arc<Self>) {
         if !self.bringing.swap(true, Ordering::AcqRel) {
             let ownership = self.clone();
@@ -132,7 +131,7 @@ impl Ownership {
             if missing.is_empty() {
                 return;
             }
-            // Whoever has an older value sends it each time.
+            // Each round transfers the older copies again.
             let soon = missing.values().any(|lacking| lacking.since.elapsed() < GIVE_UP_AFTER);
             tokio::time::sleep(if soon { ASK_EVERY } else { ASK_LATER_EVERY }).await;
         }

@@ -1,8 +1,8 @@
-//! Who owns which slot: placement says who should, this module makes it so, one term at a time.
+//! Slot ownership. Placement names the intended owner, and claims make it the owner in a new term.
 //!
-//! A node that should own slots claims them from every live member. Whoever owns one freezes it, sends what it has
-//! not sent yet, and lets go; after a death there is nobody to let go, so the claimant waits out the dead owner's
-//! lease and takes the newest copies that the others hold.
+//! A node claims its slots from every live member. In a handover the owner freezes them, sends its last changes and
+//! releases them. In a takeover the claimant waits until the dead owner's lease has run out, and merges the members'
+//! copies.
 
 mod announce;
 mod large_values;
@@ -33,8 +33,8 @@ pub const LEASE_MS: u64 = 1_000;
 /// it is alone about when others find out that it is gone, but not before, and its lease runs on from there.
 const LEASE_OVER_MS: u64 = LEASE_MS + 250;
 
-/// A takeover skips so many terms. Owners that were cut off may have handed slots on while their leases ran out, and what
-/// they wrote in those terms must not outrank what a quorum confirms.
+/// A takeover skips so many terms. Owners that were cut off may have handed slots on while their leases ran out, and
+/// their writes in those terms must not outrank confirmed writes.
 const TERMS_UNSEEN: u64 = 16;
 
 /// Deadline of one claim at one member.
@@ -57,22 +57,22 @@ pub struct Ownership {
     replicator: Arc<Replicator>,
     handoff: Arc<HintedHandoff>,
     claiming: AtomicBool,
-    /// The node goes: what it could not hand over is nobody's to change any more.
+    /// The node is exiting. Slots that it could not hand over stay frozen.
     closed: AtomicBool,
-    /// The bytes of what this node owns are being fetched.
+    /// A task is fetching the missing bytes of this node's keys.
     bringing: AtomicBool,
     inner: Mutex<OwnershipState>,
 }
 
 struct OwnershipState {
-    /// Who should own each slot: computed from `eligible`.
+    /// The intended owner of each slot: computed from `eligible`.
     placement: Option<Placement>,
     eligible: Vec<String>,
     /// This node's place in `eligible`.
     me_at: Option<u16>,
     /// When nodes left the view, in coarse monotonic milliseconds.
     gone: BTreeMap<String, u64>,
-    /// Slots that both we and another node own.
+    /// Slots of this node that have a rival owner, or a higher term elsewhere.
     contested: BTreeSet<u16>,
     /// Something has changed since the slots were last looked at, and when that was.
     stale: bool,
@@ -86,19 +86,19 @@ struct OwnershipState {
     in_place: bool,
     /// Since when slots that should be others' have had no owner here.
     leaderless_since: Option<Instant>,
-    /// When those who claimed what we own were last told so.
+    /// When this node last answered each rival owner.
     told_back: BTreeMap<String, Instant>,
     lease: LeaseState,
     /// Slots that were taken over without a quorum that answered: others may have changed them with the cluster's word.
     provisional: BTreeSet<u16>,
 }
 
-/// Whether this node may speak for what it owns.
+/// Whether this node may hold the lease for its slots.
 #[derive(Default)]
 struct LeaseState {
-    /// It speaks, or did until its lease ran out.
+    /// It holds the lease, or did until the lease ran out.
     held: bool,
-    /// Every member has agreed to what it owns.
+    /// Every member has accepted its announcement.
     confirmed: bool,
     /// They are being asked.
     asking: bool,
@@ -112,7 +112,7 @@ impl LeaseState {
     }
 }
 
-/// What the members answered to a claim.
+/// The members' replies to a claim.
 #[derive(Default)]
 struct Claims {
     /// Largest term that any of them knows.
@@ -121,7 +121,7 @@ struct Claims {
     released: BTreeSet<u16>,
     /// Those that own none of the slots now.
     answered: Vec<String>,
-    /// One of them keeps some, or somebody does whom this node cannot ask.
+    /// A member keeps some of the slots, or names an owner that this node cannot ask.
     kept: bool,
     /// Members that own some by another's word.
     others: BTreeSet<String>,
@@ -163,7 +163,7 @@ impl Ownership {
         }
     }
 
-    /// A new view: who should own what changes with the members that are eligible.
+    /// Recomputes the placement if the eligible members have changed.
     pub fn set_view(&self, before: &View, view: &View) {
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
@@ -188,7 +188,7 @@ impl Ownership {
         inner.me_at.is_some() && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.me_at)
     }
 
-    /// Who should own `slot`.
+    /// The intended owner of `slot`.
     fn wanted(inner: &OwnershipState, slot: u16) -> Option<&str> {
         inner.placement.as_ref()?.owner_id(slot)
     }
@@ -203,7 +203,7 @@ impl Ownership {
         self.peers.table().owns(slot) || self.peers.table().owner(slot) == Owner::Frozen
     }
 
-    /// What this node owns yet is changed no more from now on: it ends with its segment.
+    /// Freezes the remaining slots of this node. Later writes would be lost with its segment.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         let table = self.peers.table();
@@ -224,7 +224,7 @@ impl Ownership {
         })
     }
 
-    /// Claims what this node should own and does not, and reminds others of what they should claim from it.
+    /// Claims the slots that this node should own, and reminds others to claim theirs.
     pub async fn tick(self: &Arc<Self>) {
         // Looking at every slot is for when something has changed, and now and then.
         let due = {
@@ -276,8 +276,8 @@ impl Ownership {
             let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
             let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
             let Some(asked) = self.collect_copies(&members, &ranges).await else { return false };
-            // What the cluster has agreed on is with one of a quorum. But only who has said first that nobody owns the slots
-            // agrees to nothing more with an owner that this node does not see.
+            // Every quorum has a member with each confirmed write. A member counts only if it answered the claim before
+            // the pull: from then on it confirms nothing for an owner that this node cannot see.
             let agrees =
                 |node_id: &str| asked.contains(node_id) && claims.answered.iter().any(|other| other == node_id);
             sure = view.voters.is_quorum(|node_id| view.is_me(node_id) || agrees(node_id));
@@ -286,8 +286,8 @@ impl Ownership {
         }
         let table = self.peers.table();
         let Some(index) = table.self_index() else { return false };
-        // The view may have changed meanwhile: another node may have claimed what it now should own, and an owner that was
-        // gone may be back, and speak.
+        // The view may have changed meanwhile. Another node may have claimed a slot, or its owner may be back with a
+        // lease.
         let is_back = |slot: u16| match table.owner(slot) {
             Owner::Member(owner) if owner != index => {
                 let cell = table.member(owner);
@@ -306,9 +306,9 @@ impl Ownership {
         let known = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
         let unseen = if orphans && sure && claims.term.max(known) != 0 { TERMS_UNSEEN << 32 } else { 0 };
         let term = term_after(claims.term.max(known) + unseen, self.store.segment().origin());
-        // Those who have come meanwhile, too: when their connection came up there was nothing to tell them.
+        // Include members that have joined meanwhile. They got no announcement when they connected.
         let view = self.peers.view();
-        // One that was stopped in the middle may take what others have taken long since.
+        // If this node was paused, others may have taken these slots long ago.
         let answered = self.peers.quorum_answered_ago().is_some_and(|ago| ago < Duration::from_millis(LEASE_MS));
         sure &= view.quorum && answered;
         self.note_taken(&slots, sure);
@@ -319,14 +319,15 @@ impl Ownership {
         for member in view.members.iter().filter(|member| !member.is_me) {
             self.announce(&member.info.node_id, &ranges, term);
         }
-        // A copy may have been made from the owner before while the slots were moving, or from nobody: all get all.
+        // A host that pulled while the slots moved may lack keys, so every host gets all of them.
         self.peers.changed.notify_waiters();
         self.settle(&slots, term, sure).await;
         self.bring_bytes();
         false
     }
 
-    /// Slots become this node's. Unless it is `sure` that it has the newest of them, it speaks for none until it is.
+    /// Records that this node owns the slots. Unless it is `sure` to have their newest state, they are provisional and
+    /// it loses the lease.
     fn note_taken(&self, slots: &[u16], sure: bool) {
         let mut inner = self.inner.lock();
         inner.silent_since = None;
@@ -348,8 +349,8 @@ impl Ownership {
             if !table.owns(slot) && table.member(index).is_present())
     }
 
-    /// The entries of slots taken over: this host's shares in them are home now, and everyone gets all of them. Unless this
-    /// host is `sure` that it has the newest, they outrank no copy of others.
+    /// Adopts the entries of new slots: this host's shares are delivered, and every host gets all entries. Unless the
+    /// host is `sure` to have the newest state, they keep their terms.
     async fn settle(&self, slots: &[u16], term: u64, sure: bool) {
         self.visit(slots, |copy| {
             // This marks it as changed, too.
@@ -430,15 +431,15 @@ impl Ownership {
                 Err(_) => claims.silent.push(node_id),
             }
         }
-        // Who owns slots by another's word has to say so itself, or be gone from that one's view, too: a member that this
-        // node alone cannot reach may still speak for its slots.
+        // An owner that another member names must answer itself. A member that only this node cannot reach may still
+        // hold the lease.
         claims.kept |= claims.others.iter().any(|owner| !claims.answered.contains(owner) && !view.is_me(owner));
         claims
     }
 
-    /// The slots that may be taken after these answers. What a member let go belongs to nobody else. The others only
-    /// if nobody keeps any; and when a member stays silent for long, only those that it does not own: by this node's
-    /// table, which does not say who else owns a contested slot.
+    /// The slots that this node may take after these replies. Released slots are always free; the others only if no
+    /// member keeps any. After a member's long silence, its slots and the contested ones are left out, since the table
+    /// does not name a rival owner.
     fn granted(&self, slots: Vec<u16>, claims: &Claims) -> Vec<u16> {
         let (waits, contested) = {
             let mut inner = self.inner.lock();
@@ -466,7 +467,7 @@ impl Ownership {
         let mut asked = BTreeSet::new();
         for node_id in members {
             match self.replicator.pull(node_id, ranges.to_vec()).await {
-                // What finds no room is lost to this owner; refusing to own the slots would lose all.
+                // Copies that do not fit are lost to this owner; refusing to own the slots would lose all.
                 Pulled::All | Pulled::NoRoom => _ = asked.insert(node_id.clone()),
                 Pulled::Interrupted if self.peers.is_up(node_id) => return None,
                 Pulled::Interrupted => {}
@@ -490,8 +491,8 @@ impl Ownership {
         }
     }
 
-    /// The members other than this node and the `claimant` that own some of the slots: those that are in this node's view
-    /// or have left it so lately that they may still speak, and the others.
+    /// The members other than this node and the `claimant` that own some of the slots: those that are in this node's
+    /// view or have left it so lately that they may still hold the lease, and the others.
     fn owners_but(&self, claimant: &str, slots: &[u16]) -> (Vec<String>, Vec<String>) {
         let table = self.peers.table();
         let owners: BTreeSet<u16> = slots
@@ -511,7 +512,8 @@ impl Ownership {
         node_ids.filter(|node_id| node_id != claimant).partition(may_hold_lease)
     }
 
-    /// `peer` claims slots: those we own are frozen, flushed to it and let go, if it should own them.
+    /// Answers a claim. If `peer` should own this node's slots, freezes them, flushes their changes to it and releases
+    /// them.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
         let table = self.peers.table();
         let me = self.peers.view().me().info.node_id.clone();
@@ -523,8 +525,7 @@ impl Ownership {
         let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
         {
             let inner = self.inner.lock();
-            // By our view we should own one of them ourselves, and may be claiming it right now: two claims that cross
-            // must not both succeed.
+            // This node may be claiming one of them right now. Two crossing claims must not both succeed.
             let ours = slots.iter().any(|slot| Self::is_for_me(&inner, *slot));
             let others = mine.iter().any(|slot| Self::wanted(&inner, *slot) != Some(peer.node_id.as_str()));
             if ours || others {
@@ -553,7 +554,8 @@ impl Ownership {
         for slot in &released {
             table.set_owner(*slot, next, table.term(*slot));
         }
-        // Of what this node owned without a quorum others may know more: its heir asks them.
+        // Other members may have newer states of slots that this node owned without a quorum. The claimant must ask
+        // them.
         let stale = !table.holds_lease(self.store.clock().now_ms());
         let doubtful =
             |inner: &OwnershipState, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
