@@ -19,7 +19,7 @@ use crate::record::{KEY_LEN_MAX, Key};
 /// An argument was wrong and an exception is on its way: return to PHP.
 pub struct Thrown;
 
-/// What parsing gives.
+/// The result of parsing arguments.
 pub type Parsed<T> = Result<T, Thrown>;
 
 /// The arguments of the running call.
@@ -341,7 +341,7 @@ impl<'a> Args<'a> {
     }
 }
 
-/// A rule of these arguments of `ephpm_ratelimit`. Errors: the number of the one that is wrong, and what it is told.
+/// A rule of these arguments of `ephpm_ratelimit`. Errors: the number of the one that is wrong, and its message.
 #[inline]
 pub fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rule, (u32, Wrong)> {
     let limit = u64::try_from(limit).ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
@@ -364,7 +364,7 @@ unsafe fn number_of(value: *const Zval) -> Number {
     }
 }
 
-/// What is wrong with a key: nothing, or what its argument is told.
+/// The error message for an invalid key.
 pub fn key_fault(key: &[u8]) -> Option<Wrong> {
     match key.len() {
         0 => Some(Wrong(c"must not be empty")),

@@ -1,4 +1,4 @@
-//! What ext-php-rs does not bind of the Zend API, as it is in PHP 8.2 to 8.4.
+//! The parts of the Zend API that ext-php-rs does not bind, as of PHP 8.2 to 8.4.
 
 use std::ffi::{c_char, c_int, c_void};
 
@@ -31,7 +31,7 @@ pub const HASH_KEY_IS_LONG: c_int = 2;
 pub type Compiler = unsafe extern "C" fn(*mut c_void, c_int) -> *mut zend_op_array;
 
 unsafe extern "C" {
-    /// What compiles files; extensions wrap it.
+    /// PHP's compiler hook; extensions wrap it.
     pub static mut zend_compile_file: Compiler;
     /// Writes a line to PHP's error log, at a level of syslog's.
     pub fn php_log_err_with_severity(text: *const c_char, severity: c_int);
@@ -60,11 +60,11 @@ unsafe extern "C" {
     pub fn zend_ini_string_ex(name: *const c_char, len: usize, orig: c_int, exists: *mut bool) -> *mut c_char;
     /// A number that an ini entry holds now.
     pub fn zend_ini_long(name: *const c_char, len: usize, orig: c_int) -> zend_long;
-    /// What php.ini and the command line said, by name: `get_cfg_var` reads it.
+    /// The values of php.ini and the command line, by name: `get_cfg_var` reads it.
     pub fn php_ini_get_configuration_hash() -> *mut HashTable;
     /// The value under a name; NULL: none.
     pub fn zend_hash_str_find(table: *const HashTable, name: *const c_char, len: usize) -> *mut zval;
-    /// Removes what is under a name.
+    /// Removes the element with this name.
     pub fn zend_hash_str_del(table: *mut HashTable, name: *const c_char, len: usize) -> c_int;
     /// Whether PHP itself is still starting: a request that begins now is opcache's, which preloads.
     pub fn php_during_module_startup() -> bool;

@@ -315,7 +315,7 @@ fn node_ids(table: *mut HashTable) -> Parsed<Vec<String>> {
     Err(Thrown)
 }
 
-/// Whether it was done. Without an owner it was not, which is an ordinary answer: nobody is warned.
+/// Returns the result of a conditional operation. Without an owner it is `false`, with no warning.
 fn decide(result: &mut Zval, key: &[u8], decided: Result<bool, Refusal>) {
     match decided {
         Ok(done) => result.set_bool(done),

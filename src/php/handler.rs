@@ -1,4 +1,4 @@
-//! What the handlers of all functions share: catching panics, and warnings.
+//! Shared code of all function handlers: catching panics, and warnings.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -16,7 +16,7 @@ pub type FunctionHandler = unsafe extern "C" fn(frame: *mut ExecuteData, result:
 /// Runs the body of a function. The result is null until the body says otherwise; a panic becomes a PHP `Error`.
 #[inline]
 pub fn run(frame: *mut ExecuteData, result: *mut Zval, body: impl FnOnce(Args<'_>, &mut Zval) -> Parsed<()>) {
-    // SAFETY: PHP passes a live frame and a place for the result, and nobody else touches them during the call.
+    // SAFETY: PHP passes a live frame and a place for the result, and no other code touches them during the call.
     let (frame, result) = unsafe { (&mut *frame, &mut *result) };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         // Thrown has nothing to say: the exception is already in place.

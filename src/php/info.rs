@@ -1,4 +1,4 @@
-//! What `ephpm_kv_info()` and phpinfo say.
+//! The output of `ephpm_kv_info()` and phpinfo.
 
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::convert::IntoZval;

@@ -1,4 +1,4 @@
-//! php.ini: registering the entries, checking what is written there, and reading it once.
+//! Registers the entries of php.ini, validates their values, and reads them once.
 
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::ptr;
@@ -27,7 +27,7 @@ const NAMESPACE: &str = "ephpm_kv.namespace";
 /// The entry whose value PHP does not keep.
 const SECRET: &CStr = c"ephpm_kv.secret";
 
-/// What that entry says, between its registration and its reading.
+/// The value of that entry, between its registration and its reading.
 static WRITTEN_SECRET: Mutex<Option<String>> = Mutex::new(None);
 
 /// Whether it said anything.
@@ -56,11 +56,11 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     (config, keyring)
 }
 
-/// Takes the secret out of what php.ini said, where scripts could read it with `get_cfg_var`.
+/// Removes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`.
 fn forget_secret() {
     let (name, len) = (SECRET.as_ptr(), SECRET.count_bytes());
-    // SAFETY: PHP is starting this module, on its only thread; the table exists since php.ini was read. A string that is
-    // not interned is this table's, and nobody else looks at it: the entry has not taken it (see `on_modify`).
+    // SAFETY: PHP is starting this module, on its only thread; the table exists since php.ini was read. A string that
+    // is not interned is this table's, and has no other reader: the entry has not taken it (see `on_modify`).
     unsafe {
         let table = ffi::php_ini_get_configuration_hash();
         let Some(value) = ffi::zend_hash_str_find(table, name, len).as_ref() else { return };
@@ -112,7 +112,8 @@ fn text_of(name: &str) -> Option<String> {
         return WRITTEN_SECRET.lock().take();
     }
     let name = CString::new(name).ok()?;
-    // SAFETY: the name is a C string of the given length; the result is NULL or text that PHP owns and we copy.
+    // SAFETY: the name is a C string of the given length; the result is NULL or text that PHP owns and this function
+    // copies.
     unsafe {
         let text = ffi::zend_ini_string_ex(name.as_ptr(), name.count_bytes(), 0, ptr::null_mut());
         (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
@@ -216,17 +217,17 @@ unsafe extern "C" fn on_modify_limits(
 
 static LIMITS: AtomicPtr<RequestLimitSettings> = AtomicPtr::new(ptr::null_mut());
 
-/// What is limited before its script runs.
+/// The settings of the request limiter.
 pub fn request_limits() -> &'static RequestLimitSettings {
     static NONE: LazyLock<RequestLimitSettings> = LazyLock::new(RequestLimitSettings::default);
-    // SAFETY: what is stored there is never freed or changed: settings change a few times when a process starts.
+    // SAFETY: the stored value is never freed or changed: settings change a few times when a process starts.
     unsafe { LIMITS.load(Ordering::Acquire).as_ref() }.unwrap_or_else(|| &NONE)
 }
 
-/// Whether a request is being served. fpm applies a pool's settings before the first one, and what a FastCGI request
-/// brings along (PHP_VALUE, PHP_ADMIN_VALUE) through the very same calls, but with the request in hand.
+/// Whether a request is being served. fpm applies a pool's settings before the first one, and the settings of a FastCGI
+/// request (PHP_VALUE, PHP_ADMIN_VALUE) through the very same calls, but with the request in hand.
 pub fn in_request() -> bool {
-    // SAFETY: PHP's globals of this thread exist while PHP calls us.
+    // SAFETY: PHP's globals of this thread exist while PHP calls the extension.
     let context = unsafe { (*ext_php_rs_sapi_globals()).server_context };
     // Some SAPIs put 1 there for "no request, but do not complain".
     context.addr() > 1
@@ -247,7 +248,7 @@ pub fn limit_namespace() -> &'static [u8] {
     if current.is_null() {
         return &[LIMIT_PREFIX];
     }
-    // SAFETY: what is stored there is never freed or changed.
+    // SAFETY: the stored value is never freed or changed.
     unsafe { &*current }
 }
 

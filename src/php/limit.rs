@@ -1,4 +1,4 @@
-//! `ephpm_ratelimit` and what belongs to it.
+//! `ephpm_ratelimit` and its related functions.
 
 use std::cmp::Reverse;
 use std::ffi::c_int;
@@ -98,7 +98,7 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
             number += 1;
             Ok(())
         })?;
-        // SAFETY: a fresh table that nobody else knows.
+        // SAFETY: a fresh table with no other reference.
         let _ = said.insert("rules", unsafe { ZBox::from_raw(each_said) });
         result.set_hashtable(said);
         if let Some(refusal) = refusal {
@@ -144,7 +144,7 @@ pub fn of_limits(key: &[u8]) -> Key<'_> {
     Key { namespace: ini::limit_namespace(), name: key }
 }
 
-/// What cannot be decided is allowed.
+/// A hit that cannot be decided is allowed.
 pub fn undecided(rule: &Rule) -> Decision {
     Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }
 }
@@ -160,16 +160,16 @@ fn decide(result: &mut Zval, key: &[u8], rule: &Rule, hit: Hit) -> Parsed<()> {
     Ok(())
 }
 
-/// What is returned, without its values: a copy of it costs half of an array that is filled anew, which would cost more than
-/// the decision.
+/// A template of the result. Copying it costs half as much as filling a new array, which would cost more than the
+/// decision.
 static MODEL: AtomicPtr<HashTable> = AtomicPtr::new(ptr::null_mut());
 
 /// To be called whenever the module starts.
 pub fn make_model() {
     // SAFETY: all zero is a table before its initialisation, which follows.
     let table: *mut HashTable = Box::into_raw(Box::new(unsafe { std::mem::zeroed() }));
-    // SAFETY: the table is initialised once, as one that outlives requests; the keys are interned, so that nobody frees them
-    // before the module ends.
+    // SAFETY: the table is initialised once, as one that outlives requests; the keys are interned, so that they are not
+    // freed before the module ends.
     unsafe {
         ffi::_zend_hash_init(table, 8, None, true);
         ffi::zend_hash_real_init_mixed(table);
@@ -192,8 +192,8 @@ pub fn make_model() {
 fn as_array(rule: &Rule, decision: &Decision, degraded: bool) -> ZBox<ZendHashTable> {
     let flag = |flag: bool| if flag { IS_TRUE } else { IS_FALSE };
     let seconds = |ms: u64| ms as f64 / 1_000.0;
-    // SAFETY: the model was made when the module started. The copy is nobody else's, and has its elements in the model's
-    // order and of its types; a flag is a type. What lies behind value and type links the elements.
+    // SAFETY: the model was made when the module started. The copy has no other reference, and has its elements in the
+    // model's order and of its types; a flag is a type. The word behind value and type links the elements.
     unsafe {
         let table = zend_array_dup(MODEL.load(Ordering::Acquire));
         let elements = std::slice::from_raw_parts_mut((*table).__bindgen_anon_1.arData, 6);

@@ -1,8 +1,7 @@
-//! The PHP surface: functions, settings, information, and the hooks of the module's life.
+//! The PHP surface: functions, settings, information, and the hooks of the module's lifecycle.
 //!
-//! Nothing here decides what a count is; that is the layers' below, all of it behind [`Host`]. What this layer owes
-//! them is that no lock, guard or allocation of Rust's is held across a call into Zend, which may `longjmp` away, and
-//! that no panic leaves through a C frame.
+//! The layers behind [`Host`] do the counting. This layer keeps two rules: it holds no Rust lock, guard or allocation
+//! over a call into Zend, which may `longjmp`, and no panic crosses a C frame.
 
 mod arg_info;
 mod args;
@@ -41,14 +40,14 @@ static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
 #[inline]
 fn host() -> &'static Host {
     static NONE: OnceLock<Host> = OnceLock::new();
-    // SAFETY: what is stored there is never freed: a thread of the server may still be in a call when it is replaced.
+    // SAFETY: the stored host is never freed: a thread of the server may still be in a call when it is replaced.
     match unsafe { HOST.load(Ordering::Acquire).as_ref() } {
         Some(host) => host,
         None => NONE.get_or_init(|| Host::disabled("the module has not started".into())),
     }
 }
 
-/// What PHP looks up when it loads the module.
+/// The symbol that PHP looks up when it loads the module.
 #[unsafe(no_mangle)]
 pub extern "C" fn get_module() -> *mut ModuleEntry {
     static MODULE: StaticModuleEntry = StaticModuleEntry::new();
@@ -60,7 +59,7 @@ pub extern "C" fn get_module() -> *mut ModuleEntry {
             .request_shutdown_function(request_shutdown)
             .info_function(module_info);
         let (mut entry, _, mut owned) = builder.try_into().expect("a module without functions always builds");
-        // The builder knows no union types, so the functions come from a table of our own.
+        // The builder knows no union types, so the functions come from `functions::FUNCTIONS`.
         (owned.functions, owned.arg_info) = arg_info::build(functions::FUNCTIONS.iter().chain(functions::TESTING));
         entry.functions = owned.functions.as_ptr();
         entry.deps = session::dependencies();
@@ -70,7 +69,7 @@ pub extern "C" fn get_module() -> *mut ModuleEntry {
 
 /// A hook's body; a panic ends the hook, not the process.
 fn guarded(body: impl FnOnce()) -> c_int {
-    // The panic's message has been printed by its hook, and PHP goes on without us.
+    // The panic's message has been printed by its hook, and PHP goes on without the extension.
     let _ = catch_unwind(AssertUnwindSafe(body));
     ffi::SUCCESS
 }
@@ -111,7 +110,7 @@ unsafe extern "C" fn shutdown(module_type: c_int, module_number: c_int) -> c_int
 unsafe extern "C" fn request_startup(_type: c_int, _module_number: c_int) -> c_int {
     // SAFETY: only reads a flag.
     let preloads = unsafe { ffi::php_during_module_startup() };
-    // `php-fpm -i` prints its information in a request that nobody has made.
+    // `php-fpm -i` prints its information in a request that no client has made.
     let is_asked = sapi_name() == "fpm-fcgi" && !ini::in_request();
     let is_real = !preloads && !is_asked;
     guarded(|| {
@@ -146,7 +145,7 @@ fn log(level: c_int, text: std::fmt::Arguments<'_>) {
     unsafe { ffi::php_log_err_with_severity(text.as_ptr(), level) };
 }
 
-/// A warning there, at most once a minute: what a request is the reason for.
+/// Logs a warning that a request has caused, at most once a minute.
 fn log_rarely(told: &Mutex<LogThrottle>, text: std::fmt::Arguments<'_>) {
     if told.lock().due() {
         log(libc::LOG_WARNING, text);

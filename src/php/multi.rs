@@ -25,7 +25,7 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
         // Everything is looked at before anything changes.
         each(deltas, |item| item.check().map(|_| ()))?;
         let counts = new_table(deltas);
-        // SAFETY: a fresh table that nobody else knows; from here on the result owns it.
+        // SAFETY: a fresh table with no other reference; from here on the result owns it.
         result.set_hashtable(unsafe { ZBox::from_raw(counts) });
         each(deltas, |item| {
             // Checked again: an element may be a reference, and a warning below may have run a script's handler.
@@ -101,7 +101,7 @@ pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(ArrayElement<'_>)
     loop {
         let mut string = ptr::null_mut();
         let mut number = 0;
-        // SAFETY: the table is the argument, which the call's frame keeps alive and nobody can change; `position` is
+        // SAFETY: the table is the argument, which the call's frame keeps alive and no script can change; `position` is
         // only moved by Zend.
         let element = unsafe {
             let kind = ffi::zend_hash_get_current_key_ex(table, &mut string, &mut number, &position);
@@ -131,6 +131,6 @@ pub(super) fn new_table(model: *mut HashTable) -> *mut HashTable {
 }
 
 fn exception_pending() -> bool {
-    // SAFETY: the globals of this thread exist while PHP calls us.
+    // SAFETY: the globals of this thread exist while PHP calls the extension.
     unsafe { !(*ext_php_rs_executor_globals()).exception.is_null() }
 }

@@ -1,7 +1,7 @@
 //! The limiter that needs no code: a request over its limit is answered before its script runs.
 //!
-//! PHP has no hook for that: whoever refuses a request in RINIT ends the worker. But every script has to be compiled, so
-//! the compiler is wrapped, outside of OPcache. A request is decided when its first file is due (which may be a prepended
+//! PHP has no hook for that: refusing a request in RINIT ends the worker. But every script has to be compiled, so the
+//! compiler is wrapped, outside of OPcache. A request is decided when its first file is due (which may be a prepended
 //! one, or a router); one that is refused gets an empty script for every file until it ends.
 
 use std::cell::Cell;
@@ -47,7 +47,7 @@ thread_local! {
 /// Whether the compiler of this start of the module is wrapped.
 static WRAPPED: AtomicBool = AtomicBool::new(false);
 
-/// What compiled before: an [`ffi::Compiler`].
+/// The wrapped compiler: an [`ffi::Compiler`].
 static COMPILER: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
 /// To be called whenever the module starts: PHP has its own compiler again.
@@ -55,10 +55,10 @@ pub fn start() {
     WRAPPED.store(false, Ordering::Release);
 }
 
-/// A request begins; `asked`: somebody has made it.
+/// A request begins; `asked`: a client has made it.
 pub fn begin(asked: bool) {
     STAGE.set(if asked { Stage::New } else { Stage::Allowed });
-    // Not when the module starts: OPcache takes its place after that, and would not ask for what it has compiled.
+    // Not at module start: OPcache installs its hook later, and does not call the one below it for cached scripts.
     if asked && !WRAPPED.swap(true, Ordering::AcqRel) {
         // SAFETY: the variable is a pointer, which a thread that compiles meanwhile reads whole: the old one or the new one.
         // The old one is kept before the new one can be called.
@@ -104,14 +104,14 @@ fn empty_script() -> *mut zend_op_array {
     }
 }
 
-/// What a client is told. All of it lies on the stack: PHP may `longjmp` away while it is given.
+/// The response to a client. It lies on the stack, because PHP may `longjmp` while it is sent.
 struct HttpAnswer {
     /// The status of a refusal.
     refused: Option<u16>,
     fields: [StackText<160>; 3],
 }
 
-/// Decides this request; `None`: its client is told nothing.
+/// Decides this request; `None`: the response gets no fields.
 fn decide() -> Option<HttpAnswer> {
     let settings = ini::request_limits();
     let location = location();
@@ -151,7 +151,7 @@ fn decide() -> Option<HttpAnswer> {
     Some(HttpAnswer { refused: (!allowed).then_some(settings.status), fields })
 }
 
-/// What the web server says about this request's location. Clients cannot: what they send has names in `HTTP_`.
+/// The web server's rule for this request's location. Clients cannot set it, since their variables start with `HTTP_`.
 fn location() -> Option<Location> {
     let [name, _] = Location::VARIABLES;
     let text = Location::VARIABLES.into_iter().find_map(sapi_variable).filter(|text| !text.is_empty())?;
@@ -166,7 +166,7 @@ fn location() -> Option<Location> {
 /// A variable of the request, where the server can be asked for a single one.
 fn sapi_variable(name: &str) -> Option<Vec<u8>> {
     let name = StackText::<128>::new(format_args!("{name}"));
-    // SAFETY: the server's module exists as long as the process; it is given a C string and its length, and what it returns
+    // SAFETY: the server's module exists as long as the process; it is given a C string and its length, and its result
     // is NULL or a C string that lives as long as the request.
     unsafe {
         let value = ((*ext_php_rs_sapi_module()).getenv?)(name.as_ptr(), name.as_bytes().len());
@@ -180,8 +180,8 @@ fn server_variables(all: bool) -> Option<&'static ZendHashTable> {
         return None;
     }
     let mut name = ZendStr::new("_SERVER", false);
-    // SAFETY: PHP fills the variable when it is first asked for, and keeps it until the request ends; nobody looks at it later
-    // than that.
+    // SAFETY: PHP fills the variable when it is first asked for, and keeps it until the request ends; it is not read
+    // later than that.
     unsafe {
         zend_is_auto_global(name.as_mut_ptr());
         (*ext_php_rs_process_globals()).http_globals[TRACK_VARS_SERVER as usize].array()
@@ -198,14 +198,14 @@ fn variable(server: Option<&ZendHashTable>, name: &str) -> Option<Vec<u8>> {
 impl HttpAnswer {
     fn give(&self) {
         let header = |line: &[u8]| {
-            // SAFETY: all zero is a valid value; what follows these two fields differs between versions of PHP.
+            // SAFETY: all zero is a valid value; the fields after these two differ between versions of PHP.
             let mut field: sapi_header_line = unsafe { std::mem::zeroed() };
             (field.line, field.line_len) = (line.as_ptr().cast(), line.len());
             // SAFETY: PHP copies the line.
             unsafe { sapi_header_op(REPLACE, (&raw mut field).cast()) };
         };
         // Something may have been printed before: a warning about the request itself.
-        // SAFETY: PHP's globals of this thread exist while PHP calls us.
+        // SAFETY: PHP's globals of this thread exist while PHP calls the extension.
         if unsafe { (*ext_php_rs_sapi_globals()).headers_sent } == 0 {
             self.set_headers(header);
         }

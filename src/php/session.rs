@@ -19,7 +19,7 @@ use crate::bridge::Host;
 use crate::error::SessionRefusal;
 use crate::session::{Opening, Session};
 
-/// What PHP keeps for a handler from opening to closing: a `Box<Opened>`, or NULL.
+/// The handler's state from open to close: a `Box<OpenSession>`, or NULL.
 type Data = *mut *mut c_void;
 
 /// `ps_module` of ext/session/php_session.h.
@@ -78,8 +78,8 @@ pub fn dependencies() -> *const Dependency {
 /// Tells PHP's session extension of this handler, if there is one: it is looked up, so that the module loads without it.
 /// It forgets its handlers when modules end.
 pub fn register() {
-    // SAFETY: what is found under these names has the types that ext/session/php_session.h gives them. The handler is never
-    // freed, and PHP does not change it.
+    // SAFETY: these symbols have the types that ext/session/php_session.h gives them. The handler is never freed, and
+    // PHP does not change it.
     unsafe {
         let find = |name: &CStr| libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr());
         let (register, create_id) = (find(c"php_session_register_module"), find(c"php_session_create_id"));
@@ -143,7 +143,7 @@ fn reads_and_closes() -> bool {
     }
 }
 
-/// Runs the body of a handler; a refusal is a warning, and PHP says what failed by it.
+/// Runs the body of a handler; a refusal is a warning, and PHP reports the failed step.
 fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     let text = match catch_unwind(AssertUnwindSafe(|| body(host()))) {
         Ok(Ok(done)) => return if done { ffi::SUCCESS } else { ffi::FAILURE },
@@ -155,10 +155,11 @@ fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     ffi::FAILURE
 }
 
-/// What `open` has left.
+/// The state that `open` has stored.
 ///
 /// # Safety
-/// `data` is the handler's own, and nobody else uses it during the call: PHP closes a session before it opens another.
+/// `data` is the handler's own, and no other code uses it during the call: PHP closes a session before it opens
+/// another.
 unsafe fn opened<'a>(data: Data) -> &'a mut OpenSession {
     // SAFETY: as above.
     unsafe { &mut *(*data).cast() }
@@ -279,8 +280,8 @@ unsafe extern "C" fn create_sid(data: Data) -> *mut zend_string {
     }
 }
 
-/// Whether an id that a client sent is one of ours (`session.use_strict_mode`). Only the owner can say no: a visitor whose
-/// session cannot be looked up now keeps its id. PHP asks this of a new id, too, and wants a no.
+/// Whether an id that a client sent names a session (`session.use_strict_mode`). Only the owner can say no: a visitor
+/// whose session cannot be looked up now keeps its id. PHP asks this of a new id, too, and wants a no.
 unsafe extern "C" fn validate_sid(_data: Data, id: *mut zend_string) -> c_int {
     const LIFETIME: &CStr = c"session.gc_maxlifetime";
     // SAFETY: as in `read`; the setting is the session extension's, whose call this is.

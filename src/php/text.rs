@@ -3,7 +3,7 @@
 use std::ffi::c_char;
 use std::fmt::{self, Write};
 
-/// NUL-terminated text of at most `N - 1` bytes; what does not fit is cut.
+/// NUL-terminated text of at most `N - 1` bytes; the rest is cut.
 pub struct StackText<const N: usize> {
     bytes: [u8; N],
     len: usize,

@@ -14,7 +14,7 @@ pub enum Number {
     Float(f64),
 }
 
-/// What an argument that is not a TTL is told.
+/// The error message for an invalid TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wrong(pub &'static CStr);
 
