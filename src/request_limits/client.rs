@@ -1,10 +1,10 @@
-//! Who is asking: the address of the connection, or the one that trusted proxies forward.
+//! The client of a request: the address of the connection, or the one that trusted proxies forward.
 
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::{IpNet, Ipv6Net};
 
-/// Addresses, networks and, if so said, whoever comes through a Unix socket.
+/// Addresses, networks and, optionally, clients on a Unix socket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
     networks: Vec<IpNet>,
@@ -12,7 +12,7 @@ pub struct Networks {
 }
 
 impl Networks {
-    /// Addresses and networks, comma separated; `unix` for what comes through a Unix socket, where that is allowed.
+    /// Addresses and networks, comma separated; `unix` for clients on a Unix socket, where that is allowed.
     pub fn parse(text: &str, unix_allowed: bool) -> Option<Self> {
         let mut parsed = Self::default();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -35,7 +35,7 @@ impl Networks {
 pub enum Client {
     /// By its address; one of IPv4 that is written as one of IPv6 is an IPv4 address.
     Address(IpAddr),
-    /// By what the server calls it: `unix:` for nginx's Unix sockets.
+    /// The server's name for it: `unix:` for nginx's Unix sockets.
     Other(String),
 }
 
@@ -48,9 +48,8 @@ fn address(text: &str) -> Option<IpAddr> {
 }
 
 impl Client {
-    /// Whom the connection from `remote` speaks for. What is forwarded (`X-Forwarded-For`) is believed from right to left,
-    /// as long as `trusted` proxies said it: the client is the first who is none. Where one of them has passed on what is no
-    /// address, it is that proxy.
+    /// The client behind the connection from `remote`. Reads `X-Forwarded-For` from right to left, and takes the first
+    /// address that is no `trusted` proxy. If a proxy has passed on an invalid address, that proxy is the client.
     pub fn of(remote: &[u8], forwarded: impl FnOnce() -> Option<Vec<u8>>, trusted: &Networks) -> Self {
         let remote = String::from_utf8_lossy(remote);
         let mut client = address(&remote).map_or_else(|| Self::Other(remote.into_owned()), Self::Address);
@@ -83,7 +82,7 @@ impl Client {
         }
     }
 
-    /// As whom it counts: of IPv6 the network of so many bits, since one client has all of its addresses.
+    /// Its name in a key: for IPv6 the network of so many bits, since one client has all of its addresses.
     pub fn network(&self, ipv6_prefix: u8) -> String {
         match self {
             Self::Address(IpAddr::V6(address)) if ipv6_prefix < 128 => {

@@ -1,11 +1,11 @@
-//! What a client is told: the fields of draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
+//! The response fields: draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
 
 use std::fmt::{self, Display};
 
 use super::RequestLimit;
 use crate::ratelimit::Decision;
 
-/// Whole seconds, rounded up: whoever waits so long has waited long enough.
+/// Whole seconds, rounded up, so that a client never retries too early.
 fn seconds(ms: u64) -> u64 {
     ms.div_ceil(1_000)
 }

@@ -1,4 +1,4 @@
-//! What a web server says about one location: `EPHPM_RATELIMIT "100/60"`.
+//! A web server's rule for one location: `EPHPM_RATELIMIT "100/60"`.
 
 use super::settings::{limit, seconds};
 use crate::config::parse;
@@ -23,10 +23,10 @@ pub enum Location {
 }
 
 impl Location {
-    /// The variable that says it, and what Apache makes of that name when it rewrites the address.
+    /// The name of the variable, and its name after a rewrite by Apache.
     pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"];
 
-    /// What [`parse`](Self::parse) understands.
+    /// The syntax that [`parse`](Self::parse) accepts.
     pub const ALLOWED: &str = "off, or LIMIT/SECONDS with an optional policy and name=NAME after it";
 
     /// `None`: not understood.

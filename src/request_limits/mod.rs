@@ -1,8 +1,8 @@
-//! Which requests are limited before their script runs, as whom they count, and what their clients are told. Pure: what
-//! a request says is asked through a function.
+//! Decides which requests are limited before their script runs, and under which key. It is pure: a callback gives the
+//! request's variables.
 //!
-//! [`settings`] are those of `ephpm_ratelimit.` in php.ini, [`location`] is what a web server says about one location,
-//! [`client`] tells who is asking, and [`fields`] are the fields of the answer.
+//! [`settings`] are those of `ephpm_ratelimit.` in php.ini, [`location`] is a web server's rule for one location,
+//! [`client`] identifies the client, and [`fields`] are the fields of the answer.
 
 pub mod client;
 pub mod fields;
@@ -16,24 +16,24 @@ use client::Client;
 use location::Location;
 use settings::{Part, RequestLimitSettings};
 
-/// What a request counts against.
+/// The limit that a request counts against.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestLimit {
-    /// The name of the limit, as the client is told: the one it was given, or the rule as it is written.
+    /// The name of the limit, in the response: the one it was given, or the rule as it is written.
     pub name: String,
     /// How much is allowed.
     pub rule: Rule,
-    /// The key of `ephpm_ratelimit()` under which the request counts: `request:RULE:CLIENT`, or `request:RULE NAME:CLIENT`. Under
-    /// another rule it is another key: what two of them make of one would be no limit.
+    /// The key of `ephpm_ratelimit()` under which the request counts: `request:RULE:CLIENT`, or `request:RULE
+    /// NAME:CLIENT`. Each rule has its own key, because two rules would corrupt one state.
     pub key: Vec<u8>,
 }
 
-/// What a client sends may be long, and a client may send something else each time.
+/// Longest client name in a key. A client controls that text, and can vary it.
 const CLIENT_MAX: usize = 64;
 
 impl RequestLimitSettings {
-    /// What a request counts against; `None`: nothing. `location` is what the web server says about where it goes,
-    /// `variable` gives what `$_SERVER` has under a name.
+    /// The limit that a request counts against, if any. `location` is the web server's rule for it, and `variable`
+    /// reads `$_SERVER`.
     pub fn limited(
         &self,
         location: Option<Location>,
@@ -47,7 +47,7 @@ impl RequestLimitSettings {
             None => (None, self.rule()?),
         };
         let given = |name: &str| variable(name).filter(|value| !value.is_empty());
-        // Whatever has no client is not a request: a worker's own script, for one.
+        // Without a client it is no request, but for example a worker's own script.
         let client = Client::of(&given("REMOTE_ADDR")?, || variable("HTTP_X_FORWARDED_FOR"), &self.trusted_proxies);
         if client.address().is_some_and(|address| self.exclude.contains(address)) {
             return None;
@@ -55,7 +55,7 @@ impl RequestLimitSettings {
         let network = || client.network(self.ipv6_prefix).into_bytes();
         let values = self.key.iter().map(|part| match part {
             Part::Ip => network(),
-            // Who does not say who it is must not be one with all others who do not.
+            // Clients without the variable must not share one limit.
             Part::Variable(name) => given(name).map_or_else(network, |value| escape(&value)),
         });
         let mut who = values.collect::<Vec<_>>().join(&b'|');

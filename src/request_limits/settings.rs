@@ -6,16 +6,16 @@ use crate::ratelimit::{LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 
 use super::client::Networks;
 
-/// What a client is told from others by.
+/// A part of a client's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// Its address.
     Ip,
-    /// What `$_SERVER` has under this name.
+    /// The value of this name in `$_SERVER`.
     Variable(String),
 }
 
-/// What becomes of requests whose key's owner cannot be reached.
+/// The handling of requests whose key's owner cannot be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Degraded {
     /// The host decides alone.
@@ -26,7 +26,7 @@ pub enum Degraded {
     Closed,
 }
 
-/// What is limited, and how.
+/// The settings of the request limiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestLimitSettings {
     /// Requests in a window; 0: no limit.
@@ -35,15 +35,15 @@ pub struct RequestLimitSettings {
     pub window_ms: u64,
     /// How they are counted.
     pub policy: Policy,
-    /// What a client is told from others by.
+    /// The parts of a client's identity.
     pub key: Vec<Part>,
     /// Whose `X-Forwarded-For` is believed.
     pub trusted_proxies: Networks,
     /// So many bits of an IPv6 address are a client.
     pub ipv6_prefix: u8,
-    /// Who is not limited.
+    /// The clients that are not limited.
     pub exclude: Networks,
-    /// HTTP status of what is not allowed.
+    /// HTTP status of a denied request.
     pub status: u16,
     /// Whether a request over the limit is refused, or only counted as such.
     pub enforce: bool,
