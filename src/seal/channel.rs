@@ -1,6 +1,6 @@
-//! The sealed connection: Noise (NNpsk0 over X25519, ChaCha20-Poly1305 and BLAKE2s; noiseprotocol.org, revision 34) with
-//! the key of the secret as the pre-shared one. Both sides make keys of their own for each connection, so what was recorded
-//! can neither be played again nor be read by who learns the secret later.
+//! The sealed connection: Noise (NNpsk0 over X25519, ChaCha20-Poly1305 and BLAKE2s; noiseprotocol.org, revision 34)
+//! with the key of the secret as the pre-shared one. Both sides make keys of their own for each connection, so recorded
+//! traffic cannot be replayed, or read with a secret that leaks later.
 //!
 //! The caller sends an opening, the other side an answer, both of fixed length; then records follow, `length u16 |
 //! ciphertext`, which hold the bytes of the connection wherever they happen to be cut.
@@ -13,7 +13,7 @@ use crate::config::secret::SecretKey;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
-/// Begins an opening; a frame cannot begin like this. The last byte is the version of what is said here.
+/// Begins a handshake; a frame cannot begin like this. The last byte is the version of this format.
 pub const MAGIC: [u8; 4] = *b"EPS\x01";
 
 /// Length of a Noise message of either direction: an ephemeral key and a tag.
@@ -50,7 +50,7 @@ impl Handshake {
         (Self(noise), opening)
     }
 
-    /// The connection, given what the other side has answered.
+    /// Completes the handshake with the peer's answer.
     pub fn finish(mut self, answer: &[u8; ANSWER_LEN]) -> Result<Cipher, Unopened> {
         self.0.read_message(answer, &mut []).map_err(|_| Unopened)?;
         Ok(Cipher::new(self.0))
@@ -105,7 +105,7 @@ impl Cipher {
         plain.len()
     }
 
-    /// Takes every complete record off the front of `sealed` and appends what it holds to `plain`.
+    /// Takes every complete record off the front of `sealed` and appends its content to `plain`.
     pub fn open(&mut self, sealed: &mut BytesMut, plain: &mut BytesMut) -> Result<(), Unopened> {
         while let Some(len) = sealed.first_chunk().map(|len| usize::from(u16::from_le_bytes(*len))) {
             if len <= TAG_LEN {
@@ -180,7 +180,7 @@ mod tests {
         for bit in 0..OPENING_LEN * 8 {
             let mut sent = sent;
             sent[bit / 8] ^= 1 << (bit % 8);
-            // The highest bit of an X25519 key means nothing, but it is part of what the tag covers.
+            // The highest bit of an X25519 key means nothing, but the tag covers it.
             assert!(answer(&keys, &sent).is_err(), "bit {bit} of the opening");
         }
         for bit in 0..ANSWER_LEN * 8 {

@@ -1,10 +1,9 @@
 //! The sealed datagram: XChaCha20-Poly1305 under a key of the secret, and a protection against datagrams that are played
 //! again which needs no clock and no connection.
 //!
-//! Each side has a *token*, a random number of its own life. A message names the token of the one it is for, so it was made
-//! after that one began; and it has a number, which is taken once from each sender. Who does not know the other side's
-//! token, or a former one, is told it in a *greeting*, which names the message that it answers; then the message is sent
-//! once more.
+//! Each node has a random *token*. A message names its receiver's token, so it is younger than that token. It also has
+//! a number, which the receiver accepts once per sender. A sender with a missing or old token gets the current one in a
+//! *greeting*, which names the rejected message. Then it sends that message again.
 //!
 //! `nonce 24 | sealed (kind u8 | sender's token u64 | number u64 | receiver's token, or the number that is answered u64 |
 //! message) | tag 16`
@@ -29,7 +28,7 @@ const HEAD_LEN: usize = 1 + 3 * 8;
 const MESSAGE: u8 = 1;
 const GREETING: u8 = 2;
 
-/// Addresses whose token is remembered. Beyond that all are greeted anew.
+/// Addresses whose token is remembered. Beyond that all are greeted again.
 const PEERS_MAX: usize = 1_024;
 
 /// Senders whose numbers are remembered. Beyond that this side takes a new token, after which nothing that was ever sent
@@ -45,7 +44,7 @@ const HELD_MAX: usize = 8 << 10;
 /// Numbers of the latest messages to an address, of which a greeting may name one.
 const RECENT: usize = 8;
 
-/// What is known of an address.
+/// The state of one peer address.
 #[derive(Default)]
 struct PeerTokens {
     /// The token that is there; 0: unknown.
@@ -84,7 +83,7 @@ impl ReplayFilter {
     }
 }
 
-/// What came of a datagram that could be opened.
+/// The content of a decrypted datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Opened {
     /// A message that was made for this side, and comes for the first time.
@@ -107,7 +106,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// With a token of its own. `random` fills bytes that nobody can guess.
+    /// Creates an exchange with a new token. `random` must give unpredictable bytes.
     pub fn new(seals: Arc<Seals>, random: fn(&mut [u8])) -> Self {
         let (peers, senders) = (HashMap::new(), HashMap::new());
         let mut exchange = Self { seals, random, token: 0, number: 0, peers, senders };
@@ -115,8 +114,7 @@ impl Exchange {
         exchange
     }
 
-    /// Takes a new token: nothing is taken any more that was made for the last one, as what somebody has kept back. Costs a
-    /// greeting for each peer.
+    /// Takes a new token, so that withheld datagrams for the old one are rejected. Costs a greeting for each peer.
     pub fn take_token(&mut self) {
         let mut bytes = [0; 8];
         (self.random)(&mut bytes);
@@ -167,7 +165,7 @@ impl Exchange {
         datagram
     }
 
-    /// Opens what came from `from`. Errors: nobody with a secret of this cluster made it.
+    /// Opens a datagram from `from`. Error: it was not sealed with a secret of this cluster.
     pub fn open(&mut self, from: SocketAddr, datagram: &[u8]) -> Result<Opened, Unopened> {
         let (nonce, sealed) = datagram.split_first_chunk::<NONCE_LEN>().ok_or(Unopened)?;
         let (head, message) = self.unsealed(&XNonce::from(*nonce), sealed)?;
@@ -255,7 +253,7 @@ mod tests {
         ([10, 0, 0, 1], port).into()
     }
 
-    /// `a` at port 1 sends to `b` at port 2, and whatever is to be sent back is. Everything on the way, and what arrived.
+    /// `a` at port 1 sends to `b` at port 2, with all replies. Returns every datagram and the delivered message.
     fn carry(a: &mut Exchange, b: &mut Exchange, message: &[u8]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
         let (mut wire, mut arrived) = (vec![a.seal(at(2), message)], Vec::new());
         let mut to_b = true;

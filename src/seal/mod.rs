@@ -1,5 +1,5 @@
-//! What leaves the host, sealed with keys that only hosts with the same secret can make: [`channel`] for the connections of
-//! the data plane, [`datagram`] for the gossip. Neither does any I/O.
+//! Seals (encrypts and authenticates) the traffic between hosts, with keys that only hosts with the same secret can
+//! make: [`channel`] for the connections of the data plane, [`datagram`] for the gossip. Neither does any I/O.
 
 pub mod channel;
 pub mod datagram;
@@ -33,8 +33,8 @@ impl Seals {
         seals
     }
 
-    /// The secrets have changed. What is sealed already stays so. Without any the last ones stay: a node that is replaced
-    /// by one that seals nothing still has to leave.
+    /// Replaces the secrets. Open connections keep their keys. An empty list changes nothing, because the node still
+    /// has to leave its cluster.
     pub fn renew(&self, secrets: &[SecretKey]) {
         if secrets.is_empty() {
             return;
@@ -49,7 +49,7 @@ impl Seals {
     }
 }
 
-/// What came cannot be opened: it was sealed with another secret, or changed on its way. Nothing was made of it.
+/// The data cannot be decrypted: it was sealed with another secret, or changed in transit. It had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it was sealed with another ephpm_kv.secret, or changed on its way")]
 pub struct Unopened;
