@@ -2,9 +2,9 @@
 //! *combiner*, takes all that wait for the same owner along with its own and hands out the answers (flat combining: Hendler,
 //! Incze, Shavit and Tzafrir, SPAA 2010).
 //!
-//! Any of them may be killed or stopped anywhere. A cell's state says whose turn it is and changes in one step; it has the number of
-//! the call, so whoever comes late with something for an earlier call changes nothing. A request is named before it is sent: who
-//! waits in vain can find out what became of it.
+//! Any thread may be killed or paused at any point. A cell's state says which thread acts next, and changes atomically.
+//! It holds the call's number, so a late write for an earlier call changes nothing. A request gets its id before it is
+//! sent, so a caller that times out can have it resolved.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,12 +24,12 @@ pub const REQUEST_MAX: usize = 384;
 /// Longest response in bytes.
 pub const RESPONSE_MAX: usize = 1_024;
 
-/// How long many who ask wait asleep where others compute, doubling from the first to the second: milliseconds.
+/// How long spinning is suspended among CPU-bound processes, in milliseconds. It doubles from the first to the second.
 const NO_SPIN_MS: (u64, u64) = (16, 1_000);
 
-/// What a cell's state says, below the call's number.
+/// The bits of a cell's state below the call's number.
 const PHASE: u32 = 0b111;
-/// Nobody's, or being written.
+/// Free, or being written.
 const FREE: u32 = 0;
 const WAITING: u32 = 1;
 const TAKEN: u32 = 2;
@@ -43,7 +43,7 @@ const NUMBER: u32 = 0b1_0000;
 /// The state of a cell. It says which thread acts next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CellState {
-    /// Nobody has seen it, or its caller has given it up.
+    /// No combiner has seen it, or its caller has given it up.
     Waiting,
     /// A combiner has it and has not sent it.
     Taken,
@@ -67,7 +67,7 @@ impl CellState {
     }
 }
 
-/// Bytes for the call of one number. What somebody writes there who was stopped since an earlier call makes no sense.
+/// The bytes of one numbered call. A late write for an earlier call fails validation.
 #[repr(C)]
 struct Message<const WORDS: usize> {
     len: AtomicU32,
@@ -114,11 +114,11 @@ struct CallCell {
 /// The cells. Zero is an empty area, but for its locks.
 #[repr(C)]
 pub struct Calls {
-    /// Cells with a request that nobody has taken: a hint.
+    /// Cells with a request that no combiner has taken: a hint.
     waiting: AtomicU64,
     /// Cells whose lock is held: a hint, too.
     asking: AtomicU64,
-    /// Until then many who ask wait asleep, and for how long this time: coarse monotonic milliseconds.
+    /// The end and the length of the suspension of spinning, in coarse monotonic milliseconds.
     no_spin_until_ms: AtomicU64,
     no_spin_for_ms: AtomicU64,
     /// A thread's, while it asks.
@@ -169,13 +169,13 @@ impl Calls {
         self.asking.load(Ordering::Relaxed).count_ones()
     }
 
-    /// Whether many who ask are to wait awake at `now_ms`.
+    /// Whether a crowd of callers may spin at `now_ms`.
     pub fn may_spin(&self, now_ms: u64) -> bool {
         self.no_spin_until_ms.load(Ordering::Relaxed) <= now_ms
     }
 
-    /// Somebody who has let others run had to wait for long: they compute. Then all who ask wait asleep for a while, at the same
-    /// time, since who waits awake has his turn after those who sleep.
+    /// A yield took long, so other processes are CPU-bound. All callers then sleep for a while, because the scheduler
+    /// runs spinning threads after woken ones.
     pub fn suspend_spinning(&self, now_ms: u64) {
         let until_ms = self.no_spin_until_ms.load(Ordering::Relaxed);
         if until_ms <= now_ms {
@@ -187,7 +187,7 @@ impl Calls {
         }
     }
 
-    /// Requests that nobody has taken, about.
+    /// The approximate number of requests that no combiner has taken.
     pub fn waiting(&self) -> u32 {
         self.waiting.load(Ordering::Relaxed).count_ones()
     }
@@ -196,7 +196,7 @@ impl Calls {
     pub fn name(&self, ticket: Ticket, stream: u64, id: u64) -> bool {
         let cell = &self.cells[ticket.cell];
         loop {
-            // Names differ: whoever is stopped after this line and goes on in a later call replaces nothing.
+            // Ids are unique, so a thread that is paused here cannot replace the id of a later call.
             let before = cell.name.load(Ordering::Acquire);
             if cell.state.load(Ordering::Acquire) & !SLEEPS != ticket.number | TAKEN {
                 return false;
@@ -263,12 +263,12 @@ impl CellGuard<'_> {
         self.state().load(Ordering::Relaxed) & !(PHASE | SLEEPS)
     }
 
-    /// Leaves a request of at most [`REQUEST_MAX`] bytes for the host of segment `owner`. After `until_ms` (coarse monotonic
-    /// milliseconds) nobody will take it.
+    /// Leaves a request of at most [`REQUEST_MAX`] bytes for the host of segment `owner`. After `until_ms` (coarse
+    /// monotonic milliseconds) no combiner will take it.
     pub fn ask(&self, owner: u64, until_ms: u64, request: &[u8]) {
         let number = self.number().wrapping_add(NUMBER);
         let cell = &self.calls.cells[self.cell];
-        // What was asked here before is nobody's any more.
+        // Invalidate the cell's previous call.
         cell.state.store(number | FREE, Ordering::Release);
         cell.owner.store(owner, Ordering::Relaxed);
         cell.until_ms.store(until_ms, Ordering::Relaxed);
@@ -277,7 +277,7 @@ impl CellGuard<'_> {
         self.calls.waiting.fetch_or(1 << self.cell, Ordering::Relaxed);
     }
 
-    /// Takes all requests for `owner` that wait, this thread's among them unless somebody has it.
+    /// Takes all requests for `owner` that wait, this thread's among them unless another combiner has it.
     pub fn take(&self, owner: u64, now_ms: u64, mut take: impl FnMut(Ticket, &[u8])) {
         // Its own hint may have been taken for that of a call before it.
         let mut waiting = self.calls.waiting.load(Ordering::Relaxed) | 1 << self.cell;
@@ -289,7 +289,7 @@ impl CellGuard<'_> {
             if state & PHASE != WAITING || cell.owner.load(Ordering::Relaxed) != owner {
                 continue;
             }
-            // The caller has been killed, or stopped, and something else may have been told about its key since.
+            // The caller was killed or paused, and a later call may have changed its key.
             let late = cell.until_ms.load(Ordering::Relaxed) < now_ms;
             let next = state ^ WAITING ^ if late { FREE } else { TAKEN };
             if cell.state.compare_exchange(state, next, Ordering::AcqRel, Ordering::Relaxed).is_err() {
@@ -317,7 +317,7 @@ impl CellGuard<'_> {
         }
     }
 
-    /// Gives the call up, unless it has ended; how far it was. What had not been sent will not be.
+    /// Gives the call up unless it has ended, and returns its last state. An unsent request will not be sent.
     pub fn give_up(&self) -> CellState {
         let open = |state| !matches!(CellState::of(state), CellState::Answered | CellState::Lost);
         let update = |state| open(state).then_some(state & !PHASE);
@@ -352,14 +352,14 @@ mod tests {
     const OWNER: u64 = 7;
 
     fn calls() -> Box<Calls> {
-        // SAFETY: atomics and pthread mutexes may be all-zero, and nobody uses the locks before `init`.
+        // SAFETY: atomics and pthread mutexes may be all-zero, and no thread uses the locks before `init`.
         let calls: Box<Calls> = unsafe { Box::new_zeroed().assume_init() };
-        // SAFETY: the box does not move and nobody else has it.
+        // SAFETY: the box does not move and is not shared.
         unsafe { calls.init() }.unwrap();
         calls
     }
 
-    /// Takes what waits for `OWNER` at time 0.
+    /// Takes the requests for `OWNER` at time 0.
     fn taken(caller: &CellGuard<'_>) -> Vec<(Ticket, Vec<u8>)> {
         let mut all = Vec::new();
         caller.take(OWNER, 0, |ticket, request| all.push((ticket, request.to_vec())));
@@ -409,7 +409,7 @@ mod tests {
         assert!(!calls.answer(late, b"too late"));
         let ticket = taken(&caller)[0].0;
         assert!(!calls.name(late, 1, 2) && calls.name(ticket, 1, 3));
-        // One who was stopped in the middle of it writes his answer to an earlier call.
+        // A paused combiner writes its reply to an earlier call.
         calls.cells[0].response.set(late.number, b"too late");
         assert_eq!((caller.response(), caller.name()), (None, (1, 3)));
         assert!(calls.answer(ticket, b"to this one"));
@@ -429,7 +429,7 @@ mod tests {
                     std::mem::forget(caller);
                 })
             });
-            // The scope waits for what they do, not for their end.
+            // The scope waits for the closures, not for the threads to exit.
             threads.into_iter().for_each(|thread| thread.join().unwrap());
         });
         assert_eq!((calls.asking(), calls.waiting()), (2, 2));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 /// Limits beyond this are none (version 1 says "no limit" with a large number).
 const UNLIMITED: u64 = 1 << 60;
 
-/// The smallest memory limit of this process's control groups in bytes; `None`: there is none, or it cannot be told.
+/// The smallest memory limit of this process's control groups in bytes; `None`: there is none, or it is unknown.
 pub fn memory_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     let limits = files(&groups).into_iter().filter_map(|file| std::fs::read_to_string(file).ok());

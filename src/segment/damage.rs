@@ -1,8 +1,9 @@
 //! A segment whose content cannot be right: something in one of its PHP processes has written where it should not.
 //!
-//! Whoever meets that marks the segment and unwinds out of the operation, which would else have to expect it at every
-//! step. From then on nothing of the segment is used: operations are refused, the node ends at once, as if it had been
-//! killed (the other hosts have their copies), and the next start of the module makes a fresh segment.
+//! The process that finds the damage marks the segment and unwinds out of the operation, which would otherwise have to
+//! expect it at every step. From then on nothing of the segment is used: operations are refused, the node ends at once,
+//! as if it had been killed (the other hosts have their copies), and the next start of the module makes a fresh
+//! segment.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
@@ -10,7 +11,7 @@ use std::sync::atomic::Ordering;
 use super::Segment;
 use super::table::NodeState;
 
-/// What [`Segment::damaged`] unwinds with.
+/// The panic payload of [`Segment::damaged`].
 pub struct Damaged;
 
 /// Runs an operation on a segment. Errors: it has met damage.
@@ -28,7 +29,7 @@ impl Segment {
         self.header().damaged.load(Ordering::Relaxed) != 0
     }
 
-    /// What an operator should know of the damage.
+    /// The description of the damage, for an operator.
     pub fn damage(&self) -> String {
         format!("the host's shared memory is damaged ({}): reload PHP", self.header().damage.get())
     }

@@ -1,4 +1,4 @@
-//! What gives access to a host segment: its memory, and a pipe that says whether any process still has it.
+//! The descriptors of a host segment: its memory, and a pipe that says whether any process still has it.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -10,7 +10,7 @@ use rustix::pipe::PipeFlags;
 /// Seals without which a mapping could be cut under its users.
 const SEALS: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::SEAL);
 
-/// The descriptors of one segment. Every process of the segment holds all three; closed by what it executes.
+/// The descriptors of one segment. Every process of the segment holds all three; `exec` closes them.
 #[derive(Debug)]
 pub struct Descriptors {
     /// The memfd.
@@ -22,8 +22,8 @@ pub struct Descriptors {
 }
 
 impl Descriptors {
-    /// A fresh memfd of `size` bytes, which no process can resize and only this user (or root) can open anew, and a
-    /// fresh lifeline.
+    /// A fresh memfd of `size` bytes, which no process can resize and only this user (or root) can reopen, and a fresh
+    /// lifeline.
     pub fn create(size: usize) -> io::Result<Self> {
         let memory = rustix::fs::memfd_create("ephpm_kv", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         rustix::fs::fchmod(&memory, Mode::RUSR | Mode::WUSR)?;
@@ -51,8 +51,8 @@ impl Descriptors {
         })
     }
 
-    /// Size of the memory, if it is a sealed memfd that this user or root made: anybody else's could change under us
-    /// in ways that ours cannot.
+    /// Size of the memory, if it is a sealed memfd that this user or root made. Another user could tamper with a memfd
+    /// of its own.
     pub fn trusted_size(&self) -> Result<u64, String> {
         let seals = rustix::fs::fcntl_get_seals(&self.memory).map_err(|error| format!("not a memfd: {error}"))?;
         if !seals.contains(SEALS) {
@@ -66,12 +66,12 @@ impl Descriptors {
         Ok(stat.st_size as u64)
     }
 
-    /// User who made the segment.
+    /// The user that made the segment.
     pub fn owner(&self) -> io::Result<u32> {
         Ok(rustix::fs::fstat(&self.memory)?.st_uid)
     }
 
-    /// Whether what this process executes inherits the descriptors.
+    /// Sets whether the descriptors stay open over `exec`.
     pub fn set_inherited(&self, inherited: bool) {
         let flags = if inherited { FdFlags::empty() } else { FdFlags::CLOEXEC };
         for descriptor in [&self.memory, &self.hangup, &self.alive] {
@@ -115,8 +115,8 @@ impl Descriptors {
         if !same || !is_pipe(hangup) || !is_pipe(alive) {
             return Err("the descriptors are not those of a segment any more".to_string());
         }
-        // SAFETY: the three are open and, as device and inode show, were left to this process by its former self;
-        // nobody else in it knows of them.
+        // SAFETY: the three are open and, as device and inode show, were inherited over this process's `exec`; no other
+        // code in it owns them.
         let own = |number| unsafe { OwnedFd::from_raw_fd(number) };
         Ok(Self { memory: own(memory), hangup: own(hangup), alive: own(alive) })
     }

@@ -1,4 +1,4 @@
-//! Who holds a lock: a process of a host, and which of its requests.
+//! The holder of a lock: a process of a host, and which of its requests.
 
 use std::cell::Cell;
 use std::fmt;
@@ -18,7 +18,8 @@ pub struct Process {
 /// The value of a lock. No two requests have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// The identity of its host's segment, which no two containers share: a process id means the same to all who know it.
+    /// The identity of its host's segment, which no two containers share: a process id means the same in all its
+    /// processes.
     segment: u64,
     /// The process that runs the request.
     pub process: Process,
@@ -70,7 +71,7 @@ impl Holder {
         )
     }
 
-    /// What stands in a lock, before a space and any text; `None`: something else.
+    /// Parses a lock's value, up to a space; `None`: it names no holder.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let text = text.strip_prefix(b"holder:")?.split(|byte| *byte == b' ').next()?;
         let mut parts = std::str::from_utf8(text).ok()?.split(':');

@@ -1,5 +1,4 @@
-//! What PHP processes leave for the node of their host: short messages, kept until a node takes them, the next one if this
-//! one dies.
+//! Short messages from PHP processes to their node. They stay until a node takes them, also over its restart.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -11,7 +10,7 @@ pub const MESSAGE_MAX: usize = 376;
 const LETTERS: usize = 256;
 
 const FREE: u32 = 0;
-/// Somebody is writing. One that is killed over it takes the place with it: there are enough.
+/// A process is writing. If it is killed now, the entry is lost for ever; there are enough.
 const WRITING: u32 = 1;
 const WRITTEN: u32 = 2;
 

@@ -31,8 +31,8 @@ use table::Table;
 /// Says that a mapping is a host segment.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
 
-/// Number of the layout; a segment of another layout is not taken over. Raised with every change of what lies where,
-/// or of what it means.
+/// Number of the layout; a segment of another layout is not taken over. Raised with every change of a field's position
+/// or meaning.
 pub const LAYOUT: u32 = 7;
 
 /// Smallest segment in bytes.
@@ -156,7 +156,7 @@ impl Segment {
         // SAFETY: a fresh shared mapping of a file of exactly `size` bytes that cannot shrink.
         let base = unsafe { rustix::mm::mmap(std::ptr::null_mut(), size, protection, MapFlags::SHARED, memory, 0) }
             .map_err(|error| fail(&error))?;
-        // Counters are nobody's business in a core file; not being able to say so is no reason to fail.
+        // Keep the data out of core dumps. A failure of that is no reason to stop.
         // SAFETY: the range is this mapping; the advice changes no content.
         let _ = unsafe { rustix::mm::madvise(base, size, Advice::LinuxDontDump) };
         let base = NonNull::new(base.cast::<u8>()).ok_or_else(|| fail(&"mapped at zero"))?;
@@ -167,7 +167,7 @@ impl Segment {
         let word = |at: usize| random[at..at + 8].iter().fold(0_u64, |word, byte| word << 8 | u64::from(*byte));
         let header = self.base.cast::<Header>().as_ptr();
         // SAFETY: the mapping is larger than the header, page aligned, zeroed (valid for every field), and not shared
-        // with anybody yet.
+        // yet.
         unsafe {
             (*header).layout = layout();
             (*header).size = self.size as u64;
@@ -188,7 +188,7 @@ impl Segment {
         unsafe { self.base.cast::<Header>().as_ref() }
     }
 
-    /// What the node publishes to PHP threads.
+    /// The table that the node publishes to PHP threads.
     #[inline]
     pub fn table(&self) -> &Table {
         &self.header().table
@@ -208,12 +208,12 @@ impl Segment {
         &self.header().metrics
     }
 
-    /// What PHP processes leave for the node.
+    /// The messages from PHP processes to the node.
     pub fn mailbox(&self) -> &Mailbox {
         &self.header().mailbox
     }
 
-    /// What the host's threads ask of others at this moment.
+    /// The direct calls that are in progress.
     #[inline]
     pub fn calls(&self) -> &Calls {
         &self.header().calls
@@ -236,7 +236,7 @@ impl Segment {
         self.header().hash_seed
     }
 
-    /// Who holds this may run the node.
+    /// The holder of this mutex runs the node.
     pub fn claim(&self) -> &RobustMutex {
         let claim = &self.header().claim;
         if !claim.is_sound() {
@@ -256,7 +256,7 @@ impl Segment {
         self.size
     }
 
-    /// What gives access to it.
+    /// Its descriptors.
     pub fn descriptors(&self) -> &Descriptors {
         &self.descriptors
     }
@@ -304,8 +304,8 @@ impl Segment {
         (unsafe { self.base.add(start) }, self.size - start)
     }
 
-    /// Runs `setup` on the area once in the life of the segment, whoever comes first; again if that one was killed
-    /// half-way. Errors: what `setup` says, or a lock not had within a second.
+    /// Runs `setup` on the area once per segment, and again if its process was killed. Errors: those of `setup`, or the
+    /// lock stayed busy for a second.
     pub fn area_once<E>(&self, setup: impl FnOnce() -> Result<(), E>, busy: impl FnOnce() -> E) -> Result<(), E> {
         let header = self.header();
         if header.area_ready.load(Ordering::Acquire) == 0 {
@@ -319,11 +319,11 @@ impl Segment {
     }
 }
 
-/// What the header says of the layout: the number, and above it the size of the header, which differs where a type of
-/// the platform does.
+/// The header's layout word: the number, and above it the size of the header, which differs where a type of the
+/// platform does.
 fn layout() -> u64 {
     let number = LAYOUT;
-    // A second layout, for tests of what two releases make of each other.
+    // A second layout, for tests of upgrades.
     #[cfg(feature = "testing")]
     let number = std::env::var("EPHPM_KV_TEST_LAYOUT").ok().and_then(|text| text.parse().ok()).unwrap_or(number);
     u64::from(number) | (std::mem::size_of::<Header>() as u64) << 32
@@ -365,7 +365,7 @@ mod tests {
         let mut unsealed = one.descriptors().duplicate().unwrap();
         unsealed.memory = rustix::fs::memfd_create("plain", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
         assert!(Segment::join(unsealed).is_err());
-        // SAFETY: the field is aligned and nobody reads it meanwhile.
+        // SAFETY: the field is aligned and no thread reads it meanwhile.
         unsafe { (*one.base.cast::<Header>().as_ptr()).layout = layout() + 1 };
         let error = Segment::join(one.descriptors().duplicate().unwrap()).err().unwrap();
         assert!(error.why.starts_with(&format!("layout {} there, {LAYOUT} here", LAYOUT + 1)), "{error}");

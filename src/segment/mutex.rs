@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 #[repr(C)]
 pub struct RobustMutex {
     inner: UnsafeCell<libc::pthread_mutex_t>,
-    /// What `kind` says since the mutex was initialised.
+    /// The result of `kind` at initialisation.
     kind: AtomicU32,
 }
 
@@ -51,7 +51,7 @@ impl RobustMutex {
     pub unsafe fn init(&self) -> Result<(), std::io::Error> {
         let mut attributes = std::mem::MaybeUninit::<libc::pthread_mutexattr_t>::uninit();
         // SAFETY: the attributes are initialised by the first call before the others read them, and the caller
-        // guarantees that nobody uses the mutex yet.
+        // guarantees that no thread uses the mutex yet.
         let code = unsafe {
             let attributes = attributes.as_mut_ptr();
             let mut code = libc::pthread_mutexattr_init(attributes);
@@ -79,7 +79,7 @@ impl RobustMutex {
         kind != 0 && kind == self.kind.load(Ordering::Relaxed)
     }
 
-    /// Which sort of mutex the C library takes it for; 0 is none of ours.
+    /// The mutex type in the C library; 0 is invalid here.
     #[cfg(all(target_env = "gnu", target_pointer_width = "64"))]
     fn kind(&self) -> u32 {
         const WORD: usize = 4;
@@ -135,8 +135,8 @@ impl RobustMutex {
         self.taken(code).ok_or(Busy)
     }
 
-    /// Whether waiting on makes sense: nobody holds the lock by now (a wait may end late, or its holder has died), or
-    /// the holder is runnable or sleeping rather than stopped (SIGSTOP, a debugger). `false` when it cannot be told.
+    /// Whether to keep waiting: the lock is free by now (a wait may end late, or its holder has died), or the holder is
+    /// runnable or sleeping rather than stopped (SIGSTOP, a debugger). `false` when that is unknown.
     #[cold]
     pub fn is_worth_waiting_for(&self) -> bool {
         let Some(thread) = self.holder() else { return cfg!(target_env = "gnu") };
@@ -188,9 +188,9 @@ mod tests {
     use super::*;
 
     fn mutex() -> Box<RobustMutex> {
-        // SAFETY: zero is a valid bit pattern of a pthread mutex, and nobody uses it before `init`.
+        // SAFETY: zero is a valid bit pattern of a pthread mutex, and no thread uses it before `init`.
         let mutex: Box<RobustMutex> = unsafe { Box::new_zeroed().assume_init() };
-        // SAFETY: the box does not move and nobody else has it.
+        // SAFETY: the box does not move and is not shared.
         unsafe { mutex.init() }.unwrap();
         mutex
     }

@@ -12,7 +12,7 @@ pub struct Bytes<const N: usize> {
 }
 
 impl<const N: usize> Bytes<N> {
-    /// Replaces the bytes; what does not fit is cut off. Nothing is left of what was there.
+    /// Replaces the bytes, truncated to fit. It erases the previous ones.
     pub fn set(&self, bytes: &[u8]) {
         let sequence = self.sequence.load(Ordering::Relaxed) | 1;
         self.sequence.store(sequence, Ordering::Relaxed);
@@ -51,7 +51,7 @@ impl<const N: usize> Bytes<N> {
 pub struct Text<const N: usize>(Bytes<N>);
 
 impl<const N: usize> Text<N> {
-    /// Replaces the text; what does not fit is cut at a character boundary.
+    /// Replaces the text, truncated at a character boundary.
     pub fn set(&self, text: &str) {
         self.0.set(self.fitted(text).as_bytes());
     }

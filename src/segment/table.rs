@@ -1,5 +1,5 @@
-//! The part of the host segment that the node publishes and PHP threads read without a lock: members, who owns which
-//! slot, the lease, the breakers and the node's state.
+//! The part of the host segment that the node publishes and PHP threads read without a lock: members, the owners of
+//! slots, the lease, the breakers and the node's state.
 //!
 //! Every field is an atomic and zero is its initial value, so a fresh (zeroed) mapping is a valid table.
 
@@ -26,16 +26,16 @@ const RETIRED: u64 = u64::MAX;
 /// This host holds the lease.
 const LEASE_HELD: u32 = 0;
 
-/// It does not at the moment: what it counts as an owner is not home before it has met the others.
+/// It has lost the lease. Its increments stay pending until it has met the other members.
 const LEASE_LOST: u32 = 1;
 
-/// It has not for so long that members may have forgotten it and what was deleted since.
+/// It has had no lease for so long that members may have forgotten it, and dropped tombstones that it lacks.
 const ISOLATED: u32 = 2;
 
-/// Who owns a slot, as this host knows it.
+/// The owner of a slot, as this host knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// Nobody that this host knows of.
+    /// This host knows no owner.
     Nobody,
     /// Being handed over: inline operations must take the long way.
     Frozen,
@@ -60,14 +60,14 @@ impl Owner {
         match word {
             NOBODY => Self::Nobody,
             FROZEN => Self::Frozen,
-            // No member has such a number: something has written there that is none of ours.
+            // No member has such a number: the memory is damaged.
             word if word as usize > MEMBERS_MAX => Self::Nobody,
             word => Self::Member(word - 1),
         }
     }
 }
 
-/// What the node of this host is doing; `ephpm_kv_info()['state']`.
+/// The state of this host's node; `ephpm_kv_info()['state']`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum NodeState {
@@ -77,7 +77,7 @@ pub enum NodeState {
     Joining = 1,
     /// A member (or client) of the cluster.
     Ready = 2,
-    /// Leaving in order.
+    /// Leaving gracefully.
     Leaving = 3,
 }
 
@@ -92,7 +92,7 @@ impl NodeState {
     }
 }
 
-/// One member of the table. An index stays a node id's for the life of the segment or until the table needs it anew.
+/// One member of the table. A node id keeps its index until the table needs the cell for another.
 #[repr(C)]
 pub struct MemberCell {
     /// 0: free. 1: in the view. 2: known, not in the view.
@@ -113,7 +113,7 @@ pub struct MemberCell {
     pub address: Text<56>,
 }
 
-/// What the node publishes to the PHP threads of its host. See the module's description.
+/// The data that the node publishes to the PHP threads of its host. See the module's description.
 #[repr(C)]
 pub struct Table {
     /// Coarse monotonic milliseconds until which inline operations are the cluster's; renewed by the node.
@@ -129,8 +129,7 @@ pub struct Table {
     state: AtomicU32,
     /// Index of this node in `members`, plus one; 0 while unknown.
     self_index: AtomicU32,
-    /// Hash of the settings and the module's file that the last process family to be started (anew) has: a node that
-    /// was started with another makes room.
+    /// The config hash of the latest process family. A node with another hash exits, so that a new one can start.
     pub wanted_config_hash: AtomicU64,
     /// Coarse monotonic milliseconds before which no process starts a node again.
     next_start_ms: AtomicU64,
@@ -140,12 +139,12 @@ pub struct Table {
     pub members_live: AtomicU32,
     /// Shares of this host that no owner has acknowledged.
     pub shares_pending: AtomicU64,
-    /// Sum of the deltas (signs apart) of calls whose fate is being asked after.
+    /// Sum of the absolute deltas of the calls whose result is still unknown.
     pub unresolved: AtomicU64,
     /// Age in milliseconds of the oldest change that not every peer has acknowledged.
     pub replication_lag_ms: AtomicU64,
-    /// 1 while this host has every key of the cluster, large values at least as placeholders: what it does not find is not
-    /// there.
+    /// 1 while this host has every key of the cluster, large values at least as placeholders: a key that it lacks does
+    /// not exist.
     complete: AtomicU32,
     /// 1 while every host has every key, or is about to.
     copies_all: AtomicU32,
@@ -195,7 +194,7 @@ impl Table {
         self.complete.load(Ordering::Acquire) != 0
     }
 
-    /// Whether every host is to have every key: then this one keeps what an owner answers.
+    /// Whether every host is to have every key: then this one keeps the states in owners' replies.
     pub fn copies_all(&self) -> bool {
         self.copies_all.load(Ordering::Relaxed) != 0
     }
@@ -256,7 +255,7 @@ impl Table {
         self.wanted_config_hash.load(Ordering::Acquire) == RETIRED
     }
 
-    /// Whether the caller is the one to start a node now: then nobody else is for `pause_ms`.
+    /// Whether the caller is the one to start a node now: then no other process is for `pause_ms`.
     pub fn may_start(&self, now_ms: u64, pause_ms: u64) -> bool {
         let next = self.next_start_ms.load(Ordering::Relaxed);
         let begin =
@@ -285,7 +284,7 @@ impl Table {
         self.users.iter().any(|user| user.load(Ordering::Acquire) == uid.wrapping_add(1))
     }
 
-    /// Whether the segment has ever had a node that got its port. One that has not is nobody's but its family's.
+    /// Whether the segment has ever had a node that got its port. Until then only its own family uses it.
     pub fn has_had_node(&self) -> bool {
         self.generation.load(Ordering::Acquire) != 0
     }
@@ -301,7 +300,7 @@ impl Table {
         self.self_index.store(index.map_or(0, |index| u32::from(index) + 1), Ordering::Release);
     }
 
-    /// Who owns `slot`, as this host knows it.
+    /// The owner of `slot`, as this host knows it.
     #[inline]
     pub fn owner(&self, slot: u16) -> Owner {
         Owner::decode(self.owners[slot as usize].load(Ordering::Acquire))
@@ -313,7 +312,7 @@ impl Table {
         self.terms[slot as usize].load(Ordering::Acquire)
     }
 
-    /// Publishes who owns `slot` since which term. Meanwhile nobody is seen to own it, so that no reader takes one
+    /// Publishes the owner and the term of `slot`. Meanwhile the slot reads as frozen, so that no reader takes one
     /// owner's term for another's.
     pub fn set_owner(&self, slot: u16, owner: Owner, term: u64) {
         if self.term(slot) != term {
@@ -337,8 +336,7 @@ impl Table {
         until != 0 && now_ms >= until
     }
 
-    /// Whether this host has been away from the side that holds the lease for so long that members may have
-    /// forgotten it and what was deleted since.
+    /// Whether this host has had no quorum for so long that members may have dropped tombstones that it lacks.
     pub fn is_isolated(&self) -> bool {
         self.lease_status.load(Ordering::Acquire) == ISOLATED
     }
@@ -349,13 +347,13 @@ impl Table {
         self.lease_status.swap(lease_status, Ordering::AcqRel) != lease_status
     }
 
-    /// Whether what this host counts as an owner is the cluster's count: it speaks for it.
+    /// Whether the node last published that it holds the lease. Otherwise an owner's increments are pending.
     #[inline]
     pub fn is_lease_status_held(&self) -> bool {
         self.lease_status.load(Ordering::Relaxed) == LEASE_HELD
     }
 
-    /// Publishes that, unless the host is apart.
+    /// Publishes that, unless the host is isolated.
     pub fn set_lease_status_held(&self, held: bool) {
         let (from, to) = if held { (LEASE_LOST, LEASE_HELD) } else { (LEASE_HELD, LEASE_LOST) };
         let _ = self.lease_status.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
@@ -366,7 +364,7 @@ impl Table {
         &self.members[index as usize]
     }
 
-    /// Who owns `slot`, with the term that goes with it: the two are read as they were at one moment.
+    /// The owner of `slot`, with the term that goes with it: the two are read as they were at one moment.
     #[inline]
     pub fn ownership(&self, slot: u16) -> (Owner, u64) {
         loop {
