@@ -18,7 +18,7 @@ pub enum Refusal {
     /// A shard's lock was not had in time: its holder is stopped.
     #[error("the store is busy: a process that holds a lock is stopped")]
     Busy,
-    /// No owner to be had and the operation cannot be degraded honestly.
+    /// The owner is unreachable, and the operation has no degraded form.
     #[error("the key's owner cannot be reached")]
     NoOwner,
     /// The extension is disabled or its set-up failed.
@@ -44,7 +44,7 @@ impl Refusal {
     }
 }
 
-/// Why a session cannot be opened or written. What is stored of it is unchanged.
+/// Why a session cannot be opened or written. The stored session is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionRefusal {
     /// An id that PHP does not make.
@@ -83,7 +83,7 @@ impl SetupError {
     }
 }
 
-/// What became of a call, in every layer: it was applied, with this reply, or it has [no reply](NoReply).
+/// The result of a call, in every layer: it was applied, with this reply, or it has [no reply](NoReply).
 pub type CallResult<T = ()> = Result<T, NoReply>;
 
 /// A call without a reply.

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 
 const PERIOD_MS: u64 = 60_000;
 
-/// Lines about so many sources a minute: whoever invents senders must not fill the log.
+/// Most sources that get a line per minute. Forged senders must not fill the log.
 const SOURCES_MAX: usize = 64;
 
 /// Remembers when its line was last logged.
@@ -33,7 +33,7 @@ impl LogThrottle {
     }
 }
 
-/// The same for a line about somebody: at most one a minute about each.
+/// A throttle per source: at most one line a minute about each.
 #[derive(Debug)]
 pub struct KeyedLogThrottle<S>(HashMap<S, u64>);
 

@@ -48,7 +48,7 @@ pub enum Path {
     Local,
     /// By the owner, over the data plane.
     Remote,
-    /// Locally, because the owner was not to be had or the answer may not be the cluster's.
+    /// Without an owner that holds the lease.
     Degraded,
 }
 
@@ -60,7 +60,7 @@ const PATHS: [&str; 3] = ["local", "remote", "degraded"];
 pub enum Lost {
     /// A share whose window was deleted or had expired at the owner.
     WindowEnded,
-    /// An unresolved call that nobody could answer for.
+    /// A call whose result no host knew.
     Unresolved,
     /// A share, copy or reply that found no room.
     MemoryFull,
@@ -68,7 +68,7 @@ pub enum Lost {
 
 const LOST: [&str; 3] = ["window_ended", "unresolved", "memory_full"];
 
-/// Where somebody was turned away, as `ephpm_kv_refused_total` names it.
+/// The plane that rejected a peer, as `ephpm_kv_refused_total` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Plane {
@@ -121,7 +121,7 @@ pub struct Metrics {
     pub degraded_windows: AtomicU64,
 }
 
-/// What is read at the moment of rendering rather than counted.
+/// The values that are read at rendering time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gauges {
     /// Live entries in the store.
@@ -132,7 +132,7 @@ pub struct Gauges {
     pub members: u64,
     /// Shares that no owner has acknowledged.
     pub shares_pending: u64,
-    /// Sum of increments whose fate is being asked after.
+    /// Sum of the increments whose result is still unknown.
     pub unresolved: u64,
     /// Age of the oldest change that not every peer has acknowledged.
     pub replication_lag_ms: u64,

@@ -1,4 +1,4 @@
-//! The links to the members of the view, and what the host's table says of them.
+//! The links to the members of the view, their circuit breakers, and their entries in the table.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ const TIMEOUTS_TO_OPEN: u32 = 3;
 /// Time between two lines about the breaker of one member.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// Time between two lines about a peer that refuses us for one reason.
+/// Time between two lines about a peer that refuses this node for one reason.
 const REFUSED_WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Most keys in one fetch, and its timeout.
@@ -65,9 +65,9 @@ struct PeersState {
     indices: BTreeMap<String, u16>,
     /// When an open breaker was last logged.
     warned: BTreeMap<String, Instant>,
-    /// Members that have left in order, and their segments.
+    /// Members that have left gracefully, and their segments.
     left: BTreeMap<String, u64>,
-    /// Owners that a claimant was told to be gone: the owner and its generation, the claimant, and when that was.
+    /// Owners that this node reported to a claimant as gone: owner, generation and claimant, with the time.
     passed_over: BTreeMap<(String, u64, String), Instant>,
     /// By node id: when the latest of the requests was sent that it has answered.
     answered: BTreeMap<String, Instant>,
@@ -120,7 +120,7 @@ impl Peers {
         self.others_miss.store(anyone, Ordering::Relaxed);
     }
 
-    /// Whether a settled member is away which may come back, with what nobody else has, as far as anybody knows.
+    /// Whether any member misses a default voter. That voter may return with the only copy of a value.
     pub fn misses_anyone(&self) -> bool {
         self.others_miss.load(Ordering::Relaxed) || self.view().misses_anyone()
     }
@@ -190,7 +190,7 @@ impl Peers {
         link
     }
 
-    /// Whether the node with this segment has left in order: it has handed over what it owned, others know which requests
+    /// Whether the node with this segment has left gracefully: it has handed over its slots, others know which requests
     /// it applied, and its segment is gone.
     pub fn has_left(&self, node_id: &str, origin: u64) -> bool {
         self.inner.lock().left.get(node_id) == Some(&origin)
@@ -238,8 +238,8 @@ impl Peers {
         Ok(response)
     }
 
-    /// What a member has of the first of `keys`, whole (with `older`, of a placeholder what that has replaced there); those that it has
-    /// looked for are taken out. `None`: it has not answered.
+    /// Fetches whole copies of the first `keys` from a member, and removes the keys that it looked up. With `older`, a
+    /// placeholder yields the bytes that it replaced. `None`: no reply.
     pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<KeyState>> {
         let asked = keys[..keys.len().min(FETCH_KEYS_MAX)].to_vec();
         let count = asked.len();
@@ -277,21 +277,21 @@ impl Peers {
         self.inner.lock().indices.get(node_id).copied()
     }
 
-    /// Index in the table of this very life of `peer`, if the view shows it. What comes from one that is gone, or that was
-    /// started anew, comes too late: others may have taken over what it owned, and have asked everybody for copies before.
+    /// Index of `peer` in the table, if the view has this generation. Messages of other generations come too late: a
+    /// successor may have collected the copies already.
     pub fn index_of_life(&self, peer: &Peer) -> Option<u16> {
         let inner = self.inner.lock();
         let member = inner.view.member(&peer.node_id).filter(|member| member.info.generation == peer.generation)?;
         inner.indices.get(&member.info.node_id).copied()
     }
 
-    /// Whether the view shows this very life of `peer`.
+    /// Whether the view shows this generation of `peer`.
     pub fn is_member(&self, peer: &Peer) -> bool {
         self.index_of_life(peer).is_some()
     }
 
-    /// Whether this node vouches for what this life of `peer` says as an owner: it is in the view, it knows the
-    /// voters, and no claimant may be taking over from it.
+    /// Whether this node vouches for this generation of `peer` as an owner: it is in the view, it knows the voters, and
+    /// no claimant may be taking over from it.
     pub fn vouches_for(&self, peer: &Peer) -> bool {
         let inner = self.inner.lock();
         let over = inner.passed_over.iter().any(|((owner, generation, _), at)| {
@@ -302,14 +302,14 @@ impl Peers {
         !over && !outdated && self.is_member(peer)
     }
 
-    /// `claimant` is told that `owner`, as the table knows it, is gone.
+    /// Records that this node has reported `owner` to `claimant` as gone.
     pub fn pass_over(&self, owner: &str, claimant: &str) {
         let Some(generation) = self.cell(owner).map(|cell| cell.generation.load(Ordering::Acquire)) else { return };
         let over = (owner.to_string(), generation, claimant.to_string());
         self.inner.lock().passed_over.insert(over, Instant::now());
     }
 
-    /// `claimant` has said what it has taken over.
+    /// `claimant` has announced its takeover.
     pub fn has_taken_over(&self, claimant: &str) {
         let mut inner = self.inner.lock();
         inner.passed_over.retain(|(_, _, by), at| by != claimant && at.elapsed() < TAKEOVER_MAX);
@@ -342,7 +342,7 @@ impl Peers {
         }
         let peer = cell.node_id.get();
         let mut inner = self.inner.lock();
-        // One that leaves in order, or owns nothing, takes nobody's calls with it.
+        // A client or a leaving member degrades no calls.
         if inner.view.member(&peer).is_none_or(|member| member.info.client || member.phase.leaves()) {
             return;
         }

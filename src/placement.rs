@@ -103,7 +103,7 @@ impl Order {
     }
 }
 
-/// Who should own each slot, for one set of members.
+/// The intended owner of each slot, for one set of members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     /// Node id and its hash, as given to [`Placement::compute`].

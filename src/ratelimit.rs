@@ -1,7 +1,7 @@
-//! Rate limits as arithmetic: what a rule makes of a hit, given what is remembered of a key. No clock, no store, no host.
+//! The arithmetic of rate limits: a rule, a hit and a key's state give a decision. It uses no clock and no store.
 //!
-//! What is remembered has an expiry, at which nothing of it counts any more, and every time here is told as what is left
-//! until then. So it means the same on every host, whatever its clock says.
+//! The state has an expiry, after which nothing in it counts. Every time here is relative to that expiry, so it means
+//! the same on every host.
 
 /// How hits are counted against the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,8 @@ impl Policy {
         Self::ALL.into_iter().find(|policy| policy.name().as_bytes() == name)
     }
 
-    /// Whether hits that were counted apart are added up later. The other policies remember one host's view.
+    /// Whether hits that were counted on separate hosts are added up later. The other policies remember one host's
+    /// view.
     pub fn adds_up(self) -> bool {
         self == Self::Fixed
     }
@@ -58,16 +59,16 @@ pub struct Rule {
     pub policy: Policy,
 }
 
-/// What is asked of a rule.
+/// One request against a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hit {
-    /// How many hits this is worth. 0 is always allowed, less than 0 gives back what was counted.
+    /// How many hits this is worth. 0 is always allowed, less than 0 refunds hits.
     pub cost: i64,
     /// Whether it is counted, if it is allowed: otherwise it is only a question.
     pub counts: bool,
 }
 
-/// What a rule says to a hit. Times in milliseconds.
+/// The decision on a hit. Times in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// Whether there was room.
@@ -80,8 +81,8 @@ pub struct Decision {
     pub retry_ms: u64,
 }
 
-/// Counts several hits or none of them: `limit` decides the one of this number. First all are asked, so that a no costs
-/// nothing; where one is refused after all, what was counted before it is given back.
+/// Counts several hits or none of them; `limit` decides the hit with this index. It checks all first, so that a denial
+/// counts nothing. If a hit is then denied anyway, it refunds the earlier ones.
 pub fn all_or_none<E>(
     hits: &[Hit],
     mut limit: impl FnMut(usize, Hit) -> Result<Decision, E>,
@@ -98,7 +99,7 @@ pub fn all_or_none<E>(
         let decided = limit(index, *hit);
         if !matches!(&decided, Ok(decision) if decision.allowed) {
             for (index, hit) in hits[..index].iter().enumerate() {
-                // Who cannot be reached now keeps it.
+                // An unreachable owner keeps the hit.
                 let _ = limit(index, Hit { cost: hit.cost.saturating_neg(), ..*hit });
             }
             said[index] = decided?;
@@ -109,7 +110,7 @@ pub fn all_or_none<E>(
     Ok(counted)
 }
 
-/// What to remember: the bytes, and for how long from now on.
+/// The state to store: its bytes and its TTL in milliseconds.
 pub type Memory = (Vec<u8>, u64);
 
 /// `amount` less `by`, in whole parts of `of`, rounded up.
@@ -123,8 +124,8 @@ impl Rule {
         Decision { allowed: false, remaining, reset_ms, retry_ms: if never { self.window_ms } else { retry_ms() } }
     }
 
-    /// Decides by [`Policy::Fixed`], with `count` in a window that ends in `left_ms` (`None`: there is none). What is to be
-    /// added to the count besides.
+    /// Decides by [`Policy::Fixed`], with `count` in a window that ends in `left_ms` (`None`: there is none). Also
+    /// returns the amount to add.
     pub fn count(&self, hit: Hit, count: i64, left_ms: Option<u64>) -> (Decision, i64) {
         // Hits may be given back in the moment in which a window ends: the next one must not begin below 0.
         let stored = if left_ms.is_some() { count } else { 0 };
@@ -140,8 +141,7 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms, retry_ms: 0 }, delta)
     }
 
-    /// Decides by the other policies, with what they remember of the key and how long that has left. What is to be
-    /// remembered instead; `None`: the same.
+    /// Decides by the other policies, from the key's state and its TTL. Also returns the new state; `None`: unchanged.
     pub fn weigh(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<Memory>) {
         match self.policy {
             Policy::Fixed | Policy::Sliding => self.slide(hit, held),
@@ -172,7 +172,7 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms: now.gone_in(window), retry_ms: 0 }, memory)
     }
 
-    /// What is owed drains by `limit` parts a millisecond; a hit adds as many as the window has milliseconds, and there is
+    /// The debt drains by `limit` parts a millisecond; a hit adds as many as the window has milliseconds, and there is
     /// room for `limit` hits.
     fn drain(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<Memory>) {
         let (limit, window) = (self.limit, u128::from(self.window_ms));
@@ -189,7 +189,7 @@ impl Rule {
         if cost > 0 && owed + cost > whole {
             let retry = || parts_over(owed + cost, whole, limit);
             let decision = self.refuse(hit, free(owed) as u64, parts_over(owed, 0, limit), retry);
-            // Under another rule what is owed drains at another rate: from now on at this one's.
+            // After a change of the rule, the debt drains at the new rate.
             return (decision, (hit.counts && !same_rule).then(|| memory(owed)));
         }
         let changes = hit.counts && (cost > 0 || hit.cost < 0 && owed > 0);
@@ -205,7 +205,7 @@ impl Rule {
 const SLIDING: u8 = b's';
 const GCRA: u8 = b'g';
 
-/// Bytes of what is remembered. The first one is no digit, so that it never reads as a number.
+/// The bytes of the state. The first one is no digit, so that it never reads as a number.
 fn encode(kind: u8, words: [u64; 3]) -> Vec<u8> {
     std::iter::once(kind).chain(words.into_iter().flat_map(u64::to_le_bytes)).collect()
 }
@@ -266,8 +266,8 @@ impl Buckets {
     }
 }
 
-/// What is owed now, in as many parts of a hit as the window has milliseconds, and whether it was counted by this rule. By
-/// another it is as many hits.
+/// The current debt, in as many parts of a hit as the window has milliseconds, and whether it was counted by this rule.
+/// By another it is as many hits.
 fn owed(held: Option<(&[u8], u64)>, rule: &Rule) -> (u128, bool) {
     let parts = |(bytes, left_ms): (&[u8], u64)| {
         let [window, limit, early] = decode(GCRA, bytes)?;

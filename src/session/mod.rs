@@ -17,7 +17,7 @@ use lock::Lock;
 /// Longest id, as PHP's own handler for files has it.
 const ID_LEN_MAX: usize = 256;
 
-/// What a session needs of its host. The operations are those of scripts; times are milliseconds.
+/// The services that a session needs of its host. The operations are those of scripts; times are milliseconds.
 #[allow(async_fn_in_trait, reason = "no future of it changes its thread")]
 pub trait SessionHost {
     /// The host's store.
@@ -65,7 +65,7 @@ pub struct Opening {
 pub struct Session {
     key: KeyBuf,
     lock: Lock,
-    /// What was last read or written; `None`: no such session.
+    /// The data that was last read or written; `None`: no such session.
     data: Option<Bytes>,
     /// The version of that in this host's copy.
     version: Option<Incarnation>,
@@ -75,7 +75,7 @@ pub struct Session {
     read_ms: Option<u64>,
 }
 
-/// What a look for a session has found.
+/// The result of looking a session up.
 enum Found {
     /// This host's copy is the newest; `None`: the session was destroyed.
     Here(Option<Bytes>),
@@ -110,7 +110,7 @@ impl Session {
         self.key.as_key().name.strip_prefix(SESSION_PREFIX).and_then(|rest| rest.strip_suffix(b"}")) == Some(id)
     }
 
-    /// What was read.
+    /// The data that was read.
     pub fn data(&self) -> &[u8] {
         self.data.as_deref().unwrap_or_default()
     }
