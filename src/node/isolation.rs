@@ -157,7 +157,7 @@ pub(super) fn was_connected(node: &Node) -> bool {
 }
 
 /// An isolated host has met `strangers`. It asks them, and drops its copies if one of them was connected all along.
-pub(super) async fn host_socket(
+pub(super) async fn ask_strangers(
     node: &Arc<Node>,
     gossip: &dyn GossipHandle,
     isolation: &mut Isolation,

@@ -267,7 +267,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         let since_boot_ms = node.store.clock().since_boot_ms();
         let strangers = isolation.look(table, &view, since_boot_ms);
         if !*node.leaving.borrow() && (!strangers.is_empty() || isolation.keeps_still()) {
-            isolation::host_socket(&node, gossip.as_ref(), &mut isolation, strangers).await;
+            isolation::ask_strangers(&node, gossip.as_ref(), &mut isolation, strangers).await;
             view = node.membership.lock().view(now);
             (before, settled_since) = (node.peers.view(), now);
         }
