@@ -279,7 +279,7 @@ impl Peers {
 
     /// Index of `peer` in the table, if the view has this generation. Messages of other generations come too late: a
     /// successor may have collected the copies already.
-    pub fn index_of_life(&self, peer: &Peer) -> Option<u16> {
+    pub fn index_of_generation(&self, peer: &Peer) -> Option<u16> {
         let inner = self.inner.lock();
         let member = inner.view.member(&peer.node_id).filter(|member| member.info.generation == peer.generation)?;
         inner.indices.get(&member.info.node_id).copied()
@@ -287,7 +287,7 @@ impl Peers {
 
     /// Whether the view shows this generation of `peer`.
     pub fn is_member(&self, peer: &Peer) -> bool {
-        self.index_of_life(peer).is_some()
+        self.index_of_generation(peer).is_some()
     }
 
     /// Whether this node vouches for this generation of `peer` as an owner: it is in the view, it knows the voters, and

@@ -35,7 +35,7 @@ struct Spinner {
 }
 
 impl Spinner {
-    fn let_others_run(&mut self) {
+    fn yield_once(&mut self) {
         std::thread::yield_now();
         let before = std::mem::replace(&mut self.now, Instant::now());
         self.yields += 1;
@@ -47,7 +47,7 @@ impl Spinner {
     fn gather(&mut self, calls: &Calls, caller: &CellGuard<'_>) {
         let mut before = 0;
         while self.spinning && caller.progress() == CellState::Waiting {
-            self.let_others_run();
+            self.yield_once();
             if calls.waiting() <= before {
                 return;
             }
@@ -64,7 +64,7 @@ impl Spinner {
             }
             match until.saturating_duration_since(self.now) {
                 Duration::ZERO => return caller.give_up(),
-                _ if self.spinning => self.let_others_run(),
+                _ if self.spinning => self.yield_once(),
                 left => {
                     caller.sleep(left);
                     self.now = Instant::now();
@@ -204,7 +204,7 @@ impl Open {
         let written_ms = response.try_get_u64_le().ok()?;
         let frame = decode_frame(&mut BytesMut::from(response), RESPONSE_MAX).ok()??;
         let (_, mut response) = decode_response(frame).ok()?;
-        response.grow_old(self.store.clock().now_ms().saturating_sub(written_ms));
+        response.shorten_ttls(self.store.clock().now_ms().saturating_sub(written_ms));
         if let Response::Reply(reply) = response { Some(reply) } else { None }
     }
 }

@@ -12,7 +12,7 @@ use super::host::Open;
 use super::ops::node_deadline;
 use crate::caller::{amount, direct_owner, estimate, keep_answer};
 use crate::dataplane::Limits;
-use crate::dataplane::client_blocking::{Blocking, ConnectError, Far};
+use crate::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use crate::metrics::Lost;
 use crate::node::{seals_of, settings_of};
 use crate::placement;
@@ -165,7 +165,7 @@ impl Open {
     fn connect(&self, member: &MemberCell, timeout: Duration) -> Option<Result<OwnerConnection, ConnectError>> {
         let table = self.segment.table();
         let seals = seals_of(&self.segment, self.config.secret);
-        let far = Far {
+        let far = RemoteNode {
             address: member.address.get().parse().ok()?,
             node_id: member.node_id.get(),
             key: seals.and_then(|seals| seals.now().channel.first().cloned()),
@@ -180,7 +180,7 @@ impl Open {
             settings: settings_of(&self.config),
             token: [0; 16],
         };
-        let connected = Blocking::connect_far(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
+        let connected = Blocking::connect_remote(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
             OPEN.fetch_add(1, Ordering::Relaxed);
             OwnerConnection { blocking, of: (peer.node_id, peer.origin), cell: pid() as usize }

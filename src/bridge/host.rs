@@ -139,7 +139,7 @@ impl Host {
                 if let Ok(found) = Open::over(open.config.clone(), open.sapi.clone(), segment, open.log.clone()) {
                     found.enter();
                     if open.successor.set(Box::new(found)).is_ok() {
-                        self.bring_along(&open.store);
+                        self.move_counters(&open.store);
                     }
                     return open.successor.get().map_or(open, |found| found);
                 }
@@ -154,7 +154,7 @@ impl Host {
     }
 
     /// Moves the counters of a segment that only this family has used into the current one.
-    fn bring_along(&self, from: &Store) {
+    fn move_counters(&self, from: &Store) {
         let mut cursor = Some(0);
         while let Some(at) = cursor {
             let (copies, next) = from.scan(at, 256 * 1024, &|_| true);

@@ -9,7 +9,7 @@ use super::host::{Host, Open};
 use super::launcher::NodeLauncher;
 use super::thread_stats;
 use crate::caller::{
-    ReadRoute, Route, abandon, amount, as_owner, count_here, estimate, has_moved, role_of_write, route, route_read,
+    ReadRoute, Route, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route, route_read,
     still_holds_lease,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -360,7 +360,7 @@ impl Open {
             Ok(reply) => reply,
             Err(NotApplied(_)) => {
                 self.ensure_node(self.store.clock().now_ms());
-                count_here(&self.store, call)
+                apply_degraded(&self.store, call)
             }
             // The node has the call, and will decide it.
             Err(Unknown(Cause::TimedOut)) => estimate(&self.store, call),

@@ -47,7 +47,7 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
 }
 
 /// Applies a call on this host without an owner, and returns the degraded reply.
-pub fn count_here(store: &Store, call: &Call) -> Reply {
+pub fn apply_degraded(store: &Store, call: &Call) -> Reply {
     let outcome = store.execute(call.key.as_key(), &call.op, WriteRole::Degraded);
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }

@@ -26,7 +26,7 @@ use crate::segment::Segment;
 use crate::store::Store;
 use crate::wire::message::{Call, Reply, Request};
 
-pub use degraded::{amount, count_here, estimate, incarnation_state};
+pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
 pub use group::{Group, part_of};
 pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_read,

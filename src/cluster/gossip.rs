@@ -24,7 +24,7 @@ use crate::seal::Seals;
 
 mod task;
 
-use task::{Life, Seen};
+use task::{GossipTask, Seen};
 
 /// Names of numbers are this long at most, in bytes, and ASCII.
 pub const NUMBER_NAME_MAX: usize = 32;
@@ -117,8 +117,8 @@ impl Gossip {
         let (publish, snapshots) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
-            words: Words { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
-            life_id: cfg.generation,
+            published: Published { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
+            task_id: cfg.generation,
             cfg,
             socket,
             stats: stats.clone(),
@@ -130,8 +130,8 @@ impl Gossip {
             carried_until: Instant::now(),
             ticks: 0,
         };
-        let life = supervisor.begin().await.map_err(|error| SetupError::new("gossip", error))?;
-        let supervisor = tokio::spawn(supervisor.run(life));
+        let task = supervisor.begin().await.map_err(|error| SetupError::new("gossip", error))?;
+        let supervisor = tokio::spawn(supervisor.run(task));
         Ok(Self { commands, snapshots, stats, advertise, supervisor })
     }
 
@@ -193,7 +193,7 @@ impl Drop for Gossip {
 }
 
 /// The changing values that this node publishes. They outlive chitchat's task.
-struct Words {
+struct Published {
     phase: Phase,
     numbers: BTreeMap<String, u64>,
     vote: Vote,
@@ -201,9 +201,9 @@ struct Words {
 
 struct Supervisor {
     cfg: GossipConfig,
-    words: Words,
+    published: Published,
     /// The chitchat generation of the current task.
-    life_id: u64,
+    task_id: u64,
     socket: UdpSocket,
     stats: Arc<GossipStats>,
     seeds: Seeds,
@@ -223,24 +223,24 @@ enum GossipEnd {
 }
 
 impl Supervisor {
-    async fn run(mut self, mut life: Life) {
+    async fn run(mut self, mut task: GossipTask) {
         let mut backoff = BACKOFF_MIN;
         loop {
             let born = Instant::now();
-            let reason = match self.attend(life).await {
+            let reason = match self.supervise(task).await {
                 GossipEnd::Shutdown => return,
                 GossipEnd::Died(reason) => reason,
             };
             backoff = if born.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
             tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip task ended; restarting it");
-            life = loop {
+            task = loop {
                 if self.pause(backoff).await {
                     return;
                 }
                 // A clock that was set back must not bring an old generation again.
-                self.life_id = crate::clock::generation().max(self.life_id + 1);
+                self.task_id = crate::clock::generation().max(self.task_id + 1);
                 match self.begin().await {
-                    Ok(life) => break life,
+                    Ok(task) => break task,
                     Err(error) => tracing::error!(%error, "cannot restart the gossip task yet"),
                 }
                 backoff = (backoff * 2).min(BACKOFF_MAX);
@@ -250,7 +250,7 @@ impl Supervisor {
             self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.peer.live).collect();
             self.carried_until = Instant::now() + self.interval() * 10;
             for seen in &self.carried {
-                life.greet(seen.peer.info.address);
+                task.greet(seen.peer.info.address);
             }
         }
     }
@@ -259,8 +259,8 @@ impl Supervisor {
         Duration::from_millis(self.cfg.interval_ms.max(1))
     }
 
-    async fn begin(&self) -> anyhow::Result<Life> {
-        Life::begin(&self.cfg, &self.words, self.life_id, self.socket.try_clone()?, self.stats.clone()).await
+    async fn begin(&self) -> anyhow::Result<GossipTask> {
+        GossipTask::begin(&self.cfg, &self.published, self.task_id, self.socket.try_clone()?, self.stats.clone()).await
     }
 
     /// Waits before the next start, obeying commands; true: shut down.
@@ -271,67 +271,67 @@ impl Supervisor {
                 _ = tokio::time::sleep_until(deadline) => return false,
                 command = self.commands.recv() => match command {
                     None | Some(Command::Shutdown { .. }) => return true,
-                    Some(command) => self.obey(command, None).await,
+                    Some(command) => self.take_jobs(command, None).await,
                 },
             }
         }
     }
 
     /// Supervises one chitchat task until it ends.
-    async fn attend(&mut self, life: Life) -> GossipEnd {
+    async fn supervise(&mut self, task: GossipTask) -> GossipEnd {
         let mut tick = tokio::time::interval(self.interval());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut ended = Box::pin(life.ended());
-        let mut changes = life.changes().await;
-        let votes = life.votes().await;
+        let mut ended = Box::pin(task.ended());
+        let mut changes = task.changes().await;
+        let votes = task.votes().await;
         loop {
             tokio::select! {
                 reason = &mut ended => return GossipEnd::Died(reason),
                 command = self.commands.recv() => match command {
                     None => return GossipEnd::Shutdown,
                     Some(Command::Shutdown { rounds }) => {
-                        self.greet_all(&life);
+                        self.greet_all(&task);
                         tokio::time::sleep(self.interval() * rounds).await;
-                        life.end().await;
+                        task.end().await;
                         return GossipEnd::Shutdown;
                     }
-                    Some(command) => self.obey(command, Some(&life)).await,
+                    Some(command) => self.take_jobs(command, Some(&task)).await,
                 },
                 _ = tick.tick() => {
                     self.ticks = self.ticks.wrapping_add(1);
-                    self.refresh(&life).await;
-                    self.greet_seeds(&life);
+                    self.refresh(&task).await;
+                    self.greet_seeds(&task);
                 }
-                Ok(()) = changes.changed() => self.refresh(&life).await,
-                () = votes.notified() => self.refresh(&life).await,
+                Ok(()) = changes.changed() => self.refresh(&task).await,
+                () = votes.notified() => self.refresh(&task).await,
             }
         }
     }
 
-    async fn obey(&mut self, command: Command, life: Option<&Life>) {
+    async fn take_jobs(&mut self, command: Command, task: Option<&GossipTask>) {
         match command {
             Command::Phase(phase, done) => {
-                self.words.phase = phase;
-                if let Some(life) = life {
-                    life.publish_phase(phase).await;
-                    self.greet_all(life);
+                self.published.phase = phase;
+                if let Some(task) = task {
+                    task.publish_phase(phase).await;
+                    self.greet_all(task);
                 }
                 let _ = done.send(());
             }
             Command::Vote(vote) => {
-                if let Some(life) = life {
-                    life.publish_vote(&vote).await;
-                    self.greet_all(life);
+                if let Some(task) = task {
+                    task.publish_vote(&vote).await;
+                    self.greet_all(task);
                 }
-                self.words.vote = vote;
+                self.published.vote = vote;
             }
             Command::Number(name, value, done) => {
                 let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();
-                if fits && (self.words.numbers.len() < NUMBERS_MAX || self.words.numbers.contains_key(&name)) {
-                    if let Some(life) = life {
-                        life.publish_number(&name, value).await;
+                if fits && (self.published.numbers.len() < NUMBERS_MAX || self.published.numbers.contains_key(&name)) {
+                    if let Some(task) = task {
+                        task.publish_number(&name, value).await;
                     }
-                    self.words.numbers.insert(name, value);
+                    self.published.numbers.insert(name, value);
                 } else {
                     tracing::error!(name, "cannot publish a number: the gossip state is full");
                 }
@@ -339,17 +339,17 @@ impl Supervisor {
             }
             #[cfg(any(test, feature = "testing"))]
             Command::EndTask => {
-                if let Some(life) = life {
-                    life.abort();
+                if let Some(task) = task {
+                    task.abort();
                 }
             }
             Command::Shutdown { .. } => {}
         }
     }
 
-    fn greet_all(&self, life: &Life) {
+    fn greet_all(&self, task: &GossipTask) {
         for seen in self.seen.iter().filter(|seen| seen.peer.live) {
-            life.greet(seen.peer.info.address);
+            task.greet(seen.peer.info.address);
         }
     }
 
@@ -361,19 +361,19 @@ impl Supervisor {
     /// Greets silent seeds: one per tick, or all while no peer is live or this node joins. Hosts that start together
     /// must not found several clusters. A restarted seed without seeds of its own must hear of its cluster before it
     /// founds another.
-    fn greet_seeds(&self, life: &Life) {
+    fn greet_seeds(&self, task: &GossipTask) {
         let alone = !self.seen.iter().any(|seen| seen.peer.live);
-        let eager = alone || self.words.phase == Phase::Joining;
+        let eager = alone || self.published.phase == Phase::Joining;
 
         let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
         let count = if eager { SEEDS_PER_TICK } else { 1 };
         for offset in 0..count.min(silent.len()) {
-            life.greet(silent[(self.ticks + offset) % silent.len()]);
+            task.greet(silent[(self.ticks + offset) % silent.len()]);
         }
     }
 
-    async fn refresh(&mut self, life: &Life) {
-        self.seen = life.see().await;
+    async fn refresh(&mut self, task: &GossipTask) {
+        self.seen = task.see().await;
         if Instant::now() < self.carried_until {
             for old in &self.carried {
                 let is_same = |s: &&Seen| {

@@ -220,7 +220,7 @@ impl Membership {
                 known.liveness = Liveness::Suspect;
             }
         }
-        self.release_those_who_left();
+        self.remove_leavers();
         let remember_ms = self.remember_ms;
         self.known.retain(|_, known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < remember_ms);
     }
@@ -238,7 +238,7 @@ impl Membership {
     /// Removes default voters that have left gracefully, once this node has every write that they confirmed. A quorum
     /// with the leaver and one without it may be disjoint. So the leaver counts while another member is missing or has
     /// not answered since.
-    fn release_those_who_left(&mut self) {
+    fn remove_leavers(&mut self) {
         let left = |known: &KnownNode| known.peer.phase.leaves();
         let missing = |known: &KnownNode| known.default_voter && !known.in_view() && !left(known);
         let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };

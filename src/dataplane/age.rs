@@ -107,7 +107,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
     if u128::from(late_ms) > late_max.as_millis() {
         return None;
     }
-    request.grow_old(late_ms);
+    request.shorten_ttls(late_ms);
     Some(request)
 }
 

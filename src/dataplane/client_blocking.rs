@@ -47,7 +47,7 @@ pub enum ConnectError {
 
 /// Another host's node, as the calling process knows it.
 #[derive(Clone, Debug)]
-pub struct Far {
+pub struct RemoteNode {
     /// The address that it advertises.
     pub address: SocketAddr,
     /// The expected node id.
@@ -85,7 +85,7 @@ pub struct Blocking {
     write: BytesMut,
     scratch: Box<[u8]>,
     /// To another host.
-    far: Option<Box<Beyond>>,
+    far: Option<Box<RemoteState>>,
 }
 
 impl std::fmt::Debug for Blocking {
@@ -96,7 +96,7 @@ impl std::fmt::Debug for Blocking {
 
 /// The extra state of a connection to another host.
 #[derive(Default)]
-struct Beyond {
+struct RemoteState {
     session: Option<Cipher>,
     sealed: BytesMut,
     sealed_in: BytesMut,
@@ -132,8 +132,8 @@ impl Blocking {
     }
 
     /// Connects to another host's node and shakes hands, within `timeout`. Returns the peer's hello, too.
-    pub fn connect_far(
-        far: &Far,
+    pub fn connect_remote(
+        far: &RemoteNode,
         hello: &LocalHello,
         frame_max: usize,
         timeout: Duration,
@@ -144,7 +144,7 @@ impl Blocking {
         let mut blocking = Self { far: Some(Box::default()), ..Self::over(stream.into(), frame_max) };
         if let Some(key) = &far.key {
             let session = blocking.seal(key, deadline)?;
-            blocking.far = Some(Box::new(Beyond { session: Some(session), ..Beyond::default() }));
+            blocking.far = Some(Box::new(RemoteState { session: Some(session), ..RemoteState::default() }));
         }
         let answer = blocking.shake_hands(hello, false, deadline)?;
         if answer.node_id != far.node_id {
@@ -270,7 +270,7 @@ impl Blocking {
             let known = (first..next).contains(&frame.id);
             match decode_response(frame) {
                 Ok((id, mut response)) if known => {
-                    response.grow_old(late_ms);
+                    response.shorten_ttls(late_ms);
                     unanswered -= 1;
                     answered((id - first) as usize, response);
                 }
@@ -374,7 +374,7 @@ impl Blocking {
     /// Sends all of `write`. After an error its last frame will not be understood: half a frame is no request, and the
     /// connection is over then.
     fn send(&mut self, deadline: Instant) -> io::Result<()> {
-        if let Some(Beyond { session: Some(session), sealed, .. }) = self.far.as_deref_mut() {
+        if let Some(RemoteState { session: Some(session), sealed, .. }) = self.far.as_deref_mut() {
             let mut sent = 0;
             sealed.clear();
             while sent < self.write.len() {
@@ -474,7 +474,7 @@ impl Blocking {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let came = &self.scratch[..count];
-        let Some(Beyond { session: Some(session), sealed_in, .. }) = self.far.as_deref_mut() else {
+        let Some(RemoteState { session: Some(session), sealed_in, .. }) = self.far.as_deref_mut() else {
             self.read.extend_from_slice(came);
             return Ok(());
         };

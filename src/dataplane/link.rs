@@ -402,7 +402,7 @@ fn deliver(read: &mut BytesMut, ages: &mut Ages, shared: &LinkShared) -> Result<
             continue;
         }
         let (id, mut response) = decode_response(frame)?;
-        response.grow_old(ages.late_ms(now_ms));
+        response.shorten_ttls(ages.late_ms(now_ms));
         let reply = shared.state.lock().pending.remove(&id);
         match (reply, response) {
             // The caller may have given up; its request is answered all the same.

@@ -238,7 +238,7 @@ async fn attend<S: Stream>(
     pass.is_through();
     let (stream, hello) = match opened {
         Ok(Ok(opened)) => opened,
-        Ok(Err((stream, why))) => return turn_away(stream, caller, &shared, why).await,
+        Ok(Err((stream, why))) => return reject(stream, caller, &shared, why).await,
         Err(_) => return tracing::debug!("no handshake in time"),
     };
     let mut connection = Connection::new(stream, read, shared.limits);
@@ -321,7 +321,7 @@ async fn is_idle(taken: &AtomicU64) {
 }
 
 /// Rejects a caller that does not seal its traffic as this node does. A caller without encryption gets the reason.
-async fn turn_away<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: Unsealed) {
+async fn reject<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: Unsealed) {
     if let Unsealed::Io(error) = why {
         return tracing::debug!("no handshake: {error}");
     }

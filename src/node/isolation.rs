@@ -30,7 +30,7 @@ pub(super) struct Isolation {
     /// A host without a quorum for this long is isolated.
     away_max_ms: u64,
     /// When a member was last away (coarse monotonic milliseconds).
-    somebody_away_ms: u64,
+    member_away_ms: u64,
     /// When this was last looked at (milliseconds since boot).
     looked_ms: u64,
     companions: BTreeSet<String>,
@@ -52,7 +52,7 @@ impl Isolation {
             grace_short_ms,
             grace_long_ms: remember_ms.clamp(grace_short_ms, TOMBSTONE_GRACE_MS),
             away_max_ms: away_max_ms(client),
-            somebody_away_ms: now_ms,
+            member_away_ms: now_ms,
             looked_ms: since_boot_ms,
             companions: BTreeSet::new(),
             settled: BTreeSet::new(),
@@ -65,9 +65,9 @@ impl Isolation {
     /// How long tombstones stay. A member that has just returned gets time to pull them.
     pub(super) fn grace_ms(&mut self, anyone_away: bool, now_ms: u64) -> u64 {
         if anyone_away {
-            self.somebody_away_ms = now_ms;
+            self.member_away_ms = now_ms;
         }
-        let quiet_ms = now_ms.saturating_sub(self.somebody_away_ms);
+        let quiet_ms = now_ms.saturating_sub(self.member_away_ms);
         if quiet_ms < self.grace_short_ms { self.grace_long_ms } else { self.grace_short_ms }
     }
 
@@ -164,7 +164,7 @@ pub(super) async fn ask_strangers(
     strangers: Vec<String>,
 ) {
     if !std::mem::replace(&mut isolation.still, true) {
-        keep_still(node, gossip).await;
+        stop_serving(node, gossip).await;
     }
     let mut asked = tokio::task::JoinSet::new();
     for node_id in strangers {
@@ -178,7 +178,7 @@ pub(super) async fn ask_strangers(
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok((_, Ok(Response::WasConnected { connected: true }))) => {
-                return start_clean(node, gossip, isolation).await;
+                return drop_copies(node, gossip, isolation).await;
             }
             Ok((node_id, Ok(Response::WasConnected { connected: false }))) => {
                 isolation.companions.insert(node_id);
@@ -194,7 +194,7 @@ pub(super) async fn ask_strangers(
 }
 
 /// Becomes a joining node again, which owns nothing and serves no pulls.
-async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
+async fn stop_serving(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     let table = node.segment.table();
     table.lease_until_ms.store(0, Ordering::Release);
     let view = {
@@ -220,7 +220,7 @@ async fn keep_still(node: &Arc<Node>, gossip: &dyn GossipHandle) {
 }
 
 /// Drops the copies, whose keys may have been deleted, and catches up as a new node does.
-async fn start_clean(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
+async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
     tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
     let mut page = Some(0);

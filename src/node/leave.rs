@@ -20,7 +20,7 @@ pub(super) async fn find_owners(node: &Arc<Node>, until: Instant) {
         let (foreign, _) = node.replicator.tick();
         node.handoff.take(foreign);
         let view = node.peers.view();
-        if node.handoff.all_delivered() || view.joined && nobody_will_come(node, !view.quorum) {
+        if node.handoff.all_delivered() || view.joined && has_no_successor(node, !view.quorum) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -34,7 +34,7 @@ fn has_heirs(node: &Node) -> bool {
 
 /// Whether no member can take this node's data, now or soon. Without a quorum (`isolated`), remembered members may
 /// return at any moment.
-fn nobody_will_come(node: &Node, isolated: bool) -> bool {
+fn has_no_successor(node: &Node, isolated: bool) -> bool {
     let view = node.peers.view();
     let is_away = |node_id: &str| view.member(node_id).is_none();
     !(has_heirs(node) || isolated && view.voters.any(is_away))
@@ -74,7 +74,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
         // Also when it finds that out only now.
         isolated |= !node.peers.view().quorum;
         let nothing_held = !node.ownership.holds_any() && node.handoff.all_delivered() && resolved;
-        if nothing_held || nobody_will_come(node, isolated) || Instant::now() >= deadline {
+        if nothing_held || has_no_successor(node, isolated) || Instant::now() >= deadline {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -98,8 +98,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     let told_by = Instant::now() + TELL_TIMEOUT;
     loop {
         isolated |= !node.peers.view().quorum;
-        let delivered = node.handoff.all_delivered() || nobody_will_come(node, isolated);
-        if delivered && all_is_told(node) {
+        let delivered = node.handoff.all_delivered() || has_no_successor(node, isolated);
+        if delivered && quorum_has_applied_ids(node) {
             break;
         }
         if Instant::now() >= if delivered { told_by } else { told_by.max(deadline) } {
@@ -114,8 +114,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
 
 /// Whether a quorum of the others has this node's applied request ids, and so do the members that are no voters yet. A
 /// node that resolves a call asks a quorum, so it will find them.
-fn all_is_told(node: &Node) -> bool {
-    let (view, told) = (node.peers.view(), |node_id: &str| node.replicator.has_told(node_id));
+fn quorum_has_applied_ids(node: &Node) -> bool {
+    let (view, told) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
     let others = view.voters.without(&view.me().info.node_id);
     let counts = |node_id: &str| others.any(|voter| voter == node_id);
     let mut newcomers =

@@ -154,7 +154,7 @@ pub(super) async fn live(start: Start) {
         tokio::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
     }
     let mut tasks = timers::start(&node, news, gossip.clone());
-    tasks.push(tokio::spawn(look_after(gossip.clone(), seals, segment.clone(), secrets)));
+    tasks.push(tokio::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
     let timeout = work(&node, &mut shutdown).await;
     // A process that starts now must not attach to a segment that leaves.
     drop(host_sockets);
@@ -189,13 +189,13 @@ async fn work(node: &Arc<Node>, shutdown: &mut Shutdown) -> Duration {
         // The orders' own.
         Job::Stop { .. } => {}
     };
-    shutdown.obey(take).await
+    shutdown.take_jobs(take).await
 }
 
 /// Waits for `time` without a cluster; calls count in this host's share. `true`: the node must stop.
 async fn wait_alone(shutdown: &mut Shutdown, time: Duration) -> bool {
     // A dropped `done` tells the caller that nothing was decided: it counts for itself.
-    tokio::time::timeout(time, shutdown.obey(&mut drop)).await.is_ok()
+    tokio::time::timeout(time, shutdown.take_jobs(&mut drop)).await.is_ok()
 }
 
 /// The keys that seal traffic; `None`: there is no secret. The segment's keys win over the settings of an attached
@@ -210,7 +210,7 @@ pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
 
 /// Takes new secrets that a reload has left in the segment since `version`, and counts the datagrams that the gossip
 /// has rejected.
-async fn look_after(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
+async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
     let mut refused = 0;
     loop {
         tokio::time::sleep(LOOK_AFTER).await;

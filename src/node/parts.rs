@@ -91,7 +91,7 @@ impl Node {
     /// Handles the messages in the segment's mailbox.
     pub(super) fn read_mail(&self) {
         self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
-            Some(unanswered) => self.router.find_out(unanswered),
+            Some(unanswered) => self.router.resolve_unanswered(unanswered),
             None => match request_in(message) {
                 Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
                 Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),

@@ -62,8 +62,8 @@ impl PeerHandler {
             Request::Share(copies) => Answer::Now(node.handoff.receive(copies)),
             Request::Replay(copies) => Answer::Now(node.handoff.replay(copies)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
-                let fates = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
-                Answer::Now(Response::Fates { fates, left: node.peers.has_left(&node_id, origin) })
+                let results = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
+                Answer::Now(Response::Results { results, left: node.peers.has_left(&node_id, origin) })
             }
             Request::Digest { small_max, slots } => {
                 node.replicator.take_digest(peer, small_max, slots);

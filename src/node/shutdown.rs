@@ -85,7 +85,7 @@ impl Shutdown {
 
     /// Gives every job to `take` until the shutdown, and returns the timeout of the leave. May be dropped and called
     /// again.
-    pub(super) async fn obey(&mut self, take: &mut dyn FnMut(Job)) -> Duration {
+    pub(super) async fn take_jobs(&mut self, take: &mut dyn FnMut(Job)) -> Duration {
         let Self { of, leave_timeout, host } = self;
         let told = async {
             match of {

@@ -90,7 +90,7 @@ pub(super) fn start(
         tokio::spawn(serve_processes(node.clone())),
         tokio::spawn(housekeep(node.clone())),
         tokio::spawn(ping_members(node.clone())),
-        tokio::spawn(node.replicator.clone().compare_forever(node.config.small_value_max)),
+        tokio::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
     ]
 }
 
@@ -111,14 +111,14 @@ async fn replicate(node: Arc<Node>) {
         tokio::select! {
             biased;
             _ = tick.tick() => {}
-            () = node.replicator.urgent() => {}
+            () = node.replicator.commit_requested() => {}
         }
         in_vain = if node.replicator.found_changes() { 0 } else { in_vain + 1 };
         // Before the cluster is joined nothing has anywhere to go: it stays marked in the store.
         if node.segment.table().state() == NodeState::Joining && node.peers.view().me().phase == Phase::Joining {
             continue;
         }
-        node.handoff.take(node.replicator.hurry_along().await);
+        node.handoff.take(node.replicator.send_for_commits().await);
         loop {
             let (foreign, more) = node.replicator.tick();
             node.handoff.take(foreign);
@@ -171,7 +171,7 @@ async fn housekeep(node: Arc<Node>) {
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
             rescan(&node);
             node.segment.calls().forget_dead();
-            node.ownership.bring_bytes();
+            node.ownership.fetch_missing_bytes();
         }
     }
 }
@@ -262,7 +262,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             (membership.view(now), suspects, membership.vote().clone())
         };
         let table = node.segment.table();
-        let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_anyone_behind();
+        let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_any_peer_behind();
         table.tombstone_grace_ms.store(isolation.grace_ms(anyone_away, now), Ordering::Relaxed);
         let since_boot_ms = node.store.clock().since_boot_ms();
         let strangers = isolation.look(table, &view, since_boot_ms);

@@ -32,7 +32,7 @@ impl Ownership {
             let told = ownership.peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await;
             match told {
                 Ok(Response::Announced { contested }) => ownership.contest(&contested),
-                _ => drop(ownership.inner.lock().untold.insert(node_id)),
+                _ => drop(ownership.inner.lock().unannounced.insert(node_id)),
             }
         });
     }
@@ -46,13 +46,13 @@ impl Ownership {
 
     /// Announces all slots to a rival owner, throttled. Otherwise two rivals would answer each announcement with one
     /// per term, for ever.
-    fn tell_back(self: &Arc<Self>, node_id: &str) {
+    fn answer_rival(self: &Arc<Self>, node_id: &str) {
         {
             let mut inner = self.inner.lock();
-            if inner.told_back.get(node_id).is_some_and(|at| at.elapsed() < REMIND_EVERY) {
+            if inner.rivals_answered.get(node_id).is_some_and(|at| at.elapsed() < REMIND_EVERY) {
                 return;
             }
-            inner.told_back.insert(node_id.to_string(), Instant::now());
+            inner.rivals_answered.insert(node_id.to_string(), Instant::now());
         }
         self.link_up(node_id);
     }
@@ -125,12 +125,12 @@ impl Ownership {
             }
         }
         // A member that has come meanwhile has not been asked.
-        confirmed && self.make_sure(&view).await && self.peers.view().epoch == view.epoch
+        confirmed && self.confirm_provisional(&view).await && self.peers.view().epoch == view.epoch
     }
 
     /// Merges every member's copies of the provisional slots. A quorum may have confirmed writes in them that this node
     /// lacks. The members have accepted its ownership by now.
-    async fn make_sure(self: &Arc<Self>, view: &View) -> bool {
+    async fn confirm_provisional(self: &Arc<Self>, view: &View) -> bool {
         let by_term = {
             let mut inner = self.inner.lock();
             inner.provisional.retain(|slot| self.peers.table().owns(*slot));
@@ -150,18 +150,18 @@ impl Ownership {
             let mut inner = self.inner.lock();
             slots.iter().for_each(|slot| _ = inner.provisional.remove(slot));
             drop(inner);
-            self.bring_bytes();
+            self.fetch_missing_bytes();
         }
         true
     }
 
     /// Repeats the announcements that failed.
-    pub(super) fn retell(self: &Arc<Self>) {
+    pub(super) fn repeat_announcements(self: &Arc<Self>) {
         let reachable: BTreeSet<String> = {
             let mut inner = self.inner.lock();
-            let untold = std::mem::take(&mut inner.untold);
-            let (reachable, later) = untold.into_iter().partition(|node_id| self.peers.is_up(node_id));
-            inner.untold = later;
+            let unannounced = std::mem::take(&mut inner.unannounced);
+            let (reachable, later) = unannounced.into_iter().partition(|node_id| self.peers.is_up(node_id));
+            inner.unannounced = later;
             reachable
         };
         reachable.iter().for_each(|node_id| self.link_up(node_id));
@@ -208,11 +208,11 @@ impl Ownership {
 
     /// `peer` owns the slots since `term`. With no slots it asks for this node's announcement.
     pub fn take_announcement(self: &Arc<Self>, peer: &Peer, ranges: &[SlotRange], term: u64) -> Response {
-        let Some(index) = self.peers.index_of_life(peer) else {
+        let Some(index) = self.peers.index_of_generation(peer) else {
             return Response::Error("the sender is not in the view: retry later".to_string());
         };
         if ranges.is_empty() {
-            self.tell_back(&peer.node_id);
+            self.answer_rival(&peer.node_id);
         }
         let table = self.peers.table();
         let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
@@ -237,7 +237,7 @@ impl Ownership {
         }
         if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
             // The peer may not know that this node owns them.
-            self.tell_back(&peer.node_id);
+            self.answer_rival(&peer.node_id);
         }
         if !superseded.is_empty() {
             // This node was replaced without knowing it. Its shares need hinted handoff.

@@ -108,7 +108,7 @@ impl Ownership {
 
     /// Fetches the missing bytes of this host's keys. If no reachable member has them, the value is lost. The host then
     /// restores the newest whole copy, or deletes the key so that it can be used again.
-    pub fn bring_bytes(self: &Arc<Self>) {
+    pub fn fetch_missing_bytes(self: &Arc<Self>) {
         if !self.bringing.swap(true, Ordering::AcqRel) {
             let ownership = self.clone();
             tokio::spawn(async move {

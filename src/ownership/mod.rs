@@ -78,7 +78,7 @@ struct OwnershipState {
     stale: bool,
     looked: Instant,
     /// Nodes that an announcement did not reach.
-    untold: BTreeSet<String>,
+    unannounced: BTreeSet<String>,
     /// Since when claims meet silence.
     silent_since: Option<Instant>,
     reminded: Instant,
@@ -87,7 +87,7 @@ struct OwnershipState {
     /// Since when slots that should be others' have had no owner here.
     leaderless_since: Option<Instant>,
     /// When this node last answered each rival owner.
-    told_back: BTreeMap<String, Instant>,
+    rivals_answered: BTreeMap<String, Instant>,
     lease: LeaseState,
     /// Slots that were taken over without a quorum that answered: others may have changed them with the cluster's word.
     provisional: BTreeSet<u16>,
@@ -142,12 +142,12 @@ impl Ownership {
             contested: BTreeSet::new(),
             stale: true,
             looked: Instant::now(),
-            untold: BTreeSet::new(),
+            unannounced: BTreeSet::new(),
             silent_since: None,
             reminded: Instant::now(),
             in_place: false,
             leaderless_since: None,
-            told_back: BTreeMap::new(),
+            rivals_answered: BTreeMap::new(),
             lease: LeaseState::default(),
             provisional: BTreeSet::new(),
         };
@@ -172,8 +172,8 @@ impl Ownership {
         }
         // One that is not listed may be claimed from: its lease has run out.
         inner.gone.retain(|node_id, gone_ms| view.member(node_id).is_none() && now_ms < *gone_ms + LEASE_OVER_MS);
-        inner.untold.retain(|node_id| view.member(node_id).is_some());
-        inner.told_back.retain(|node_id, _| view.member(node_id).is_some());
+        inner.unannounced.retain(|node_id| view.member(node_id).is_some());
+        inner.rivals_answered.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
@@ -243,7 +243,7 @@ impl Ownership {
             self.claiming.store(false, Ordering::Release);
         }
         self.remind();
-        self.retell();
+        self.repeat_announcements();
     }
 
     /// `false`: there is more to do, or one of those asked has to be asked again.
@@ -322,7 +322,7 @@ impl Ownership {
         // A host that pulled while the slots moved may lack keys, so every host gets all of them.
         self.peers.changed.notify_waiters();
         self.settle(&slots, term, sure).await;
-        self.bring_bytes();
+        self.fetch_missing_bytes();
         false
     }
 
@@ -354,7 +354,7 @@ impl Ownership {
     async fn settle(&self, slots: &[u16], term: u64, sure: bool) {
         self.visit(slots, |copy| {
             // This marks it as changed, too.
-            self.store.settle_own(copy.key.as_key(), term, sure);
+            self.store.adopt_as_owner(copy.key.as_key(), term, sure);
         })
         .await;
     }

@@ -121,7 +121,7 @@ impl Replicator {
     }
 
     /// Runs the anti-entropy loop: scan, compare, send digests, repair, compact.
-    pub async fn compare_forever(self: Arc<Self>, small_max: u32) {
+    pub async fn run_anti_entropy(self: Arc<Self>, small_max: u32) {
         let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
         loop {
             self.fast_mode.pause(every).await;
@@ -335,7 +335,7 @@ impl Replicator {
             for copy in copies {
                 let key = copy.key.as_key();
                 // Hinted handoff delivers this host's own shares and diverged writes.
-                if matches!(copy.state.body, Body::Tombstone(_)) || self.store.has_own_business(key) {
+                if matches!(copy.state.body, Body::Tombstone(_)) || self.store.is_pending(key) {
                     continue;
                 }
                 // A placeholder is not offered: a host with the bytes offers those.

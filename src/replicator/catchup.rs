@@ -40,7 +40,7 @@ impl Replicator {
     }
 
     /// Whether a member may lack changes that were sent, or were to be sent, some time ago.
-    pub fn is_anyone_behind(&self) -> bool {
+    pub fn is_any_peer_behind(&self) -> bool {
         let inner = self.inner.lock();
         let late = |at: &Instant| at.elapsed() >= BEHIND_AFTER;
         inner

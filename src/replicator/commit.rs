@@ -25,13 +25,13 @@ pub(super) struct Commits {
 
 impl Replicator {
     /// Waits until a commit requests a pass before the next tick.
-    pub async fn urgent(&self) {
+    pub async fn commit_requested(&self) {
         self.commits.wanted.notified().await;
     }
 
     /// If a commit is waiting, sends all changes to all peers at once. Returns the same entries as
     /// [`Replicator::tick`].
-    pub async fn hurry_along(self: &Arc<Self>) -> Vec<KeyState> {
+    pub async fn send_for_commits(self: &Arc<Self>) -> Vec<KeyState> {
         let asked = self.commits.asked.load(Ordering::Acquire);
         if asked == self.commits.made.load(Ordering::Acquire) {
             return Vec::new();
@@ -110,7 +110,9 @@ impl Replicator {
     /// Whether this host's acknowledgement of the batch may count towards `peer`'s quorum. It counts only while this
     /// host would object to a takeover of the batch's slots.
     pub(super) fn vouches_for(&self, peer: &Peer, batch: &Batch) -> bool {
-        let Some(index) = self.peers.index_of_life(peer).filter(|_| self.peers.vouches_for(peer)) else { return false };
+        let Some(index) = self.peers.index_of_generation(peer).filter(|_| self.peers.vouches_for(peer)) else {
+            return false;
+        };
         let table = self.peers.table();
         batch.copies.iter().all(|copy| {
             let (owner, term) = table.ownership(placement::slot(copy.key.as_key().name));

@@ -157,7 +157,7 @@ struct Step {
     ended: bool,
     resumed: bool,
     missed: bool,
-    /// Some entries were changed by `Store::settle_own` and must be sent again.
+    /// Some entries were changed by `Store::adopt_as_owner` and must be sent again.
     settled: bool,
 }
 
@@ -267,7 +267,8 @@ impl Replicator {
                 }
                 if (item.pending || item.copy.state.diverged.is_some()) && self.holds_lease() {
                     // The entry changed while this owner had no lease. Make it a regular write of the owner.
-                    step.settled |= self.store.settle_own(item.copy.key.as_key(), self.peers.table().term(slot), true);
+                    step.settled |=
+                        self.store.adopt_as_owner(item.copy.key.as_key(), self.peers.table().term(slot), true);
                 }
                 own.push(item.copy);
             }

@@ -186,7 +186,7 @@ impl Replicator {
             due
         };
         for held in due.iter().filter(|held| !self.owns(placement::slot(held.key.as_key().name))) {
-            self.store.let_go(held);
+            self.store.drop_bytes(held);
         }
     }
 

@@ -267,7 +267,7 @@ impl Replicator {
     }
 
     /// Whether `node_id` has acknowledged all changes and applied request ids, including the ids that follow a pull.
-    pub fn has_told(&self, node_id: &str) -> bool {
+    pub fn has_acked_all(&self, node_id: &str) -> bool {
         let inner = self.inner.lock();
         let all = |receiver: &Receiver| {
             let sent = receiver.unacked.is_empty() && receiver.waiting.since().is_none();

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::caller::{
-    Group, can_be_abandoned, count_here, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
+    Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
@@ -325,7 +325,7 @@ impl Router {
     /// Applies the call on this host without an owner, and logs the cause.
     fn degrade(&self, call: &Call, why: impl std::fmt::Display) -> Reply {
         tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
-        count_here(&self.store, call)
+        apply_degraded(&self.store, call)
     }
 }
 

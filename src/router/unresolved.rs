@@ -45,7 +45,7 @@ impl Router {
     }
 
     /// Resolves a call that timed out on a PHP process's direct connection to the owner.
-    pub fn find_out(self: &Arc<Self>, unanswered: Unanswered) {
+    pub fn resolve_unanswered(self: &Arc<Self>, unanswered: Unanswered) {
         let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
         let ago = Duration::from_millis(self.store.clock().since_boot_ms().saturating_sub(sent_ms));
         let now = Instant::now();
@@ -186,7 +186,7 @@ struct Resolution {
 
 fn known(response: Response) -> Option<Resolution> {
     match response {
-        Response::Fates { fates, left } => Some(Resolution { result: *fates.first()?, left }),
+        Response::Results { results, left } => Some(Resolution { result: *results.first()?, left }),
         _ => None,
     }
 }

@@ -162,12 +162,12 @@ impl Store {
     pub fn outranks(&self, copy: &KeyState, term: u64) -> Option<State> {
         let mine = self.state(copy.key.as_key())?;
         let is_news = mine.term < term && mine.comes_after(&copy.state);
-        (is_news && !self.has_own_business(copy.key.as_key())).then_some(mine)
+        (is_news && !self.is_pending(copy.key.as_key())).then_some(mine)
     }
 
     /// Whether the key has a share or a diverged write that no owner has acknowledged; also `true` if its shard is
     /// busy.
-    pub fn has_own_business(&self, key: Key<'_>) -> bool {
+    pub fn is_pending(&self, key: Key<'_>) -> bool {
         let hash = self.inner.area.hash(key);
         let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
         let Some(reference) = locked.find(key, hash) else { return false };

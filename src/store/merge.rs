@@ -613,7 +613,7 @@ impl Store {
     ///
     /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
     /// not lose to this entry.
-    pub fn settle_own(&self, key: Key<'_>, term: u64, raise: bool) -> bool {
+    pub fn adopt_as_owner(&self, key: Key<'_>, term: u64, raise: bool) -> bool {
         let hash = self.inner.area.hash(key);
         let settled = self.attempt(hash, |locked| {
             debug_assert_eq!(shard_of(hash), locked.index);

@@ -41,7 +41,7 @@ impl Locked<'_> {
 
 impl Store {
     /// Turns the value into a placeholder, unless it has changed or diverged. Returns whether it is a placeholder now.
-    pub fn let_go(&self, held: &Held) -> bool {
+    pub fn drop_bytes(&self, held: &Held) -> bool {
         let key = held.key.as_key();
         let hash = self.inner.area.hash(key);
         let done = self.attempt(hash, |locked| {

@@ -13,7 +13,7 @@ fn shorten_all(copies: &mut [KeyState], ms: u64) {
 
 impl Request {
     /// Subtracts `ms` from the TTL of each copy in the request.
-    pub fn grow_old(&mut self, ms: u64) {
+    pub fn shorten_ttls(&mut self, ms: u64) {
         match self {
             Self::Replicate(batch) => shorten_all(&mut batch.copies, ms),
             Self::Share(copies) | Self::Replay(copies) | Self::Offer(copies) => shorten_all(copies, ms),
@@ -24,7 +24,7 @@ impl Request {
 
 impl Response {
     /// Subtracts `ms` from the TTL of each state in the response.
-    pub fn grow_old(&mut self, ms: u64) {
+    pub fn shorten_ttls(&mut self, ms: u64) {
         match self {
             Self::Page { copies, .. } => shorten_all(copies, ms),
             Self::Reply(reply) => reply.state.iter_mut().for_each(|state| shorten(state, ms)),

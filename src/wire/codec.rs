@@ -342,9 +342,9 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::Shares(shares) => {
             encode_frame(kind::SHARES, id, out, |out| put_list(out, shares, put_handoff_result));
         }
-        Response::Fates { fates, left } => encode_frame(kind::RESULTS, id, out, |out| {
+        Response::Results { results, left } => encode_frame(kind::RESULTS, id, out, |out| {
             out.put_u8((*left).into());
-            put_list(out, fates, |out, result| {
+            put_list(out, results, |out, result| {
                 out.put_u8(match result {
                     Ok(()) => 0,
                     Err(NotApplied(_)) => 1,
@@ -387,13 +387,13 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         }
         kind::RESULTS => {
             let left = r.flag()?;
-            let fates = r.list(1, |r| match r.u8()? {
+            let results = r.list(1, |r| match r.u8()? {
                 0 => Ok(Ok(())),
                 1 => Ok(Err(NotApplied(Cause::Rejected))),
                 2 => Ok(Err(Unknown(Cause::Forgotten))),
-                _ => Err(r.invalid("fate")),
+                _ => Err(r.invalid("call result")),
             })?;
-            Response::Fates { fates, left }
+            Response::Results { results, left }
         }
         kind::WAS_CONNECTED_REPLY => Response::WasConnected { connected: r.flag()? },
         kind::ERROR => Response::Error(r.text()?),
@@ -591,7 +591,7 @@ fn handoff_result(r: &mut Reader) -> Result<HandoffResult, WireError> {
         1 => Ok(HandoffResult::Ended(r.option(Reader::state)?)),
         2 => Ok(HandoffResult::NotOwner),
         3 => Ok(HandoffResult::Full),
-        _ => Err(r.invalid("homecoming")),
+        _ => Err(r.invalid("handoff result")),
     }
 }
 

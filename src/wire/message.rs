@@ -261,9 +261,9 @@ pub enum Response {
     /// To Share and Replay, in order.
     Shares(Vec<HandoffResult>),
     /// To Resolve.
-    Fates {
+    Results {
         /// One result for each id, in order.
-        fates: Vec<CallResult>,
+        results: Vec<CallResult>,
         /// The receiver knows that the called node has left gracefully.
         left: bool,
     },

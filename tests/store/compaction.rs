@@ -41,10 +41,10 @@ fn heir() -> (Host, Host, Host) {
     let (a, b, c) = (Host::new(1_000_000), Host::new(1_000_000), Host::new(1_000_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     b.take(&a.copy().unwrap());
-    b.store.settle_own(KEY, 2 << 32, true);
+    b.store.adopt_as_owner(KEY, 2 << 32, true);
     b.store.incr(KEY, 5, None, owner(2)).unwrap();
     c.take(&b.copy().unwrap());
-    c.store.settle_own(KEY, 3 << 32, true);
+    c.store.adopt_as_owner(KEY, 3 << 32, true);
     c.store.incr(KEY, 1, None, owner(3)).unwrap();
     (a, b, c)
 }
@@ -160,7 +160,7 @@ fn history(seed: u64) -> Result<(), String> {
                 if new == i {
                     term += 1;
                     terms[i] = term;
-                    hosts[i].store.settle_own(KEY, term << 32, true);
+                    hosts[i].store.adopt_as_owner(KEY, term << 32, true);
                 }
             }
         } else if chance < 0.40 {
@@ -198,7 +198,7 @@ fn history(seed: u64) -> Result<(), String> {
         }
     }
     term += 1;
-    hosts[0].store.settle_own(KEY, term << 32, true);
+    hosts[0].store.adopt_as_owner(KEY, term << 32, true);
     for round in 0..3 {
         hosts[1..].iter().for_each(|host| host.hand_off(&hosts[0], term));
         if round == 0 {

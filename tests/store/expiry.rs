@@ -144,7 +144,7 @@ fn a_change_made_apart_that_an_owner_takes_over_is_told_of_when_it_has_expired()
     // The next owner has nothing else of it.
     let (next, hand) = owner();
     next.apply_copy(&copy(&apart), true);
-    assert!(next.settle_own(KEY, 2 * TERM, true));
+    assert!(next.adopt_as_owner(KEY, 2 * TERM, true));
     sent(&next);
     hand.fetch_add(2_000, Ordering::Relaxed);
     sweep(&next);

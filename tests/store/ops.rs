@@ -320,12 +320,12 @@ fn a_request_of_a_process_is_applied_once_or_voided() {
     assert!(store.applied_lately(1).unwrap().contains(&(stream, vec![1, 3])));
     // What another host has heard from the owner, in whatever order.
     assert!(store.merge_applied(stream + 1, &[7, 4, 66]));
-    let fates = |ids: [u64; 6]| ids.map(|id| store.resolve(stream + 1, id));
+    let results = |ids: [u64; 6]| ids.map(|id| store.resolve(stream + 1, id));
     let (yes, no) = (Ok(()), Err(NotApplied(Cause::Rejected)));
-    assert_eq!(fates([66, 7, 4, 3, 5, 2]), [yes, yes, yes, no, no, Err(Unknown(Cause::Forgotten))]);
+    assert_eq!(results([66, 7, 4, 3, 5, 2]), [yes, yes, yes, no, no, Err(Unknown(Cause::Forgotten))]);
     assert!(store.merge_applied(stream + 1, &[1_000]));
     assert_eq!(
-        fates([66, 937, 999, 1_000, 1_001, 936]),
+        results([66, 937, 999, 1_000, 1_001, 936]),
         [Err(Unknown(Cause::Forgotten)), no, no, yes, no, Err(Unknown(Cause::Forgotten))]
     );
     assert_eq!(store.resolve(stream + 2, 1), Err(NotApplied(Cause::Rejected)));
@@ -344,9 +344,9 @@ fn of_thousands_of_processes_none_is_told_that_its_request_was_not_applied_when_
         hand.fetch_add(1, Ordering::Relaxed);
         incr_by(&store, b"k", &[1], stream(number), 1).unwrap();
     }
-    let fates: Vec<CallResult> = (1..=20_000).map(|number| store.resolve(stream(number), 1)).collect();
-    assert!(!fates.contains(&Err(NotApplied(Cause::Rejected))));
-    assert!(fates.iter().rev().take(1_000).all(|fate| fate.is_ok()), "the latest are known");
+    let results: Vec<CallResult> = (1..=20_000).map(|number| store.resolve(stream(number), 1)).collect();
+    assert!(!results.contains(&Err(NotApplied(Cause::Rejected))));
+    assert!(results.iter().rev().take(1_000).all(|result| result.is_ok()), "the latest are known");
     assert_eq!(store.resolve(1, 1), Ok(()));
     // Nor of one whose first requests were forgotten, when the next one comes.
     incr_by(&store, b"k", &[1], stream(1), 2).unwrap();
@@ -401,7 +401,7 @@ fn draining_hands_out_each_change_once_with_its_requests() {
     // Drained but never sent, as if the process had died: the rescan finds it.
     assert_eq!(store.rescan_dirty(), 1);
     assert_eq!(drain(100).copies.len(), 1);
-    store.settle_own(key(b"mine"), 2 << 32, true);
+    store.adopt_as_owner(key(b"mine"), 2 << 32, true);
     assert_eq!((store.rescan_dirty(), store.stats().pending), (0, 0));
 }
 
@@ -453,7 +453,7 @@ fn values_that_were_set_without_an_owner_give_way_once_there_is_one_however_full
     assert!(names.len() > 500, "{}", names.len());
     assert_eq!(store.set(key(b"a name of another length"), &value, None, OWNER), Err(Refusal::MemoryFull));
     for name in &names {
-        assert!(store.settle_own(key(name), 1 << 32, true));
+        assert!(store.adopt_as_owner(key(name), 1 << 32, true));
     }
     store.verify().unwrap();
     assert!(names.iter().all(|name| get(&store, name).as_deref() == Some(&value)));

@@ -271,10 +271,10 @@ fn bytes_are_let_go_only_while_they_are_the_same() {
     let held = b.held().remove(0);
     a.store.set(KEY, &long(b'b'), None, OWNER).unwrap();
     b.take(&a.whole());
-    assert!(!b.store.let_go(&held));
+    assert!(!b.store.drop_bytes(&held));
     assert_eq!(b.read(KEY), Read::Bytes(long(b'b')));
     let used = b.store.stats().bytes_used;
-    assert!(b.store.let_go(&b.held()[0]));
+    assert!(b.store.drop_bytes(&b.held()[0]));
     assert_eq!(b.read(KEY), Read::Placeholder(5_000));
     assert!(b.store.stats().bytes_used + 5_000 <= used);
     assert_eq!(b.take(&a.whole()), Applied::Stored);
@@ -485,7 +485,7 @@ proptest! {
                 }
                 Step::LetGo => {
                     receiver.held().iter().for_each(|held| {
-                        receiver.store.let_go(held);
+                        receiver.store.drop_bytes(held);
                     });
                 }
                 Step::Deliver { back, whole } => {

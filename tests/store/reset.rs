@@ -187,7 +187,7 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     send(&gone, &owner, b"k");
     gone.incr(key(b"k"), 1, None, OWNER).unwrap();
     send(&gone, &copy, b"k");
-    assert!(owner.settle_own(key(b"k"), 2 << 32, true));
+    assert!(owner.adopt_as_owner(key(b"k"), 2 << 32, true));
     send(&owner, &copy, b"k");
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(10), Some(11)));
     let shown = |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };

@@ -215,7 +215,7 @@ fn a_minority_that_took_over_does_not_undo_what_the_others_deleted() {
     let (owner, cut_off) = (Host::new(1_000), Host::new(1_000));
     owner.store.incr(KEY, 5, None, WriteRole::Owner { term: 1 << 32 }).unwrap();
     cut_off.store.apply_copy(&owner.copy().unwrap(), true);
-    cut_off.store.settle_own(KEY, 2 << 32, false);
+    cut_off.store.adopt_as_owner(KEY, 2 << 32, false);
     cut_off.store.incr(KEY, 1, None, WriteRole::Owner { term: 2 << 32 }).unwrap();
     owner.store.del(KEY, WriteRole::Owner { term: 1 << 32 }).unwrap();
     // The split heals: each takes in what the other has.
@@ -348,7 +348,7 @@ fn degraded_changes_are_replayed_where_nothing_was_written() {
     share();
     b.store.set(KEY, b"100", Some(60_000), WriteRole::Degraded).unwrap();
     b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
-    a.store.settle_own(KEY, 2 << 32, true);
+    a.store.adopt_as_owner(KEY, 2 << 32, true);
     share();
     assert_eq!((a.value(), b.value()), (Some(10), Some(105)));
     assert!(matches!(replay(&b, &a, 2), Replayed::Applied(_)));
@@ -428,7 +428,7 @@ fn a_minority_owner_s_changes_reach_its_side_and_are_replayed_by_whoever_is_left
     let (majority, minority, peer) = (Host::new(1_000), Host::new(1_000), Host::new(1_000));
     minority.store.set(KEY, b"old", None, owner(1)).unwrap();
     [&majority, &peer].into_iter().for_each(|to| assert_ne!(replicate(&minority, to), Applied::Full));
-    majority.store.settle_own(KEY, 2 << 32, true);
+    majority.store.adopt_as_owner(KEY, 2 << 32, true);
     for value in [&b"one"[..], b"two"] {
         minority.store.set(KEY, value, None, WriteRole::Degraded).unwrap();
         let copy = minority.copy().unwrap();
@@ -569,7 +569,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
                 if new == i {
                     term += 1;
                     terms[i] = term;
-                    hosts[i].store.settle_own(KEY, term << 32, true);
+                    hosts[i].store.adopt_as_owner(KEY, term << 32, true);
                 }
             }
         } else if chance < 0.77 {
@@ -610,7 +610,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
             hosts[0].store.apply_copy(&copy, false);
         }
     }
-    hosts[0].store.settle_own(KEY, term << 32, true);
+    hosts[0].store.adopt_as_owner(KEY, term << 32, true);
     for _ in 0..3 {
         hosts[1..].iter().for_each(|host| deliver(host, &hosts[0], false, term));
         hosts[1..].iter().for_each(|host| deliver(&hosts[0], host, true, term));

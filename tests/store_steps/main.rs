@@ -298,7 +298,7 @@ fn cases() -> Vec<Case> {
             prepare: |world| world.store.set(KEY, &BIG, None, OWNER).unwrap(),
             act: |world| {
                 let (held, _) = world.store.values(0, 0);
-                held.iter().for_each(|held| assert!(world.store.let_go(held)));
+                held.iter().for_each(|held| assert!(world.store.drop_bytes(held)));
             },
             happened: |world| either(world, Some(&BIG), Some(b"600 elsewhere")),
         },
@@ -312,8 +312,8 @@ fn cases() -> Vec<Case> {
             },
             happened: |world| {
                 let happened = either(world, Some(b"5"), Some(b"8"))?;
-                let fate = world.store.resolve(5, world.request().id);
-                if happened == fate.is_ok() { Ok(happened) } else { Err(format!("{happened}, but {fate:?}")) }
+                let result = world.store.resolve(5, world.request().id);
+                if happened == result.is_ok() { Ok(happened) } else { Err(format!("{happened}, but {result:?}")) }
             },
         },
         Case {

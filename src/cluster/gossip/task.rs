@@ -9,7 +9,7 @@ use std::time::Duration;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
 use tokio::sync::{Notify, watch};
 
-use super::{GossipConfig, Words};
+use super::{GossipConfig, Published};
 use crate::cluster::peer::{GossipPeer, Phase, Snapshot};
 use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, parse_peer};
 use crate::cluster::transport::{GossipStats, UdpTransport};
@@ -41,25 +41,25 @@ fn failure_detector(interval: Duration) -> FailureDetectorConfig {
 #[derive(Clone)]
 pub(super) struct Seen {
     pub peer: GossipPeer,
-    life_id: u64,
+    task_id: u64,
 }
 
 /// One run of chitchat's task; it ends when this is dropped.
-pub(super) struct Life {
+pub(super) struct GossipTask {
     handle: ChitchatHandle,
 }
 
-impl Life {
+impl GossipTask {
     pub async fn begin(
         cfg: &GossipConfig,
-        words: &Words,
-        life_id: u64,
+        published: &Published,
+        task_id: u64,
         socket: UdpSocket,
         stats: Arc<GossipStats>,
     ) -> anyhow::Result<Self> {
         let interval = Duration::from_millis(cfg.interval_ms.max(1));
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), life_id, cfg.advertise),
+            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), task_id, cfg.advertise),
             cluster_id: cfg.cluster_id.clone(),
             gossip_interval: interval,
             listen_addr: cfg.listen,
@@ -76,11 +76,11 @@ impl Life {
             (ORIGIN.to_owned(), format!("{:x}", cfg.origin)),
             (PROTOCOL.to_owned(), cfg.protocol.to_string()),
             (GENERATION.to_owned(), cfg.generation.to_string()),
-            (VOTE.to_owned(), words.vote.to_string()),
+            (VOTE.to_owned(), published.vote.to_string()),
         ];
-        state.extend(words.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
+        state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Keys travel in this order, so a peer that has the phase has all keys.
-        state.push((PHASE.to_owned(), words.phase.as_str().to_owned()));
+        state.push((PHASE.to_owned(), published.phase.as_str().to_owned()));
         let transport = UdpTransport::new(socket, cfg.cluster_id.clone(), cfg.seals.clone(), stats);
         Ok(Self { handle: spawn_chitchat(config, state, &transport).await? })
     }
@@ -101,7 +101,7 @@ impl Life {
         self.handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await
     }
 
-    /// Wakes when a vote arrives. [`Life::changes`] waits for the next round.
+    /// Wakes when a vote arrives. [`GossipTask::changes`] waits for the next round.
     pub async fn votes(&self) -> Arc<Notify> {
         let votes = Arc::new(Notify::new());
         let subscribe = |chitchat: &mut chitchat::Chitchat| {
@@ -157,13 +157,13 @@ impl Life {
 
 fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
     let peer = parse_peer(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
-    Some(Seen { peer, life_id: id.generation_id })
+    Some(Seen { peer, task_id: id.generation_id })
 }
 
 /// Builds the snapshot of these peers, without the state of the seeds.
 pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> Snapshot {
     // A dead newer generation does not hide a live older one: a clock that was set back makes a restart look older.
-    let better = |a: &Seen, b: &Seen| (a.peer.live, a.life_id) > (b.peer.live, b.life_id);
+    let better = |a: &Seen, b: &Seen| (a.peer.live, a.task_id) > (b.peer.live, b.task_id);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {
         let known = best.entry((&one.peer.info.node_id, one.peer.info.address)).or_insert(one);
@@ -173,7 +173,7 @@ pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) ->
     }
     let (own, mut others): (Vec<&Seen>, Vec<&Seen>) =
         best.into_values().partition(|seen| seen.peer.info.node_id == cfg.node_id);
-    others.sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.life_id.cmp(&a.life_id)));
+    others.sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.task_id.cmp(&a.task_id)));
     let is_me = |s: &GossipPeer| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
     Snapshot {
         heard_anyone: others.iter().any(|seen| seen.peer.live),
@@ -189,11 +189,11 @@ mod tests {
     use super::*;
     use crate::cluster::NodeInfo;
 
-    fn seen(node_id: &str, life_id: u64, port: u16, live: bool) -> Seen {
+    fn seen(node_id: &str, task_id: u64, port: u16, live: bool) -> Seen {
         let peer = GossipPeer {
             info: NodeInfo {
                 node_id: node_id.into(),
-                generation: life_id,
+                generation: task_id,
                 address: ([127, 0, 0, 1], port).into(),
                 client: false,
                 origin: 1,
@@ -204,7 +204,7 @@ mod tests {
             numbers: BTreeMap::new(),
             vote: None,
         };
-        Seen { peer, life_id }
+        Seen { peer, task_id }
     }
 
     fn config() -> GossipConfig {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::*;
 use crate::config::secret::{SecretKey, keys};
 use crate::dataplane::UnixAddr;
-use crate::dataplane::client_blocking::{Blocking, ConnectError, Far};
+use crate::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use crate::error::Cause;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::wire::hello::RefusalCode;
@@ -282,9 +282,9 @@ impl FarHost {
     fn connect(&self, node_id: &str, secret: &str) -> Result<Blocking, ConnectError> {
         let channel = |key: &SecretKey| Seals::new(std::slice::from_ref(key)).now().channel[0].clone();
         let key = keys(secret).unwrap().first().map(channel);
-        let far = Far { address: self.address, node_id: node_id.into(), key };
+        let far = RemoteNode { address: self.address, node_id: node_id.into(), key };
         let process = LocalHello { generation: 0, address: None, client: true, ..local("near") };
-        Ok(Blocking::connect_far(&far, &process, limits().frame_max, TIMEOUT)?.0)
+        Ok(Blocking::connect_remote(&far, &process, limits().frame_max, TIMEOUT)?.0)
     }
 }
 

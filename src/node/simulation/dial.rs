@@ -184,7 +184,7 @@ impl State {
                         continue;
                     }
                     let (id, mut response) = decode_response(frame).expect("a response that was encoded");
-                    response.grow_old(self.0.lock().ages.late_ms(clock_ms));
+                    response.shorten_ttls(self.0.lock().ages.late_ms(clock_ms));
                     if let Some(reply) = self.0.lock().pending.remove(&id) {
                         let _ = reply.send(Ok(response));
                     }

@@ -11,7 +11,9 @@ use super::host::{Host, Machine, ticket};
 use super::injection::Injection;
 use super::network::HostIndex;
 use super::random::Random;
-use crate::caller::{Route, abandon, amount, count_here, estimate, has_moved, role_of_write, route, still_holds_lease};
+use crate::caller::{
+    Route, abandon, amount, apply_degraded, estimate, has_moved, role_of_write, route, still_holds_lease,
+};
 use crate::error::Refusal;
 use crate::metrics::{Lost, OpKind, Path};
 use crate::record::KeyBuf;
@@ -182,7 +184,7 @@ impl Thread {
     }
 
     fn not_taken(&mut self, now: u64, record: usize, machine: &Machine, workload: &mut Workload) {
-        let reply = count_here(&machine.store, &workload.call(record));
+        let reply = apply_degraded(&machine.store, &workload.call(record));
         self.answered(now, record, How::NotTaken, &reply, machine, workload);
     }
 

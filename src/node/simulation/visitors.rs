@@ -14,7 +14,7 @@ use super::injection::Injection;
 use super::network::{HostIndex, Life};
 use super::php::Workload;
 use super::random::Random;
-use crate::caller::{self, ReadRoute, count_here, estimate, role_of_write};
+use crate::caller::{self, ReadRoute, apply_degraded, estimate, role_of_write};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::placement;
@@ -198,7 +198,7 @@ impl Thread {
 
     async fn ask_node(&self, call: &Call) -> Reply {
         let reply = match self.ask(Request::Call(call.clone())).await {
-            Some(reply) => reply.unwrap_or_else(|| count_here(&self.store, call)),
+            Some(reply) => reply.unwrap_or_else(|| apply_degraded(&self.store, call)),
             None => {
                 caller::abandon(self.store.segment(), ticket(self.number.get()), call);
                 estimate(&self.store, call)

@@ -170,7 +170,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         Just(Response::Done),
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),
-        (vec(result, 0..6), any::<bool>()).prop_map(|(fates, left)| Response::Fates { fates, left }),
+        (vec(result, 0..6), any::<bool>()).prop_map(|(results, left)| Response::Results { results, left }),
         any::<bool>().prop_map(|connected| Response::WasConnected { connected }),
         ".{0,40}".prop_map(Response::Error),
     ]
@@ -385,7 +385,7 @@ fn byte_counts_are_pinned() {
         Batch { position: 1, after: 0, copies: vec![copy], applied: vec![AppliedIds { stream: 1, ids: vec![1, 2] }] };
     assert_eq!(request_len(Request::Replicate(batch)), 8 + 8 + 4 + COPY_LEN_MIN + 4 + 12 + 16);
     assert_eq!(response_len(Response::Acked { position: 1, full: vec![3], vouches: true }), 8 + 4 + 4 + 1);
-    assert_eq!(response_len(Response::Fates { fates: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
+    assert_eq!(response_len(Response::Results { results: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
     assert_eq!(response_len(Response::Shares(vec![HandoffResult::Full])), 4 + 1);
 }
 
