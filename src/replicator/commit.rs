@@ -95,15 +95,16 @@ impl Replicator {
         let has = |node_id: &str| {
             inner.receivers.get(node_id).is_some_and(|receiver: &Receiver| receiver.has_all(begun, end))
         };
-        let keepers = || inner.scope.keepers(placement::slot(key.name), &view.me().info.node_id, &inner.without_room());
+        let replicas =
+            || inner.scope.replicas(placement::slot(key.name), &view.me().info.node_id, &inner.without_room());
         if !inner.scope.copies_all() {
-            return keepers().iter().all(|node_id| has(node_id));
+            return replicas().iter().all(|node_id| has(node_id));
         }
         // Members other than the replicas have only a placeholder of a large value.
         let is_large = value.is_some_and(|value| inner.scope.is_large(value.len as usize));
         // If the replicas have changed, a new replica may have received only a placeholder.
-        let same_keepers = inner.keepers_since <= begun;
-        let is_kept = || keepers().is_empty() || same_keepers && keepers().iter().any(|node_id| has(node_id));
+        let same_replicas = inner.replicas_since <= begun;
+        let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
         view.voters.is_quorum(|node_id| view.is_me(node_id) || has(node_id)) && (!is_large || is_kept())
     }
 

@@ -102,7 +102,7 @@ struct ReplicatorState {
     wanted: Wanted,
     position: u64,
     /// Position since which the same members keep the bytes of large values.
-    keepers_since: u64,
+    replicas_since: u64,
     /// Counts the ticks for the batch schedule.
     tick: usize,
     /// The last tick drained all earlier changes from the store.
@@ -181,7 +181,7 @@ impl Replicator {
             wanted: scope.wanted(),
             scope,
             position: 0,
-            keepers_since: 0,
+            replicas_since: 0,
             tick: 0,
             all_drained: false,
             receivers: BTreeMap::new(),
@@ -211,14 +211,14 @@ impl Replicator {
         let scope = Arc::new(Scope::of(&view, self.rules));
         let before = std::mem::replace(&mut inner.scope, scope.clone());
         if !scope.same_members(&before) {
-            inner.keepers_since = inner.position;
+            inner.replicas_since = inner.position;
             self.peers.table().set_copies_all(scope.copies_all());
             let wanted = scope.wanted();
             if inner.wanted != wanted {
                 inner.wanted = wanted;
                 inner.senders.iter_mut().for_each(|(node_id, sender)| self.keep_pulling(node_id, sender));
             }
-            tokio::spawn(self.clone().keepers_changed(before, scope));
+            tokio::spawn(self.clone().replicas_changed(before, scope));
         }
         inner.receivers.retain(|node_id, _| view.member(node_id).is_some());
         inner.senders.retain(|node_id, _| view.member(node_id).is_some());

@@ -77,7 +77,7 @@ impl Replicator {
         let takes_spares =
             self.peers.view().member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
         let whole_max = |key: Key<'_>, slot: u16| match owned {
-            true if whole || scope.keepers(slot, &me, &no_room).contains(&node_id) => u32::MAX,
+            true if whole || scope.replicas(slot, &me, &no_room).contains(&node_id) => u32::MAX,
             true if takes_spares => scope.small_value_max().max(self.spare_copy_max(key)),
             // A node that collects copies fetches the missing bytes later, from one host.
             _ => scope.small_value_max(),
@@ -142,8 +142,8 @@ impl Replicator {
         let view = self.peers.view();
         let scope = self.inner.lock().scope.clone();
         let owner = self.peers.owner_of(slot).unwrap_or_default();
-        let keepers = scope.keepers(slot, &owner, &BTreeSet::new());
-        let mut all: Vec<String> = keepers.into_iter().map(str::to_owned).collect();
+        let replicas = scope.replicas(slot, &owner, &BTreeSet::new());
+        let mut all: Vec<String> = replicas.into_iter().map(str::to_owned).collect();
         all.retain(|node_id| !view.is_me(node_id));
         let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
         for member in others {

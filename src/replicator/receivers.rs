@@ -60,7 +60,7 @@ impl Receiver {
     }
 
     /// This receiver's part of `copies`. The last argument lists, for each large value, the members that get its bytes.
-    fn part_of(&self, node_id: &str, copies: &[KeyState], keepers: &[Option<Vec<&str>>]) -> Vec<KeyState> {
+    fn part_of(&self, node_id: &str, copies: &[KeyState], replicas: &[Option<Vec<&str>>]) -> Vec<KeyState> {
         match &self.wants {
             Some(Wanted::Slots(set)) => {
                 let wanted = |copy: &&KeyState| set.contains(placement::slot(copy.key.as_key().name));
@@ -68,9 +68,9 @@ impl Receiver {
             }
             Some(Wanted::All) | None => copies
                 .iter()
-                .zip(keepers)
-                .map(|(copy, keepers)| match keepers {
-                    Some(keepers) if !keepers.contains(&node_id) => as_placeholder(copy),
+                .zip(replicas)
+                .map(|(copy, replicas)| match replicas {
+                    Some(replicas) if !replicas.contains(&node_id) => as_placeholder(copy),
                     _ => copy.clone(),
                 })
                 .collect(),
@@ -137,13 +137,13 @@ impl Replicator {
         inner.position += 1;
         let position = inner.position;
         let (scope, no_room, me) = (inner.scope.clone(), inner.without_room(), &view.me().info.node_id);
-        let keepers: Vec<Option<Vec<&str>>> = copies
+        let replicas: Vec<Option<Vec<&str>>> = copies
             .iter()
             .map(|copy| {
                 let slot = placement::slot(copy.key.as_key().name);
                 is_large(&scope, copy).then(|| {
                     if copy.state.byte_len() > Some(self.spare_copy_max(copy.key.as_key())) {
-                        return scope.keepers(slot, me, &no_room);
+                        return scope.replicas(slot, me, &no_room);
                     }
                     let with_room =
                         view.members.iter().filter(|it| !it.info.client && !no_room.contains(&it.info.node_id));
@@ -158,7 +158,7 @@ impl Replicator {
                 receiver.behind = true;
                 continue;
             }
-            let part = receiver.part_of(&member.info.node_id, &copies, &keepers);
+            let part = receiver.part_of(&member.info.node_id, &copies, &replicas);
             if !part.is_empty() {
                 receiver.ids_for = PASSES_WITH_IDS;
             }
@@ -312,7 +312,7 @@ impl Replicator {
 
     /// Resends this host's large values whose replicas have changed. A new replica gets the bytes, and a former one
     /// gets a placeholder.
-    pub(super) async fn keepers_changed(self: Arc<Self>, before: Arc<Scope>, after: Arc<Scope>) {
+    pub(super) async fn replicas_changed(self: Arc<Self>, before: Arc<Scope>, after: Arc<Scope>) {
         let me = self.peers.view().me().info.node_id.clone();
         let nobody = BTreeSet::new();
         let mut cursor = Some(0);
@@ -320,7 +320,7 @@ impl Replicator {
             let (values, next) = self.store.values(from, after.small_value_max());
             for held in values.iter().filter(|held| held.whole) {
                 let slot = placement::slot(held.key.as_key().name);
-                if self.owns(slot) && before.keepers(slot, &me, &nobody) != after.keepers(slot, &me, &nobody) {
+                if self.owns(slot) && before.replicas(slot, &me, &nobody) != after.replicas(slot, &me, &nobody) {
                     self.store.mark_dirty(held.key.as_key());
                 }
             }

@@ -153,21 +153,21 @@ impl Scope {
 
     /// The members other than `owner` that keep the bytes of `slot`'s large values: the first in placement order,
     /// skipping those in `no_room`. If placement prefers another owner, that member is included.
-    pub fn keepers(&self, slot: u16, owner: &str, no_room: &BTreeSet<String>) -> Vec<&str> {
+    pub fn replicas(&self, slot: u16, owner: &str, no_room: &BTreeSet<String>) -> Vec<&str> {
         let first = self.order.first(slot, (self.rules.replicas + 1).max(1) + no_room.len());
         let may = |id: &&&str| **id != owner && !no_room.contains(**id);
-        let mut keepers: Vec<&str> = first.iter().filter(may).take(self.rules.replicas).copied().collect();
+        let mut replicas: Vec<&str> = first.iter().filter(may).take(self.rules.replicas).copied().collect();
         if let Some(preferred_owner) = first.first().filter(may)
-            && !keepers.contains(preferred_owner)
+            && !replicas.contains(preferred_owner)
         {
-            keepers.push(preferred_owner);
+            replicas.push(preferred_owner);
         }
-        keepers
+        replicas
     }
 
     /// Whether this node keeps the bytes of `slot`'s values while `owner` owns it.
     pub fn keeps(&self, slot: u16, owner: &str) -> bool {
-        self.member.as_deref().is_some_and(|me| self.keepers(slot, owner, &BTreeSet::new()).contains(&me))
+        self.member.as_deref().is_some_and(|me| self.replicas(slot, owner, &BTreeSet::new()).contains(&me))
     }
 
     /// The copies that this node wants from the owners.
@@ -205,10 +205,10 @@ mod tests {
             let order = Order::new(&members);
             let order = order.first(slot, 5);
             let scope = scope(&members, "a", 2, 16);
-            assert_eq!(scope.keepers(slot, order[0], &BTreeSet::new()), order[1..3]);
-            assert_eq!(scope.keepers(slot, order[4], &BTreeSet::new()), order[..2], "it should not own the slot");
+            assert_eq!(scope.replicas(slot, order[0], &BTreeSet::new()), order[1..3]);
+            assert_eq!(scope.replicas(slot, order[4], &BTreeSet::new()), order[..2], "it should not own the slot");
             let full = BTreeSet::from([order[1].to_owned()]);
-            assert_eq!(scope.keepers(slot, order[0], &full), order[2..4]);
+            assert_eq!(scope.replicas(slot, order[0], &full), order[2..4]);
             assert_eq!(scope.keeps(slot, order[0]), order[1..3].contains(&"a"));
         }
     }
@@ -220,11 +220,11 @@ mod tests {
         for slot in (0..SLOTS as u16).step_by(97) {
             let order = Order::new(&["a", "b", "c"]);
             let order = order.first(slot, 3);
-            assert_eq!(many.keepers(slot, order[0], &BTreeSet::new()), order[1..]);
-            assert!(none.keepers(slot, order[0], &BTreeSet::new()).is_empty());
-            assert_eq!(none.keepers(slot, order[1], &BTreeSet::new()), order[..1]);
+            assert_eq!(many.replicas(slot, order[0], &BTreeSet::new()), order[1..]);
+            assert!(none.replicas(slot, order[0], &BTreeSet::new()).is_empty());
+            assert_eq!(none.replicas(slot, order[1], &BTreeSet::new()), order[..1]);
         }
-        assert!(scope(&[], "a", 2, 16).keepers(3, "a", &BTreeSet::new()).is_empty());
+        assert!(scope(&[], "a", 2, 16).replicas(3, "a", &BTreeSet::new()).is_empty());
     }
 
     #[test]

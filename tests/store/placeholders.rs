@@ -532,23 +532,23 @@ fn a_late_share_does_a_placeholder_no_harm() {
 
 #[test]
 fn an_owner_goes_back_to_an_older_copy_of_what_nobody_has_the_bytes_of() {
-    let (gone, owner, keeper) = (Host::new(), Host::new(), Host::new());
+    let (gone, owner, replica) = (Host::new(), Host::new(), Host::new());
     gone.store.set(KEY, &[b'o'; 900], None, OWNER).unwrap();
-    keeper.take(&gone.whole());
+    replica.take(&gone.whole());
     gone.hand.fetch_add(1, Ordering::Relaxed);
     gone.store.set(KEY, &[b'n'; 950], Some(60_000), OWNER).unwrap();
     owner.take(&gone.placeholder());
     let held = owner.store.held(KEY).unwrap();
     let term = 2 << 32;
     owner.hand.fetch_add(10_000, Ordering::Relaxed);
-    assert!(owner.store.give_up(&held, Some(&keeper.whole()), term));
+    assert!(owner.store.give_up(&held, Some(&replica.whole()), term));
     assert_eq!(owner.read(KEY), Read::Bytes(vec![b'o'; 900]));
     assert_eq!(owner.store.ttl(KEY).unwrap(), Ttl::Ms(50_000), "the deadline is the newest");
     // All take that now, the one that was gone included.
-    for other in [&gone, &keeper] {
+    for other in [&gone, &replica] {
         other.take(&owner.whole());
         assert_eq!(other.read(KEY), Read::Bytes(vec![b'o'; 900]));
     }
-    assert!(!owner.store.give_up(&held, Some(&keeper.whole()), term), "it has changed since");
+    assert!(!owner.store.give_up(&held, Some(&replica.whole()), term), "it has changed since");
     owner.store.verify().unwrap();
 }

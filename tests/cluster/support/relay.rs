@@ -94,9 +94,9 @@ fn connect(caller: TcpStream, host: TcpStream, faults: &Arc<Faults>) {
     let from = caller.peer_addr().expect("a peer");
     let (caller_too, host_too) = (caller.try_clone().expect("a clone"), host.try_clone().expect("a clone"));
     let shared = faults.clone();
-    let keeper = faults.clone();
+    let replica = faults.clone();
     let keep = move |piece: &[u8]| {
-        keeper.keep(|record| record.connections.entry(from).or_default().extend_from_slice(piece));
+        replica.keep(|record| record.connections.entry(from).or_default().extend_from_slice(piece));
     };
     pump(caller, host, faults.clone(), move || shared.request_delay_ms.load(Ordering::Relaxed), keep);
     let shared = faults.clone();
