@@ -115,6 +115,11 @@ fn a_cluster_that_slept_as_a_whole_keeps_everything() {
     cluster.wait_ready();
     for number in 0..60 {
         let key = format!("sleep:{number}");
+        // Right after the pause a host still shows its old state.
+        poll("the key has an owner again", Duration::from_secs(10), || {
+            let answer = cluster.hosts[number % 3].incr(&key, 0);
+            if answer.1 { Err(format!("{answer:?}")) } else { Ok(()) }
+        });
         cluster.wait_value(&key, 10, Duration::from_secs(5));
         assert_eq!(cluster.hosts[number % 3].incr(&key, 1), (11, false));
     }

@@ -1,6 +1,11 @@
 //! Ports that are free on TCP and UDP at once.
 
+use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};
+use std::sync::Mutex;
+
+/// The kernel may propose a port again before its first user has bound it.
+static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// A port of 127.0.0.1 that is free on both protocols now.
 ///
@@ -10,7 +15,7 @@ pub fn free_port() -> u16 {
     for _ in 0..100 {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a TCP port");
         let port = listener.local_addr().expect("its address").port();
-        if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+        if UdpSocket::bind(("127.0.0.1", port)).is_ok() && GIVEN.lock().expect("the ports").insert(port) {
             return port;
         }
     }
@@ -19,12 +24,5 @@ pub fn free_port() -> u16 {
 
 /// `count` different ports.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let mut ports: Vec<u16> = Vec::new();
-    while ports.len() < count {
-        let port = free_port();
-        if !ports.contains(&port) {
-            ports.push(port);
-        }
-    }
-    ports
+    (0..count).map(|_| free_port()).collect()
 }
