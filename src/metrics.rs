@@ -242,7 +242,7 @@ impl Metrics {
                 "ephpm_kv_unresolved",
                 "gauge",
                 gauges.unresolved.to_string(),
-                "Sum of increments whose fate is being asked after.",
+                "Sum of increments whose result is still unknown.",
             ),
             (
                 "ephpm_kv_shares_merged_total",

@@ -161,7 +161,7 @@ fn only_cluster_knows_chitchat() {
 
 #[test]
 fn only_the_edges_touch_sockets() {
-    // Naming the type of a socket that somebody hands over is not touching it; making one is.
+    // A module may name a socket's type. It must not create a socket.
     let types = ["TcpListener", "TcpStream", "TcpSocket", "UdpSocket", "UnixListener", "UnixStream", "UnixDatagram"];
     none("sockets outside dataplane/, cluster/transport and bridge/", |line| {
         let edge = ["dataplane", "bridge"].contains(&line.module.as_str())

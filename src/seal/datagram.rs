@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_that_was_started_anew_is_met_again_at_once() {
+    fn a_side_that_was_started_again_is_met_again_at_once() {
         let (mut a, mut b) = (exchange("hush"), exchange("hush"));
         carry(&mut a, &mut b, b"one");
         let mut anew = exchange("hush");

@@ -29,7 +29,7 @@ const END_LIMIT: Duration = Duration::from_secs(20);
 /// taken for the next one.
 const ASK_LIMIT: Duration = Duration::from_secs(30);
 
-/// The hosts, by number. Each is held by whoever does something with it that takes time.
+/// The hosts, by number. A slow action holds the lock of its host.
 pub struct Fleet {
     /// Their networks.
     pub net: Net,

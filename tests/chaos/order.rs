@@ -1,4 +1,4 @@
-//! Promises 1, 2, 7 and 8 of counters: one order of calls, incarnations that end on time and never come back.
+//! Checks counters: calls have one order, and incarnations expire on time and never come back.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -30,8 +30,8 @@ fn incarnations<'a>(events: &[&'a Event]) -> BTreeMap<(u64, u64), Vec<&'a Event>
     incarnations
 }
 
-/// Promise 1: in calm stretches, changes of owner included, values are distinct, in the order of real time, and grow
-/// by what was added and by what was counted elsewhere before.
+/// In calm stretches, changes of owner included, values are distinct, in the order of real time, and grow by what was
+/// added and by what was counted elsewhere before.
 pub fn order(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(1, "one order");
     let stretches = troubles.stretches(run);
@@ -87,7 +87,7 @@ fn stretch(run: &Run, all: &[&Event], calls: &[&Event], from: u64, to: u64) -> (
     (calls.len(), result)
 }
 
-/// Promise 2: nothing is counted past an incarnation's deadline.
+/// No increment counts after its incarnation's expiry.
 pub fn deadlines(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(2, "deadlines");
     let mut latest = 0;
@@ -130,7 +130,7 @@ fn travel(run: &Run, troubles: &Troubles, from: u64, to: u64) -> u64 {
     hard.map(|span| span.to - span.from).max().unwrap_or(0) + slow + 2 * late + 1_000_000_000
 }
 
-/// Promise 2: no incarnation is replaced before its time.
+/// No incarnation is replaced before its time.
 pub fn incarnations_in_turn(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(2, "windows in turn");
     for (key, events) in run.record.by_key("t:") {
@@ -166,7 +166,7 @@ pub fn incarnations_in_turn(run: &Run, troubles: &Troubles) -> Finding {
     finding
 }
 
-/// Promise 7: an incarnation that an owner has ended stays ended, whatever happens later.
+/// An incarnation that an owner has ended stays ended, whatever happens later.
 pub fn deleted_incarnations(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(7, "deleted windows");
     for (key, events) in run.record.by_key("d:") {
@@ -197,7 +197,7 @@ pub fn deleted_incarnations(run: &Run, troubles: &Troubles) -> Finding {
     finding
 }
 
-/// Promises 2 and 8: a counter made with a TTL has a deadline whoever looks, and never more time left than it was given.
+/// A counter made with a TTL has an expiry on every host, and never more time left than it was given.
 pub fn remaining_time(run: &Run) -> Finding {
     let mut finding = Finding::new(8, "remaining time");
     let right = |left: i64| left == -2 || (1..=TTL_MS as i64).contains(&left);

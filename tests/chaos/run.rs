@@ -21,10 +21,10 @@ pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long hosts may take to be ready with all others in view.
 const READY_LIMIT: Duration = Duration::from_secs(30);
 
-/// How long calls whose fate is open may stay so.
+/// How long the result of a call may stay unknown.
 const UNRESOLVED_LIMIT: Duration = Duration::from_secs(20);
 
-/// Somebody wants the test to end: it takes down what it has put up.
+/// A signal has interrupted the test, which then cleans up.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// What happened, with the times at which it did.
@@ -78,7 +78,7 @@ pub fn catch_interrupts() {
     }
 }
 
-/// Sleeps until a time, monotonic ns; panics when somebody wants the test to end.
+/// Sleeps until a time, monotonic ns; panics when a signal interrupts the test.
 fn sleep_until(ns: u64) {
     loop {
         assert!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted");
@@ -309,7 +309,7 @@ impl Stage<'_> {
         set(0, 0);
     }
 
-    /// Waits until nobody asks any more what became of a call and every share is home; gives what stays open.
+    /// Waits until all calls are resolved and all shares handed off. Returns the unresolved amount.
     fn await_resolved(&self) -> u64 {
         let deadline = now_ns() + UNRESOLVED_LIMIT.as_nanos() as u64;
         loop {

@@ -148,7 +148,7 @@ fn degraded(out: &mut String, run: &Run, scale: &Scale, host: usize, floor: f64)
     }
 }
 
-/// How many of the keys in use changed their owner, as seen by whoever called.
+/// How many of the keys in use changed their owner, as seen by the callers.
 fn owners(out: &mut String, run: &Run, scale: &Scale, lane: usize) {
     let (y, mut last) = (TOP + LANE * lane as f64, HashMap::<(usize, &str), &str>::new());
     text(out, 8.0, y + 20.0, "owners");

@@ -1,4 +1,4 @@
-//! Promises 1, 3 and 5: *final = acknowledged + degraded - itemised loss*, and nothing is counted twice.
+//! Checks that *final = acknowledged + degraded - itemised loss*, and nothing is counted twice.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ pub fn accounts(run: &Run) -> BTreeMap<String, Option<Account>> {
     accounts
 }
 
-/// Promises 1 and 5.
+/// The final sums are exact.
 pub fn sums(run: &Run) -> Finding {
     let mut finding = Finding::new(1, "sums");
     let accounts = accounts(run);
@@ -111,7 +111,7 @@ fn exposed(run: &Run, event: &Event) -> bool {
     run.spans.iter().any(|span| match &span.fault {
         Fault::KillHost(host) => {
             let killed = span.moments.first().map_or(span.from, |(at, _)| *at);
-            // What it has counted without an owner goes home when that is back, whoever's trouble it was.
+            // A host keeps its degraded increments until the owner is back, whichever host had the fault.
             let apart = event.host == *host && event.degraded;
             let since = untroubled_since(run, (!apart).then_some(*host), killed, span);
             let of_it = apart || (!event.degraded && (event.owner == format!("host{host}") || since + LAG_NS < killed));
@@ -122,7 +122,7 @@ fn exposed(run: &Run, event: &Event) -> bool {
             let near = event.start <= span.from + LAG_NS && event.end + RECOVERY_NS >= span.from;
             event.host == *host && event.degraded && near
         }
-        // One that leaves while it is cut off takes with it what it could not bring home.
+        // An isolated host that leaves loses the shares that it could not hand off.
         fault if fault.is_orderly() && event.degraded => {
             let cut = |other: &&Span| other.fault.is_hard() && other.from <= span.to && span.from <= other.to;
             run.spans.iter().any(|other| cut(&other)) && event.start <= span.to && event.end + RECOVERY_NS >= span.from
@@ -147,7 +147,7 @@ fn untroubled_since(run: &Run, host: Option<usize>, killed: u64, kill: &Span) ->
     since
 }
 
-/// Promise 3: no answer is larger than what had been asked for by then.
+/// No answer is larger than the sum of the increments so far.
 pub fn at_most_once(run: &Run) -> Finding {
     let mut finding = Finding::new(3, "at most once");
     for (key, events) in run.record.by_key("c:") {

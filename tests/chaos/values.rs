@@ -1,4 +1,4 @@
-//! Promises 6 and 7 of values: what was written is read, what was deleted stays deleted, and of several only one wins.
+//! Checks values: reads see writes, deleted keys stay deleted, and conditional operations have one winner.
 
 use crate::checker::{Finding, SETTLE, Troubles, line};
 use crate::record::{Event, Out};
@@ -79,7 +79,7 @@ impl Known {
     }
 }
 
-/// Promise 7: keys that one process writes. Read your writes, and what is held at the end is what was written last.
+/// Checks keys with one writer: it reads its own writes, and its last write is the final value.
 fn own_values(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(7, "own values");
     let (mut kept, mut yielded) = (0, 0);

@@ -1,4 +1,4 @@
-//! Copies that miss something without anybody's noticing are found by comparison and put right.
+//! Anti-entropy finds and repairs copies that have silently missed a change.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn often(spec: &mut Spec) {
 }
 
 #[test]
-fn copies_that_were_lost_on_the_way_are_put_right_everywhere() {
+fn copies_that_were_lost_on_the_way_are_repaired_everywhere() {
     let mut cluster = Cluster::with(3, |spec| {
         often(spec);
         if spec.name != "host0" {
@@ -64,7 +64,7 @@ fn copies_that_were_lost_on_the_way_are_put_right_everywhere() {
 }
 
 #[test]
-fn nothing_has_to_be_put_right_in_a_busy_cluster() {
+fn nothing_has_to_be_repaired_in_a_busy_cluster() {
     let mut cluster = Cluster::with(3, often);
     let dir = cluster.path().to_owned();
     let load = Load::new(1, seed()).with("prefix", "busy").with("keys", 300).with("mix", "incr,incr_ttl,incr_by");

@@ -1,4 +1,4 @@
-//! Promise 8: the owner's clock rules, and wall clocks may differ by minutes.
+//! The owner's clock rules, and wall clocks may differ by minutes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -54,7 +54,7 @@ fn one_count_and_ttl(minutes: &str) {
         .collect();
     assert!((walls[1] - walls[0]).abs() > 200, "the clock is not off: {walls:?}");
 
-    // The remaining time is the same seen from everywhere, whoever owns the key and whoever made it.
+    // Every host sees the same remaining time, for every owner and every creator.
     for maker in 0..3 {
         for owner in ["host0", "host1", "host2"] {
             let key = &cluster.keys_owned_by(owner, &format!("ttl{maker}"), 1)[0];

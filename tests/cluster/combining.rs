@@ -41,7 +41,7 @@ fn a_crowd_is_one_count_and_its_increments_travel_together() {
 
 #[test]
 fn a_crowd_loses_nothing_when_some_of_it_are_stopped_or_killed() {
-    // Often too late: stopping somebody who asks for others makes them give up.
+    // Pausing a combiner makes the other callers time out.
     let (mut cluster, keys) = apart(4, 30);
     let dir = cluster.path().to_owned();
     let load = Load::new(PROCESSES, seed()).keys(&keys).with("intent", 1).with("low", 1).with("high", 9);

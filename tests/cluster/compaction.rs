@@ -1,4 +1,4 @@
-//! Counters that outlive their owners again and again keep their count, and the shares of those that are gone are folded.
+//! Counters keep their count over many takeovers, and the shares of departed owners are compacted.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Promise 2: a counter made with a deadline is never without one, and never counts past it.
+//! A counter made with a TTL always has an expiry, and never counts past it.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn hammer(mix: &str, by: i64) -> (crate::support::checker::History, Cluster) {
 }
 
 #[test]
-fn incr_ttl_never_leaves_a_key_without_its_deadline() {
+fn incr_ttl_never_leaves_a_key_without_its_expiry() {
     let (history, cluster) = hammer("incr_ttl,incr_ttl,pttl", 5);
     let incarnations = history.incarnations(TTL_MS, RESOLUTION_MS).expect("windows");
     println!("{} calls in {incarnations} windows", history.calls.len());

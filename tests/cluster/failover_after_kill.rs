@@ -1,4 +1,4 @@
-//! Promises 1, 4 and 5 when an owner is killed under load: calls go on, and the sums are exact to the last increment.
+//! Failover when an owner is killed under load: calls go on, and the sums are exact to the last increment.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_millis(50);
 const LAG_MS: u64 = 250;
 
 #[test]
-fn a_killed_owner_costs_little_and_the_sums_are_exact() {
+fn takeover_after_a_kill_keeps_the_sums_exact() {
     let seed = seed();
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();

@@ -72,7 +72,7 @@ fn load(seed: u64) -> Load {
 }
 
 #[test]
-fn a_host_cut_off_from_gossip_breaks_no_count() {
+fn a_gossip_partition_breaks_no_count() {
     let (mut cluster, relays) = relayed();
     let (ports, dir) = (ports(&cluster), cluster.path().to_owned());
     let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));
@@ -89,7 +89,7 @@ fn a_host_cut_off_from_gossip_breaks_no_count() {
 }
 
 #[test]
-fn a_host_that_one_member_cannot_hear_of_breaks_no_count() {
+fn a_partial_gossip_partition_breaks_no_count() {
     let (mut cluster, relays) = relayed();
     let (ports, dir, seed) = (ports(&cluster), cluster.path().to_owned(), seed());
     let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));

@@ -134,7 +134,7 @@ fn account(cluster: &mut Cluster, dir: &Path, figures: &mut Figures) {
 }
 
 #[test]
-fn joins_and_orderly_leaves_under_load_lose_nothing_and_move_little() {
+fn handovers_under_load_lose_nothing_and_move_little() {
     let seed = seed();
     let rounds = number("EPHPM_KV_JOINS", 3);
     let mut cluster = Cluster::new(3);

@@ -89,7 +89,7 @@ fn two_hosts_that_take_a_lock_at_once_have_one_winner() {
 }
 
 #[test]
-fn an_owner_that_is_being_cut_off_decides_nothing_and_takes_back_what_nobody_knows_of() {
+fn a_partitioned_owner_confirms_nothing_and_undoes_its_change() {
     // It answers before it is known to be cut off.
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "50".into()));
     let keys = cluster.keys_owned_by("host0", "cut:", 4);

@@ -109,7 +109,7 @@ fn agreed(hosts: &mut [Host], keys: &[String]) -> BTreeMap<String, i64> {
     keys.iter().cloned().zip(values).collect()
 }
 
-/// The keys of which somebody who lives on has a copy: with many members only the owner and its replicas do.
+/// The keys of which a survivor has a copy: with many members only the owner and its replicas do.
 fn survive(keys: Vec<String>, members: &[&str], dead: impl Fn(&str) -> bool) -> Vec<String> {
     let holders = if members.len() <= COPY_ALL_MAX { members.len() } else { 1 + REPLICAS };
     let lives = |key: &String| {

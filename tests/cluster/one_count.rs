@@ -1,4 +1,4 @@
-//! Promise 1: three hosts of four processes each are one counter.
+//! Three hosts of four processes each are one counter.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One limit for all hosts: no more is allowed than it says, whoever asks, and each host knows by itself when it is over.
+//! One limit for all hosts: together they allow no more than it says, and each host caches a denial.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ fn several_limits_count_a_hit_together_or_not_at_all() {
 
 /// Windows of 0.2 s under the calls of three hosts: none allows more than it may, and none lasts for ever.
 #[test]
-fn short_windows_end_and_begin_anew_under_load() {
+fn short_windows_end_and_begin_again_under_load() {
     const WINDOW_MS: u64 = 200;
     let seconds = number("EPHPM_KV_TEST_SECONDS", 3);
     let mut cluster = Cluster::new(3);

@@ -60,7 +60,7 @@ fn none_left(cluster: &mut Cluster, keys: &[String]) -> Result<(), String> {
 }
 
 #[test]
-fn a_host_that_was_away_for_longer_than_deletes_are_remembered_starts_clean() {
+fn a_long_isolated_host_drops_its_copies() {
     let mut cluster = Cluster::with(3, |spec| forgetful(spec, 4_000, 500));
     // Of every owner, that of the one to be away included.
     let gone: Vec<String> = (0..60).map(|number| format!("gone:{number}")).collect();

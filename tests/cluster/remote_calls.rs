@@ -293,7 +293,7 @@ fn a_flush_from_any_host_ends_every_key() {
         let host = &mut cluster.hosts[caller];
         let printed = if in_child { host.run_in_child(code) } else { host.run(code) };
         assert_eq!(printed, "[true,false]", "host{caller}");
-        // Every owner starts anew, whoever asks.
+        // Every owner starts a new counter, for every caller.
         for (number, key) in keys.iter().enumerate() {
             let asked = &mut cluster.hosts[number % 3];
             assert_eq!(asked.incr(key, 3), (3, false), "{key}");
@@ -392,7 +392,7 @@ fn metrics_tell_local_remote_and_degraded_apart() {
     assert!(host.metric("ephpm_kv_remote_seconds_sum") > 0.0);
     assert_eq!(host.metric("ephpm_kv_degraded_total"), flagged);
     assert_eq!(host.metric("ephpm_kv_members"), 3.0);
-    // Without its owner: degraded, pending until it is home, then merged at whoever owns it next.
+    // Without its owner the increment is degraded and pending, until the next owner merges it.
     let spec = cluster.hosts.remove(1).kill();
     let (_, flag) = cluster.hosts[0].incr(&there, 1);
     assert!(flag);

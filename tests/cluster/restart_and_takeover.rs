@@ -12,7 +12,7 @@ use crate::support::ports::free_port;
 use crate::support::{poll, seed};
 
 #[test]
-fn a_host_that_leaves_in_order_loses_nothing() {
+fn a_graceful_leave_loses_nothing() {
     let seed = seed();
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();
@@ -41,7 +41,7 @@ fn a_host_that_leaves_in_order_loses_nothing() {
 }
 
 #[test]
-fn a_host_that_stops_as_soon_as_it_is_no_longer_cut_off_brings_home_what_it_counted_meanwhile() {
+fn a_leave_right_after_a_partition_hands_off_the_shares() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("leave_timeout_ms".into(), "10000".into());
     });
@@ -72,7 +72,7 @@ fn a_host_that_stops_as_soon_as_it_is_no_longer_cut_off_brings_home_what_it_coun
 }
 
 #[test]
-fn a_host_that_stops_finds_out_first_what_became_of_its_calls() {
+fn a_leaving_host_resolves_its_calls_first() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("leave_timeout_ms".into(), "10000".into());
     });
@@ -97,7 +97,7 @@ fn a_host_that_stops_finds_out_first_what_became_of_its_calls() {
 }
 
 #[test]
-fn a_counter_outlives_every_single_host_when_they_restart_in_turn() {
+fn a_counter_survives_a_rolling_restart() {
     let mut cluster = Cluster::new(3);
     let keys: Vec<String> = (0..20).map(|number| format!("turn:{number}")).collect();
     for key in &keys {
@@ -130,7 +130,7 @@ fn a_counter_outlives_every_single_host_when_they_restart_in_turn() {
 
 /// Nothing is written, so nothing but the joining itself makes the members tell the new one what they hold.
 #[test]
-fn a_host_that_comes_back_to_an_idle_cluster_becomes_ready_each_time() {
+fn each_restart_in_an_idle_cluster_becomes_ready() {
     let mut cluster = Cluster::new(3);
     for turn in 0..8 {
         let host = cluster.hosts.pop().expect("host2");
@@ -151,7 +151,7 @@ fn a_host_that_comes_back_to_an_idle_cluster_becomes_ready_each_time() {
 /// With it that side would be half of the members, with the lowest name, while the others, who have never heard of it, still
 /// are a majority.
 #[test]
-fn a_new_host_makes_no_majority_of_a_smaller_side() {
+fn a_new_host_gives_a_minority_partition_no_quorum() {
     let mut cluster = Cluster::new(3);
     let mut spec = cluster.hosts[0].spec.clone();
     (spec.name, spec.port) = ("host3".into(), free_port());

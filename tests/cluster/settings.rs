@@ -67,7 +67,7 @@ fn syslog_gets_whole_lines_and_the_lack_of_it_stops_nobody() {
         assert!(host.quit().success());
     }
     let Some(log) = DevLog::take() else {
-        // Somebody else reads it: all that shows is that nothing went wrong.
+        // The test cannot read that log, so it checks only that nothing fails.
         let mut host = Host::start(&spec);
         assert_eq!(host.incr("syslog", 1), (1, true));
         assert!(host.quit().success());

@@ -1,4 +1,4 @@
-//! Promise 3: answers that come too late are nobody else's answers, and what they stood for is counted exactly once.
+//! A late reply never answers another call, and its increment counts exactly once.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -61,7 +61,7 @@ fn judge(cluster: &mut Cluster, keys: &[String], one_owner: bool) {
 }
 
 #[test]
-fn answers_delayed_past_the_deadline_are_counted_once_and_never_given_to_another_call() {
+fn late_replies_count_once_and_answer_no_other_call() {
     let seed = seed();
     let (mut cluster, relay) = behind_a_relay();
     let keys = cluster.keys_owned_by("host2", "late", PRIMES.len());
@@ -87,7 +87,7 @@ fn answers_delayed_past_the_deadline_are_counted_once_and_never_given_to_another
 }
 
 #[test]
-fn a_stopped_owner_that_goes_on_is_counted_once() {
+fn calls_to_a_paused_owner_count_once() {
     let seed = seed();
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "50".into()));
     let keys = cluster.keys_owned_by("host2", "stop", PRIMES.len());
@@ -110,7 +110,7 @@ fn a_stopped_owner_that_goes_on_is_counted_once() {
 }
 
 #[test]
-fn what_a_value_set_apart_had_hidden_is_seen_again_once_that_has_expired() {
+fn the_owners_value_returns_after_a_diverged_write_expires() {
     let (mut cluster, relay) = behind_a_relay();
     let begun = Instant::now();
     let key = cluster.keys_owned_by("host2", "hidden", 1).remove(0);

@@ -6,7 +6,7 @@ use crate::support::cluster::Cluster;
 use crate::support::poll;
 
 #[test]
-fn what_an_owner_applies_after_the_timeout_is_undone() {
+fn a_change_after_the_timeout_is_undone() {
     // The owner takes a call that is as late as this one will be.
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {

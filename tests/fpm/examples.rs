@@ -75,7 +75,7 @@ fn a_session_goes_on_at_another_host_and_lives_as_long_as_it_is_used() {
 }
 
 #[test]
-fn one_host_raises_the_version_and_every_host_compiles_anew() {
+fn one_host_raises_the_version_and_every_host_compiles_again() {
     let (_hosts, clients, dir) = three_hosts();
     let code: PathBuf = dir.path().join("code.php");
     let says = |client: &Client, raise: bool| {

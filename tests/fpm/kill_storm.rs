@@ -1,4 +1,4 @@
-//! Promise 6: any process may be killed at any instruction.
+//! Any process may be killed at any instruction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use crate::support::load::{Load, PAUSE, Work};
 use crate::support::random::Random;
 use crate::support::{metric_sum, plans, proc, ready, settled, start_all};
 
-/// No request may take longer, whoever was killed meanwhile.
+/// No request may take longer, whichever process was killed meanwhile.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Operations of one request on keys that come and go.

@@ -1,4 +1,4 @@
-//! Promise 1 under php-fpm, and what a node process is made of.
+//! One count under php-fpm, and the resources of a node process.
 
 use crate::support::load::{Load, Work};
 use crate::support::{plans, proc, start_all, test_time};

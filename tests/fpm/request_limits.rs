@@ -158,7 +158,7 @@ fn only_the_operator_says_what_is_limited() {
     let header = || from("192.0.2.1").param("HTTP_EPHPM_RATELIMIT", "off");
     assert_eq!(statuses(&header, 1), [429]);
 
-    // Whom a proxy forwards, and nobody else.
+    // Only the forwarded client is limited.
     assert_eq!(statuses(&|| from("192.0.2.1").param("HTTP_X_FORWARDED_FOR", "198.51.100.1"), 1), [429], "forged");
     let proxied = |forwarded: &'static str| move || from("10.0.0.1").param("HTTP_X_FORWARDED_FOR", forwarded);
     assert_eq!(statuses(&proxied("203.0.113.1, 198.51.100.1"), 3), [200, 200, 429]);
@@ -183,7 +183,7 @@ fn only_the_operator_says_what_is_limited() {
     assert_eq!(told, [true, false], "once a minute: {unclear:?}");
     assert_eq!(unclear[1].header("RateLimit-Policy"), Some("\"2/3600\";q=2;w=3600"), "the pool's limit holds");
 
-    // Who has logged in is PHP's to say; whoever has not is its address.
+    // The key is the logged-in user, or else the address.
     let users = hosts[0].client(3);
     let statuses = |request: &dyn Fn() -> Request, times: usize| statuses_of(&users, request, times);
     let user = |name: &'static str| move || from("192.0.2.1").param("HTTP_AUTHORIZATION", format!("Basic {name}"));

@@ -55,7 +55,7 @@ fn visits_at_all_hosts_at_once_wait_for_each_other_and_none_is_lost() {
 }
 
 #[test]
-fn a_killed_worker_keeps_nobody_from_its_session() {
+fn a_killed_worker_blocks_no_session() {
     let (_hosts, clients) = three_hosts(&[]);
     for round in 0..9 {
         let (id, ..) = said(&clients[0], visit(""));
@@ -68,7 +68,7 @@ fn a_killed_worker_keeps_nobody_from_its_session() {
 }
 
 #[test]
-fn a_host_that_stands_still_for_a_moment_keeps_nobody_from_a_session() {
+fn a_short_pause_blocks_no_session() {
     let (hosts, clients) = three_hosts_with(&[], "50");
     let ids: Vec<String> = (0..80).map(|_| said(&clients[0], visit("")).0).collect();
     let over = AtomicBool::new(false);
@@ -140,7 +140,7 @@ fn signal_all(host: &Fpm, signal: i32) {
 }
 
 #[test]
-fn each_request_sees_the_one_before_while_an_owner_dies_and_restarts() {
+fn sessions_keep_each_write_over_failover_and_restart() {
     let (mut hosts, clients) = three_hosts(&["ephpm_kv.join_wait_ms=10000"]);
     let ids: Vec<String> = (0..12).map(|_| said(&clients[0], visit("")).0).collect();
     let mut visits = 1;
@@ -163,7 +163,7 @@ fn each_request_sees_the_one_before_while_an_owner_dies_and_restarts() {
 }
 
 #[test]
-fn a_host_that_stands_still_loses_its_lock_and_overwrites_nothing() {
+fn a_paused_host_loses_its_lock_and_overwrites_nothing() {
     let (hosts, clients) = three_hosts_with(&[], "200");
     let (id, ..) = said(&clients[0], visit(""));
     std::thread::scope(|scope| {

@@ -40,7 +40,7 @@ fn a_configured_cluster_is_not_started_by_questions() {
     let dir = TempDir::new().expect("a directory");
     plan.write(dir.path());
     {
-        // The port is taken: whoever binds it has to say so.
+        // The port is taken, so a node that starts would log an error.
         let _tcp = TcpListener::bind(("127.0.0.1", plan.port)).expect("the port");
         let _udp = UdpSocket::bind(("127.0.0.1", plan.port)).expect("the port");
         run(dir.path());

@@ -11,7 +11,7 @@ use crate::support::load::{Load, Work};
 use crate::support::random::Random;
 use crate::support::{plans, proc, settled, start_all};
 
-/// Nobody's call may take longer, whoever stands still: the lock is waited for 20 ms, the rest is for a busy machine.
+/// No call may take longer, whichever process is paused: the lock is waited for 20 ms, the rest is for a busy machine.
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// What a dump of a worker must not hold.

@@ -27,7 +27,7 @@ fn pools_of_two_users_share_one_node_that_either_starts() {
     let own = other.keys_owned_by(&plans[0].name, "users", 1).remove(0);
     let mut count = 0;
     for starter in [0, 1, 0, 1] {
-        // Whoever asks first finds no node and starts one.
+        // The first request finds no node and starts one.
         let node = pools[starter].node_pid();
         if count > 0 {
             proc::signal(node, libc::SIGKILL);

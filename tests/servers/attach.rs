@@ -1,4 +1,4 @@
-//! Processes with the same settings are one host: whoever comes later attaches to the segment of the host's node.
+//! Processes with the same settings are one host: a later one attaches to the segment of the host's node.
 
 use std::time::Duration;
 

@@ -47,7 +47,7 @@ fn scripts_of_a_host_that_has_no_node_are_clients_for_themselves() {
     cluster.wait_ready();
     let mut script = spec.clone();
     script.ini.insert("role".into(), "auto".into());
-    // The port is somebody else's, and stays so.
+    // Another process holds the port throughout.
     let taken = std::net::TcpListener::bind(("127.0.0.1", spec.port)).expect("the host's port");
     let (all, longest) = run_all(&script, &format!("ephpm_kv_incr('cron'); echo getmypid(), ' '; {PRINT}"));
     println!("the slowest took {longest:?}");
@@ -60,7 +60,7 @@ fn scripts_of_a_host_that_has_no_node_are_clients_for_themselves() {
     let peer = &mut cluster.hosts[0];
     peer.wait_ready(1);
     assert!(proc::port_is_free(spec.port));
-    // What was counted by scripts that ended long before they were part of the cluster has come home, too.
+    // Scripts that ended before they had joined have handed off their counts, too.
     wait_value(&mut [peer], "cron", |value| value == all.len() as i64);
     cluster.quit();
 }

@@ -1,5 +1,4 @@
-//! Folding what segments have counted that are gone: whatever comes late, from whatever side, nothing is counted twice or
-//! lost.
+//! Compaction of departed segments' shares: no late copy from any side is counted twice or lost.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +12,7 @@ impl Host {
         self.store.apply_copy(copy, true);
     }
 
-    /// What the replicator does with a share that goes home.
+    /// The steps of a hinted handoff.
     fn hand_off(&self, to: &Host, term: u64) {
         let Some(copy) = self.copy() else { return };
         let sent = self.own_share(&copy.state);
@@ -82,7 +81,7 @@ fn one_that_was_taken_for_gone_counts_on() {
         a.hand_off(&c, 3);
         assert_eq!((a.value(), c.value(), a.store.rescan_dirty()), (Some(20), Some(20), 0));
     }
-    // A host that forgot its copies goes on from what was folded.
+    // A host that forgot its copies goes on from the compacted amount.
     let mut page = Some(0);
     while let Some(from) = page {
         page = b.store.forget_copies(from);
@@ -94,7 +93,7 @@ fn one_that_was_taken_for_gone_counts_on() {
 }
 
 #[test]
-fn what_two_sides_of_a_split_compaction_counts_once() {
+fn what_two_sides_of_a_partition_compaction_counts_once() {
     let (a, b, c) = heir();
     b.take(&c.copy().unwrap());
     assert!(c.compact(3, &[a.origin()]) && b.compact(3, &[a.origin()]));
@@ -123,8 +122,8 @@ fn compactions_go_when_nobody_can_have_copies_of_what_they_cover() {
 
 // -- histories
 
-/// Forks of ownership, folds on any side and of anybody (gone or not), hosts that are replaced after they have told all,
-/// and copies that come again, late and out of order.
+/// Forks of ownership, compactions on any side and of any host (gone or not), hosts that are replaced after they have
+/// told all, and copies that come again, late and out of order.
 fn history(seed: u64) -> Result<(), String> {
     let mut dice = Dice(seed);
     let n = 2 + dice.below(3);

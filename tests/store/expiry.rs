@@ -134,7 +134,7 @@ fn a_copy_that_has_expired_yields_to_what_its_owner_did_meanwhile() {
 }
 
 #[test]
-fn a_change_made_apart_that_an_owner_takes_over_is_told_of_when_it_has_expired() {
+fn a_diverged_write_that_an_owner_takes_over_is_told_of_when_it_has_expired() {
     let ((apart, _), (other, _), (store, _)) = (host(), host(), owner());
     COUNT(&store);
     let old = copy(&store);

@@ -36,7 +36,7 @@ fn get(store: &Store, name: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_counter_keeps_its_expiry_and_starts_anew_after_it() {
+fn a_counter_keeps_its_expiry_and_starts_again_after_it() {
     let (store, hand) = store(4 << 20, true);
     let first = store.incr(key(b"k"), 5, Some(1_000), OWNER).unwrap();
     assert_eq!((first.value, first.created, first.ttl_ms), (5, true, Some(1_000)));
@@ -166,7 +166,7 @@ fn tombstones_go_sooner_while_nobody_is_away() {
     hand.fetch_add(TOMBSTONE_GRACE_SHORT_MS - 1, Ordering::Relaxed);
     sweep_all();
     assert_eq!(store.stats().tombstones, 100);
-    // Somebody has gone: what there is is kept for it.
+    // A member is away, so the tombstones stay.
     grace.store(TOMBSTONE_GRACE_MS, Ordering::Relaxed);
     hand.fetch_add(TOMBSTONE_GRACE_SHORT_MS, Ordering::Relaxed);
     sweep_all();

@@ -168,7 +168,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     copy.apply_copy(&early, true);
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(1), Some(11)));
     assert!(copy.contradicts(&now, owner.segment().origin()));
-    // An older copy of it was brought home: what the owner has of its own share then is right.
+    // A hinted handoff has brought an older copy. The owner's version of its own share is then right.
     let mut older = early;
     if let Body::Counter(shares) = &mut older.state.body {
         (shares[0].sequence, shares[0].amount) = (shares[0].sequence - 1, 7);
@@ -223,7 +223,7 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
 }
 
 #[test]
-fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_anew() {
+fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_again() {
     let ((owner, hand), (apart, _)) = (host(), host());
     apart.incr(key(b"k"), 5, Some(60_000), WriteRole::Degraded).unwrap();
     let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };
@@ -241,7 +241,7 @@ fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_an
 }
 
 #[test]
-fn a_change_made_apart_that_has_expired_keeps_nothing_out() {
+fn a_diverged_write_that_has_expired_keeps_nothing_out() {
     let ((owner, _), (apart, hand)) = (host(), host());
     owner.set(key(b"k"), b"7", None, OWNER).unwrap();
     send(&owner, &apart, b"k");

@@ -21,7 +21,7 @@ const fn owner(term: u64) -> WriteRole {
     WriteRole::Owner { term: term << 32 }
 }
 
-/// Sends the host's share home and hands back the answer, as the replicator does.
+/// Hands off the host's share and applies the owner's reply.
 fn hand_off(from: &Host, to: &Host, term: u64) -> Joined {
     let copy = from.copy().unwrap();
     let joined = to.store.merge_handoff(&copy, term << 32);
@@ -40,7 +40,7 @@ fn replicate(from: &Host, to: &Host) -> Applied {
 }
 
 #[test]
-fn degraded_increments_start_from_the_copy_and_come_home_once() {
+fn degraded_increments_start_from_the_copy_and_merge_once() {
     let (a, b) = (Host::new(1_000), Host::new(9_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     assert_eq!(replicate(&a, &b), Applied::Stored);
@@ -77,7 +77,7 @@ fn counting_on_keeps_the_share_pending() {
 }
 
 #[test]
-fn incarnations_created_apart_are_summed_under_the_owners() {
+fn incarnations_of_a_partition_are_summed_under_the_owners() {
     let (a, b, c) = (Host::new(1_000), Host::new(2_000), Host::new(3_000));
     let incarnation = a.store.incr(KEY, 10, Some(60_000), owner(1)).unwrap().incarnation;
     b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
@@ -120,7 +120,7 @@ fn a_share_of_an_incarnation_that_ended_is_dropped_and_counted() {
 }
 
 #[test]
-fn what_a_new_owner_ended_stays_ended_although_it_began_elsewhere() {
+fn an_incarnation_ended_after_a_takeover_stays_ended() {
     let (a, b, c) = (Host::new(1_000), Host::new(1_000), Host::new(1_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
@@ -145,7 +145,7 @@ fn what_a_new_owner_ended_stays_ended_although_it_began_elsewhere() {
 }
 
 #[test]
-fn what_was_counted_apart_does_not_bring_back_an_incarnation_that_its_own_beginner_has_ended() {
+fn a_degraded_share_revives_no_incarnation_that_its_creator_ended() {
     let (owns, apart) = (Host::new(1_000), Host::new(9_000));
     owns.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&owns, &apart);
@@ -189,7 +189,7 @@ fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
 }
 
 #[test]
-fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ended() {
+fn a_late_handoff_is_not_taken_back_where_its_incarnation_had_ended() {
     let (owns, apart) = (Host::new(1_000), Host::new(9_000));
     apart.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
     let early = apart.copy().unwrap();
@@ -211,7 +211,7 @@ fn a_share_that_comes_home_late_is_not_taken_back_where_its_incarnation_had_ende
 }
 
 #[test]
-fn a_minority_that_took_over_does_not_undo_what_the_others_deleted() {
+fn a_takeover_by_a_minority_undoes_no_delete() {
     let (owner, cut_off) = (Host::new(1_000), Host::new(1_000));
     owner.store.incr(KEY, 5, None, WriteRole::Owner { term: 1 << 32 }).unwrap();
     cut_off.store.apply_copy(&owner.copy().unwrap(), true);
@@ -393,7 +393,7 @@ fn of_two_degraded_writes_one_wins_everywhere() {
 }
 
 #[test]
-fn a_change_made_apart_yields_to_a_later_delete_of_what_was_deleted_before() {
+fn a_diverged_write_yields_to_a_later_delete_of_what_was_deleted_before() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.set(KEY, b"1", None, owner(1)).unwrap();
     assert!(a.store.del(KEY, owner(1)).unwrap());
@@ -437,7 +437,7 @@ fn a_minority_owner_s_changes_reach_its_side_and_are_replayed_by_whoever_is_left
         assert_eq!(majority.store.apply_copy(&copy, true), Applied::Stale);
     }
     assert_eq!(peer.text().as_deref(), Some("two"));
-    // The minority's owner is gone; its peer brings the change home.
+    // The minority's owner is gone; its peer replays the change.
     assert!(matches!(replay(&peer, &majority, 2), Replayed::Applied(_)));
     agree(&[&majority, &peer], Some("two"));
     // Had it come back, its own answer would have been the same.
@@ -506,7 +506,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
     let mut term = 1;
     let mut terms = vec![1; n];
     let (mut side, mut view) = (vec![0; n], vec![0; n]);
-    // What each share truly is, and the latest that somebody other than its origin has seen.
+    // The true amount of each share, and the latest that another host has seen.
     let mut truth: HashMap<Id, i64> = HashMap::new();
     let id = |share: &Share| Id(share.origin, share.incarnation);
     let held = |hosts: &[Host]| {
@@ -555,7 +555,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
             // A share of the lost host is due as far as a living host holds it.
             let held = held(&hosts);
             truth.retain(|id, _| id.0 != origin);
-            // Whoever held more of an earlier lost host's may have been lost just now.
+            // The host that was just lost may have had the only copy of an earlier lost host's share.
             killed.clear();
             for (id, (sequence, _)) in held {
                 if hosts.iter().all(|host| host.origin() != id.0) {
@@ -709,7 +709,7 @@ fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
 }
 
 #[test]
-fn a_share_that_was_on_its_way_when_the_key_was_deleted_begins_nothing_anew() {
+fn a_share_that_was_on_its_way_when_the_key_was_deleted_begins_nothing_again() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     b.store.incr(KEY, 7, None, WriteRole::Degraded).unwrap();
     let early = b.copy().unwrap();

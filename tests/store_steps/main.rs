@@ -466,7 +466,7 @@ fn an_increment_that_came_in_before_the_kill_is_kept() {
         // The child is stopped: without the lock this works, behind the lock it is refused.
         let counted = world.store.incr(KEY, 10, None, OWNER).is_ok();
         drop(child);
-        // Whoever locks the shard next finishes what the child left.
+        // The shard's next holder finishes the child's transaction.
         world.store.verify().unwrap();
         let expected: &[u8] = if counted { b"15" } else { b"5" };
         assert_eq!(world.get().as_deref(), Some(expected), "after {steps} of {total} instructions");

@@ -362,7 +362,7 @@ fn that_a_node_was_leaving_may_be_learnt_after_its_death() {
 }
 
 #[test]
-fn who_leaves_the_other_side_of_a_split_does_not_make_this_one_the_larger() {
+fn who_leaves_the_other_side_of_a_partition_does_not_make_this_one_the_larger() {
     let mut membership = three();
     let leaving = GossipPeer { phase: Phase::Leaving, ..node("c", 3) };
     bury(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);

@@ -273,7 +273,7 @@ fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted
         let since = kill.isolated_since.saturating_sub(LAG_MS);
         let on_it = record.origin == kill.origin;
         if !kill.machine_too {
-            // What the node was asked, and had neither answered nor brought home.
+            // Calls that the node had taken, and had neither answered nor handed off.
             return on_it && matches!(record.how, How::Undecided | How::Lost);
         }
         let counted_there = || {
@@ -288,7 +288,7 @@ fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted
     })
 }
 
-/// While an owner stays the owner, each increment starts from what the one before left, or from more (shares came home).
+/// Under one owner, each increment starts from the previous value, or from more after a hinted handoff.
 fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verdict) {
     let mut last: BTreeMap<(u64, u64, crate::record::Incarnation), i64> = BTreeMap::new();
     for one in counted {
@@ -341,7 +341,7 @@ fn was_rivalled(at: &Counted, calls: &[&Record], counted: &[Counted]) -> bool {
     counted.iter().any(rival) || calls.iter().copied().any(|record| apart(&record) && elsewhere(&record))
 }
 
-/// Where nothing failed the values of a key are distinct and leave nothing out, whoever owned it.
+/// Without faults the values of a key are distinct and gapless, across owners.
 fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
     let begin = run.plan.begin;
     let calm = run.plan.weather == super::faults::Weather::Calm;
@@ -351,7 +351,7 @@ fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
     let value = |record: &Record| if let Ret::Value(value) = record.ret { i128::from(value) } else { 0 };
     let mut owners: Vec<&&Record> = calls.iter().filter(|record| !record.degraded).collect();
     owners.sort_by_key(|record| value(record));
-    // Shares that were counted before the cluster was there have come home by then.
+    // Shares that were counted before the cluster was there are handed off by then.
     let late = owners.iter().position(|record| record.at >= begin + 1_000).unwrap_or(owners.len());
     let settled = owners[late..].windows(2).filter(|pair| pair[0].at >= begin + 1_000 && pair[1].at >= begin + 1_000);
     for pair in settled {
@@ -389,7 +389,7 @@ fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, v
     }
 }
 
-/// Bytes are what somebody set, and not older than a change that an owner with a lease made.
+/// The bytes come from a set, and not older than a change that an owner with a lease made.
 fn last_write(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
     let text = match value {
         Seen::Absent | Seen::Placeholder(_) => return,

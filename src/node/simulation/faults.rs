@@ -317,7 +317,7 @@ impl Plan {
         self.faults.push((to, Fault::Mend { lines }));
     }
 
-    /// Since when what `place` did until `at` may not have reached the others, of whom those that have left are no help.
+    /// Since when the writes of `place` up to `at` may not have reached a host that is still there.
     pub fn isolated_since(&self, place: HostIndex, at: u64) -> u64 {
         let troubled = |of: HostIndex, now: u64| {
             let over = |until: u64| until + TROUBLE_OVER_MS;

@@ -1,4 +1,4 @@
-//! Who hears what of whom: heartbeats that are passed on, a failure detector, and what a node says of itself.
+//! Simulated gossip: relayed heartbeats, a failure detector, and the published state of each node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

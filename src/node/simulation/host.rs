@@ -84,7 +84,7 @@ pub struct Process {
     runtime: Runtime,
 }
 
-/// A connection that somebody began.
+/// An accepted connection.
 struct Served {
     peer: Peer,
     later: Vec<AbortHandle>,

@@ -20,9 +20,9 @@ use crate::wire::message::{Batch, HandoffResult, Reply, Request, Response};
 pub enum Injection {
     /// None.
     Nothing,
-    /// A share that came home is acknowledged and forgotten.
+    /// A share of a hinted handoff is acknowledged and forgotten.
     DropShare,
-    /// A share that came home is counted twice.
+    /// A share of a hinted handoff is counted twice.
     RepeatShare,
     /// A copy that is older than what is there replaces it.
     StaleCopy,
@@ -42,7 +42,7 @@ pub struct FaultyHandler {
     place: HostIndex,
     injection: Injection,
     log: Arc<Mutex<OwnerLog>>,
-    /// What a plant keeps: a former copy of each key.
+    /// An earlier copy of each key, for the injected faults.
     former: Mutex<BTreeMap<KeyBuf, KeyState>>,
 }
 

@@ -142,22 +142,22 @@ fn all_hold(plan: fn(&mut random::Random) -> Plan) {
 }
 
 #[test]
-fn a_host_that_takes_over_with_old_copies_makes_no_newer_one_yield_to_them() {
+fn a_takeover_with_old_copies_overwrites_no_newer_one() {
     all_hold(Plan::of_old_copies);
 }
 
 #[test]
-fn a_leave_makes_no_majority_of_who_lacks_what_the_leaver_agreed_to() {
+fn a_leave_during_a_partition_loses_no_confirmed_write() {
     all_hold(Plan::of_a_leaver_between);
 }
 
 #[test]
-fn what_a_leaver_applied_that_nobody_heard_is_not_counted_twice() {
+fn calls_to_an_isolated_leaver_do_not_count_twice() {
     all_hold(Plan::of_a_leaver_unheard);
 }
 
 #[test]
-fn a_lock_has_one_winner_while_splits_change_the_voters() {
+fn a_lock_has_one_winner_while_partitions_change_the_voters() {
     all_hold(Plan::of_changing_voters);
 }
 

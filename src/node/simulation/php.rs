@@ -229,7 +229,7 @@ impl Thread {
         }
     }
 
-    /// Not decided: this host does not speak for the key (any more).
+    /// Refuses the call, because this host does not own the key under a lease.
     fn refuse(&mut self, now: u64, record: usize, workload: &mut Workload) {
         let outcome = Outcome::Refused(Refusal::NoOwner);
         self.finish(now, record, How::Inline, &Reply { outcome, state: None, degraded: true }, workload);
@@ -373,7 +373,7 @@ pub fn key_of(number: usize, usage: Use) -> KeyUse {
     KeyUse { slot: crate::placement::slot(name.as_bytes()), key, usage }
 }
 
-/// Sum of the increments whose fate a node is asking after.
+/// Sum of the increments whose result is still unknown.
 pub fn unresolved(machine: &Machine) -> u64 {
     machine.segment.table().unresolved.load(Ordering::Relaxed)
 }

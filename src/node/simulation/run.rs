@@ -299,7 +299,7 @@ impl Run {
         self.watch();
     }
 
-    /// Notes who has come to know whom.
+    /// Records which nodes know each other.
     fn meet(&mut self) {
         for (place, host) in self.hosts.iter().enumerate() {
             let (Some(machine), Some(process)) = (&host.machine, &host.process) else { continue };

@@ -1,7 +1,7 @@
 //! The sums of a run with faults: *final = acknowledged + degraded - itemised loss*, to the last increment.
 //!
-//! Only for positive deltas, whose values tell their order. While a fault lasts an owner's count also grows by shares
-//! that come home, so its chain has steps between calls; they may only be as large as what was counted elsewhere.
+//! Only for positive deltas, whose values tell their order. While a fault lasts an owner's count also grows by hinted
+//! handoff, so its chain has steps between calls; they may only be as large as what was counted elsewhere.
 
 use std::collections::BTreeMap;
 

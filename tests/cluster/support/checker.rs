@@ -106,7 +106,8 @@ impl History {
         keys
     }
 
-    /// Promise 1 for every key, from nothing to the value in `finals`, with no call degraded or refused.
+    /// Checks for one gapless count of every key, from nothing to the value in `finals`, with no call degraded or
+    /// refused.
     pub fn one_count(&self, finals: &BTreeMap<String, i64>) -> Result<(), String> {
         let keys = self.increments();
         for (key, calls) in &keys {
@@ -122,9 +123,9 @@ impl History {
         }
     }
 
-    /// Promise 2 for every key: each incarnation is one chain from nothing, incarnations follow each other in real time, nothing
-    /// is counted in an incarnation after its deadline and none ends before it, and no key is seen without a deadline.
-    /// With `resolution_ms` of slack for the coarse clock. Gives the number of incarnations.
+    /// Checks the expiry of every key: each incarnation is one chain from nothing, incarnations follow each other in
+    /// real time, nothing is counted in an incarnation after its expiry and none ends before it, and no key is seen
+    /// without an expiry. With `resolution_ms` of slack for the coarse clock. Gives the number of incarnations.
     pub fn incarnations(&self, ttl_ms: u64, resolution_ms: u64) -> Result<usize, String> {
         if let Some(call) = self.calls.iter().find(|call| call.op == "pttl" && call.ret.is_none_or(|left| left == -1)) {
             return Err(format!("{}: seen without a deadline: {call:?}", call.key));

@@ -92,7 +92,7 @@ pub struct Host {
     stdin: Option<ChildStdin>,
     answers: Receiver<String>,
     group: i32,
-    /// Every process of the group is known to be gone, so its number may be somebody else's by now.
+    /// Every process of the group is known to be gone, so its number may be reused by now.
     ended: bool,
 }
 

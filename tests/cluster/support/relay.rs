@@ -146,7 +146,7 @@ fn would_block(error: &std::io::Error) -> bool {
     matches!(error.kind(), WouldBlock | TimedOut | Interrupted)
 }
 
-/// Passes datagrams to the host, and the host's answers back to whoever asked: one socket per sender, as a NAT does.
+/// Passes datagrams to the host, and the host's answers back to the sender: one socket per sender, as a NAT does.
 fn datagrams(socket: &UdpSocket, target: SocketAddr, faults: &Arc<Faults>) {
     socket.set_read_timeout(Some(TICK)).expect("a read timeout");
     let mut sides: HashMap<SocketAddr, UdpSocket> = HashMap::new();

@@ -52,7 +52,7 @@ pub struct Pool {
     pub name: String,
     /// Processes, all started at once.
     pub workers: usize,
-    /// Whom they run as, where the tests run as root.
+    /// Their user, if the tests run as root.
     pub user: String,
     /// More lines of its section.
     pub lines: Vec<String>,
@@ -65,7 +65,7 @@ pub struct Fpm {
     child: Child,
     master: u32,
     dir: TempDir,
-    /// Every process is known to be gone, so their numbers may be somebody else's by now.
+    /// Every process is known to be gone, so their numbers may be reused by now.
     ended: bool,
 }
 

@@ -42,7 +42,7 @@ pub struct WebServer {
     http_port: u16,
     child: Child,
     dir: TempDir,
-    /// Every process is known to be gone, so their numbers may be somebody else's by now.
+    /// Every process is known to be gone, so their numbers may be reused by now.
     ended: bool,
 }
 
