@@ -10,12 +10,12 @@
  * - `$key` is any 1 to 1,024 bytes, otherwise `ValueError`. A `{tag}` in it decides, instead of the whole key, which
  *   host owns it, so that related keys can share an owner.
  * - `$ttl` is in seconds, fractions allowed, at most 315,576,000 (ten years). A positive TTL below the resolution of
- *   one millisecond counts as one millisecond; in practice keys end within 10 ms of their deadline. A TTL that is
+ *   one millisecond counts as one millisecond; in practice keys end within 10 ms of their expiry. A TTL that is
  *   negative, NaN, infinite or too long throws `ValueError`.
  * - A refusal at run time (the value is not an integer, it would overflow, memory is full, the store is busy) emits an
  *   `E_WARNING` that names the function, the key and the reason, and nothing has changed. What is returned then is said
  *   below as "on a refusal".
- * - Without an owner in reach an increment is counted on this host and merged later, and a set, delete or new deadline is
+ * - Without an owner in reach an increment is counted on this host and merged later, and a set, delete or new expiry is
  *   made on this host and replayed later, unless the key was written elsewhere meanwhile; {@see ephpm_kv_degraded()} says
  *   so. No call waits longer than `ephpm_kv.timeout_ms`.
  * - With `ephpm_kv.enabled=0`, or when the set-up failed (a warning at start-up says why), every function returns what
@@ -23,7 +23,7 @@
  */
 
 /**
- * Adds to a counter. A key that does not exist starts at 0 and gets no deadline; one with a deadline keeps it.
+ * Adds to a counter. A key that does not exist starts at 0 and gets no expiry; one with an expiry keeps it.
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
@@ -35,11 +35,11 @@ function ephpm_kv_incr(string $key, int $by = 1): int|false {}
 
 /**
  * Adds to a counter and, only when this call creates it, sets its TTL in the same atomic step. A counter that is
- * already there keeps the deadline it has, or has none.
+ * already there keeps the expiry it has, or has none.
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
- * @param int|float $ttl seconds from creation to deadline, greater than 0
+ * @param int|float $ttl seconds from creation to expiry, greater than 0
  * @return int|false the new value, which is the cluster's; `$by` when the call created the counter; false on a refusal
  * @throws ValueError if the key is empty or too long, or the TTL is not in range
  */
@@ -55,10 +55,10 @@ function ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl): int|false {}
 function ephpm_kv_del(string $key): int {}
 
 /**
- * Sets the deadline of a key, or removes it. Never touches the value.
+ * Sets the expiry of a key, or removes it. Never touches the value.
  *
  * @param string $key 1 to 1,024 bytes
- * @param int|float $ttl seconds from now; 0 removes the deadline
+ * @param int|float $ttl seconds from now; 0 removes the expiry
  * @return bool true if the key exists; false if it does not, and on a refusal
  * @throws ValueError if the key is empty or too long, or the TTL is negative or not in range
  */
@@ -112,7 +112,7 @@ function ephpm_kv_get(string $key): ?string {}
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB)
- * @param int|float $ttl seconds; 0: no deadline
+ * @param int|float $ttl seconds; 0: no expiry
  * @return bool true if it was stored; false on a refusal (memory full)
  * @throws ValueError if the key is empty or too long, the value is too long, or the TTL is negative or not in range
  */
@@ -124,7 +124,7 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool {}
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB); an integer as with {@see ephpm_kv_set()}
- * @param int|float $ttl seconds; 0: no deadline
+ * @param int|float $ttl seconds; 0: no expiry
  * @return bool true if it was stored; false if the key exists, on a refusal (memory full), and, without a warning, when no
  *     owner answered in time: {@see ephpm_kv_degraded()} tells the last case. What such a call has stored all the same is undone
  *     within a second of an owner being reachable, unless a later write has built on it or the calling host dies first.
@@ -133,8 +133,8 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool {}
 function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0): bool {}
 
 /**
- * Adds bytes at the end of a value. A key that exists keeps its deadline; one that does not begins with `$value` and no
- * deadline. A result that is a canonical decimal integer is stored as a counter, as with {@see ephpm_kv_set()}. Decided as
+ * Adds bytes at the end of a value. A key that exists keeps its expiry; one that does not begins with `$value` and no
+ * expiry. A result that is a canonical decimal integer is stored as a counter, as with {@see ephpm_kv_set()}. Decided as
  * {@see ephpm_kv_setnx()} is.
  *
  * @param string $key 1 to 1,024 bytes
@@ -151,7 +151,7 @@ function ephpm_kv_append(string $key, string $value): int|false {}
  * @param string $key 1 to 1,024 bytes
  * @param string|null $expected what {@see ephpm_kv_get()} must give now, byte for byte; null: no such key
  * @param string|null $new the new value, as with {@see ephpm_kv_set()}; null: delete the key
- * @param int|float $ttl seconds, of the new value; 0: no deadline (the old one is not kept)
+ * @param int|float $ttl seconds, of the new value; 0: no expiry (the old one is not kept)
  * @return bool true if it was replaced; false if the value is another, on a refusal, and, without a warning, when no owner
  *     answered in time, as with {@see ephpm_kv_setnx()}
  * @throws ValueError if the key is empty or too long, a value is too long, or the TTL is negative or not in range
@@ -181,7 +181,7 @@ function ephpm_kv_exists(string $key): bool {}
  * The remaining time of a key in seconds.
  *
  * @param string $key 1 to 1,024 bytes
- * @return int seconds, rounded up; -1 if the key has no deadline, -2 if there is no such key; -2 on a refusal
+ * @return int seconds, rounded up; -1 if the key has no expiry, -2 if there is no such key; -2 on a refusal
  * @throws ValueError if the key is empty or too long
  */
 function ephpm_kv_ttl(string $key): int {}
@@ -190,7 +190,7 @@ function ephpm_kv_ttl(string $key): int {}
  * The remaining time of a key in milliseconds.
  *
  * @param string $key 1 to 1,024 bytes
- * @return int milliseconds; -1 if the key has no deadline, -2 if there is no such key; -2 on a refusal
+ * @return int milliseconds; -1 if the key has no expiry, -2 if there is no such key; -2 on a refusal
  * @throws ValueError if the key is empty or too long
  */
 function ephpm_kv_pttl(string $key): int {}

@@ -9,6 +9,7 @@ mod shared;
 mod sources;
 
 mod changelog;
+mod design;
 mod functions;
 mod links;
 mod messages;

@@ -1,10 +1,10 @@
-//! Every line that the module can log, and every warning it gives PHP, is explained in `docs/OPERATIONS.md`, and nothing is
+//! Every line that the module can log, and every warning it gives PHP, is explained in `docs/LOG.md`, and nothing is
 //! explained that the source no longer says.
 
 use crate::pages::Page;
 use crate::sources::{files, root};
 
-const PAGE: &str = "docs/OPERATIONS.md";
+const PAGE: &str = "docs/LOG.md";
 
 /// What begins a message for operators: the node's log, php's start-up warnings, refusals of operations.
 const SAY: [&str; 13] = [
@@ -136,7 +136,8 @@ fn literals_and_their_constants_are_found() {
 
 #[test]
 fn every_message_is_explained() {
-    let page = Page::read(PAGE).flat();
+    // The reasons of states stand in the table of states.
+    let page = Page::read(PAGE).flat() + &Page::read("docs/OPERATIONS.md").flat();
     let missing: Vec<String> = messages()
         .iter()
         .filter_map(|message| message.constants.first().map(|beginning| (message, beginning.trim())))
@@ -151,9 +152,7 @@ fn every_explanation_is_of_a_message() {
     let messages = messages();
     let known: Vec<&str> = messages.iter().flat_map(|message| &message.constants).map(|part| part.trim()).collect();
     let text = Page::read(PAGE).text;
-    let (_, lines) = text.split_once("\n## Log lines").expect("a section of log lines");
-    let lines = lines.split("\n## ").next().unwrap_or_default();
-    let rows = lines.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let rows = text.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let stale: Vec<&str> = rows
         .filter(|row| !known.iter().any(|part| row.contains(part) && part.len() >= TELLING.min(row.len())))
         .collect();

@@ -22,18 +22,21 @@ pub struct Block {
     pub output: Option<String>,
 }
 
-/// `README.md` and all pages of `docs/`.
+/// `README.md`, `CONTRIBUTING.md` and all pages under `docs/`.
 pub fn all() -> Vec<Page> {
-    let docs = std::fs::read_dir(root().join("docs")).expect("docs/").map(|entry| entry.expect("an entry").file_name());
-    let mut names: Vec<String> = docs.map(|name| format!("docs/{}", name.to_string_lossy())).collect();
-    names.push("README.md".into());
+    let mut names = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned()];
+    for folder in ["docs", "docs/design"] {
+        let files =
+            std::fs::read_dir(root().join(folder)).expect(folder).map(|entry| entry.expect("an entry").file_name());
+        names.extend(files.map(|name| format!("{folder}/{}", name.display())).filter(|name| name.ends_with(".md")));
+    }
     names.sort();
     names.iter().map(|name| Page::read(name)).collect()
 }
 
-/// The blocks of all pages.
+/// The blocks of all pages, without the diagrams.
 pub fn blocks() -> Vec<Block> {
-    all().iter().flat_map(Page::blocks).collect()
+    all().iter().flat_map(Page::blocks).filter(|block| block.language != "text").collect()
 }
 
 impl Page {

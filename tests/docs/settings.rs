@@ -42,15 +42,15 @@ fn page() -> String {
         format!("| entry | default | allowed | meaning |\n|---|---|---|---|\n{}", rows.collect::<String>())
     };
     format!(
-        "<!-- Written by tests/docs/settings.rs. After a change in src/: EPHPM_KV_WRITE_DOCS=1 cargo test --test docs -->\n\
+        "<!-- Written by tests/docs/settings.rs. After a change in src/: EPHPM_KV_WRITE_DOCS=1 make test ONLY=settings:: -->\n\
          # Configuration\n\n\
-         All entries of php.ini. They are read when PHP starts, so reload it after a change. Sizes may end in K, M or G.\n\
+         Read this page when you edit php.ini. PHP reads the entries at its start, so reload it after a change. Sizes may end in K, M or G.\n\
          [Operations](OPERATIONS.md) helps to choose: [memory](OPERATIONS.md#containers), [ports](OPERATIONS.md#the-network),\n\
          [the secret](OPERATIONS.md#the-secret), [pools](OPERATIONS.md#several-pools-users-masters), [the log](OPERATIONS.md#the-log),\n\
          [changes on a running cluster](OPERATIONS.md#planned-work).\n\n\
          ## The cluster\n\n{}\n\
          ## Limits for requests\n\n\
-         [How they work](OPERATIONS.md#limits-without-code). These can be set for each php-fpm pool.\n\n{}",
+         [How they work](LIMITS.md). These can be set for each php-fpm pool.\n\n{}",
         table("ephpm_kv."),
         table("ephpm_ratelimit.")
     )

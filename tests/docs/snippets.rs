@@ -11,7 +11,7 @@ use crate::sources::root;
 const BEFORE: &str = "$ip = '192.0.2.7';\n";
 
 /// Blocks that are neither PHP nor settings of ours, by how they begin, and why they are not run.
-const NOT_RUN: [(&str, &str); 15] = [
+const NOT_RUN: [(&str, &str); 14] = [
     ("make", "builds, installs or tests everything, as root"),
     ("(umask 077; openssl rand", "writes to /etc as root"),
     ("$ ps ", "looks at a running server"),
@@ -26,7 +26,6 @@ const NOT_RUN: [(&str, &str); 15] = [
     ("\"repositories\"", "is for Composer"),
     ("docker build", "needs Docker"),
     ("COPY --from", "needs Docker"),
-    ("ephpm_kv_incr(\"k\")   ", "is a drawing"),
 ];
 
 fn snippets() -> Vec<Block> {
