@@ -1,4 +1,4 @@
-//! The only place that reads a clock.
+//! Reads the system's clocks, or a manual clock in tests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +29,7 @@ impl Clock {
         }
     }
 
-    /// Milliseconds since the machine was started, its sleep included: how long something was not looked at.
+    /// Milliseconds since boot, including time in suspend. Use it to measure delays and absences.
     pub fn since_boot_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_BOOTTIME),
@@ -37,7 +37,7 @@ impl Clock {
         }
     }
 
-    /// Wall-clock milliseconds since 1970: only the seed of stamps, never a deadline.
+    /// Wall-clock milliseconds since 1970. They only seed stamps; no expiry or deadline uses them.
     pub fn wall_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_REALTIME_COARSE),

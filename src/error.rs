@@ -15,10 +15,10 @@ pub enum Refusal {
     /// The value is longer than `ephpm_kv.value_max`.
     #[error("the value is longer than ephpm_kv.value_max")]
     ValueTooLarge,
-    /// A shard's lock was not had in time: its holder is stopped.
+    /// Waiting for a shard's lock timed out, because its holder is paused.
     #[error("the store is busy: a process that holds a lock is stopped")]
     Busy,
-    /// The owner is unreachable, and the operation has no degraded form.
+    /// The owner is unreachable, and the operation has no correct degraded answer.
     #[error("the key's owner cannot be reached")]
     NoOwner,
     /// The extension is disabled or its set-up failed.
@@ -44,13 +44,13 @@ impl Refusal {
     }
 }
 
-/// Why a session cannot be opened or written. The stored session is unchanged.
+/// Why a session cannot be opened or written. Its stored data is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionRefusal {
-    /// An id that PHP does not make.
+    /// The id has a length or a character that PHP never generates.
     #[error("the session id is too long, or has characters other than letters, digits, comma and minus")]
     BadId,
-    /// Its lock was not had in time.
+    /// Waiting for the session's lock timed out.
     #[error("another request has the session open, for longer than ephpm_kv.session_lock_wait")]
     Locked,
     /// The request has no lock, and another request has written the session since it was read.

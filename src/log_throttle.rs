@@ -1,4 +1,4 @@
-//! Log lines that would repeat, at most one a minute.
+//! Limits a repeating log line to one a minute.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,7 +7,7 @@ use crate::clock::Clock;
 
 const PERIOD_MS: u64 = 60_000;
 
-/// Most sources that get a line per minute. Forged senders must not fill the log.
+/// Most sources that are logged per minute, so that forged senders cannot fill the log.
 const SOURCES_MAX: usize = 64;
 
 /// Remembers when its line was last logged.
@@ -17,12 +17,12 @@ pub struct LogThrottle {
 }
 
 impl LogThrottle {
-    /// Of a line that has never been logged.
+    /// A throttle whose line is due at once.
     pub const fn new() -> Self {
         Self { last_ms: None }
     }
 
-    /// Whether the line is due; then it counts as logged.
+    /// Whether the line may be logged now. If so, records it as logged.
     pub fn due(&mut self) -> bool {
         let now_ms = Clock::System.now_ms();
         let due = self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= PERIOD_MS);
@@ -33,7 +33,7 @@ impl LogThrottle {
     }
 }
 
-/// A throttle per source: at most one line a minute about each.
+/// A [`LogThrottle`] per source: at most one line a minute about each.
 #[derive(Debug)]
 pub struct KeyedLogThrottle<S>(HashMap<S, u64>);
 
@@ -44,7 +44,7 @@ impl<S> Default for KeyedLogThrottle<S> {
 }
 
 impl<S: Eq + Hash> KeyedLogThrottle<S> {
-    /// Whether the line about this source is due; then it counts as logged.
+    /// Whether the line about `source` may be logged now. If so, records it as logged.
     pub fn due(&mut self, source: S) -> bool {
         let now_ms = Clock::System.now_ms();
         self.0.retain(|_, last_ms| now_ms.saturating_sub(*last_ms) < PERIOD_MS);
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_about_each_is_due_once_and_never_too_many() {
+    fn each_source_logs_once_and_sources_are_capped() {
         let mut throttle = KeyedLogThrottle::default();
         assert!(throttle.due(1) && !throttle.due(1));
         assert_eq!((2..1_000).filter(|source| throttle.due(*source)).count(), SOURCES_MAX - 1);

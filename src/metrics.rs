@@ -1,4 +1,4 @@
-//! Counters in the segment, over all processes of the host, and their Prometheus text.
+//! Keeps the metrics of all processes of the host in the segment, and renders them for Prometheus.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,11 +44,11 @@ const OPS: [&str; OP_KINDS] = ["incr", "get", "set", "del", "expire", "setnx", "
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Path {
-    /// In the PHP thread, speaking for the cluster (or with no cluster configured).
+    /// In the PHP thread, on a host that holds the lease or has no cluster.
     Local,
     /// By the owner, over the data plane.
     Remote,
-    /// Without an owner that holds the lease.
+    /// Without an owner that holds the lease, so the answer may differ from the cluster's.
     Degraded,
 }
 
@@ -58,17 +58,17 @@ const PATHS: [&str; 3] = ["local", "remote", "degraded"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Lost {
-    /// A share whose window was deleted or had expired at the owner.
-    WindowEnded,
+    /// A share whose incarnation was deleted or had expired at the owner.
+    IncarnationEnded,
     /// A call whose result no host knew.
     Unresolved,
-    /// A share, copy or reply that found no room.
+    /// A share, copy or reply that did not fit in memory.
     MemoryFull,
 }
 
 const LOST: [&str; 3] = ["window_ended", "unresolved", "memory_full"];
 
-/// The plane that rejected a peer, as `ephpm_kv_refused_total` names it.
+/// The kind of refused traffic, as `ephpm_kv_refused_total` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Plane {
@@ -113,7 +113,7 @@ pub struct Metrics {
     pub lock_recoveries: AtomicU64,
     /// `ephpm_kv_values_lost_total`
     pub values_lost: AtomicU64,
-    /// By policy, in the order of its numbers: allowed, and not.
+    /// Allowed and rejected hits, indexed by policy.
     limits: [[AtomicU64; DECISIONS.len()]; Policy::ALL.len()],
     /// `ephpm_ratelimit_local_rejections_total`
     pub local_rejections: AtomicU64,
@@ -121,7 +121,7 @@ pub struct Metrics {
     pub degraded_windows: AtomicU64,
 }
 
-/// The values that are read at rendering time.
+/// Values that are sampled when the metrics are rendered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gauges {
     /// Live entries in the store.
@@ -132,7 +132,7 @@ pub struct Gauges {
     pub members: u64,
     /// Shares that no owner has acknowledged.
     pub shares_pending: u64,
-    /// Sum of the increments whose result is still unknown.
+    /// Sum of the increments whose result the node is still resolving.
     pub unresolved: u64,
     /// Age of the oldest change that not every peer has acknowledged.
     pub replication_lag_ms: u64,
@@ -172,12 +172,12 @@ impl Metrics {
         self.lost[reason as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Lost for this reason, so far.
+    /// The total of increments lost for this reason.
     pub fn lost(&self, reason: Lost) -> u64 {
         self.lost[reason as usize].load(Ordering::Relaxed)
     }
 
-    /// Counts connections or datagrams that were turned away: of strangers, of other clusters, or senseless.
+    /// Counts refused connections or datagrams: unauthenticated, from another cluster, or malformed.
     pub fn refuse(&self, plane: Plane, count: u64) {
         self.refused[plane as usize].fetch_add(count, Ordering::Relaxed);
     }
@@ -270,7 +270,7 @@ impl Metrics {
                 "ephpm_kv_repairs_total",
                 "counter",
                 load(&self.repairs).to_string(),
-                "Copies that differed from their owner's and were put right.",
+                "Copies that differed from their owner's and were repaired.",
             ),
             (
                 "ephpm_kv_lock_recoveries_total",

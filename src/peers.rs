@@ -1,4 +1,4 @@
-//! The links to the members of the view, their circuit breakers, and their entries in the table.
+//! Keeps a link and a circuit breaker for each node of the view, and publishes these nodes in the host's table.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,27 +20,27 @@ use crate::segment::Segment;
 use crate::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
 use crate::wire::message::{Request, Response};
 
-/// Timeouts in a row that open a member's breaker.
+/// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
 
-/// Time between two lines about the breaker of one member.
+/// Minimum time between two log lines about one member's circuit breaker.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// Time between two lines about a peer that refuses this node for one reason.
+/// Minimum time between two log lines about a peer that refuses connections for the same reason.
 const REFUSED_WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// Most keys in one fetch, and its timeout.
+/// Maximum number of keys in one fetch, and its timeout.
 const FETCH_KEYS_MAX: usize = 256;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// News of a link.
+/// A change in the state of a link.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// The connection stands (again).
+    /// The connection is established.
     Up,
-    /// The connection is gone.
+    /// An established connection was lost.
     Lost,
-    /// It could not be made.
+    /// An attempt to connect failed.
     Down,
 }
 
@@ -50,13 +50,13 @@ pub struct Peers {
     dialer: Arc<dyn Dialer>,
     events: mpsc::UnboundedSender<(String, PeerEvent)>,
     inner: Mutex<PeersState>,
-    /// Another member misses one that may come back, which this node may never have met.
+    /// Another member reports that a default voter is away. This node may never have seen that voter.
     others_miss: AtomicBool,
-    /// Woken when owners or the view change: calls that wait for an owner look again.
+    /// Notified when owners or the view change. Wakes the calls that wait for an owner.
     pub changed: Notify,
 }
 
-/// How long a claimant may take to say that it has taken over from an owner that was passed over.
+/// How long an owner stays fenced if the claimant does not announce its takeover. See [`Peers::fence`].
 pub const TAKEOVER_MAX: Duration = Duration::from_secs(3);
 
 struct PeersState {
@@ -65,20 +65,20 @@ struct PeersState {
     indices: BTreeMap<String, u16>,
     /// When an open breaker was last logged.
     warned: BTreeMap<String, Instant>,
-    /// Members that have left gracefully, and their segments.
+    /// By node id: the origin of a member that has left gracefully.
     left: BTreeMap<String, u64>,
-    /// Owners that this node reported to a claimant as gone: owner, generation and claimant, with the time.
-    passed_over: BTreeMap<(String, u64, String), Instant>,
-    /// By node id: when the latest of the requests was sent that it has answered.
+    /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.
+    fenced: BTreeMap<(String, u64, String), Instant>,
+    /// By node id: the send time of the latest request whose reply vouched for this node.
     answered: BTreeMap<String, Instant>,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, u64>,
-    /// By index: the generation it leads to, and the link.
+    /// By table index: the peer's generation and the link to it.
     links: BTreeMap<u16, (u64, Arc<dyn PeerLink>)>,
 }
 
 impl Peers {
-    /// No links yet; events of links (with their node id) go to `events`.
+    /// Starts without links. Link events go to `events`, with the peer's node id.
     pub fn new(
         segment: Arc<Segment>,
         dialer: Arc<dyn Dialer>,
@@ -94,7 +94,7 @@ impl Peers {
                 indices: BTreeMap::new(),
                 warned: BTreeMap::new(),
                 left: BTreeMap::new(),
-                passed_over: BTreeMap::new(),
+                fenced: BTreeMap::new(),
                 answered: BTreeMap::new(),
                 copy_terms: BTreeMap::new(),
                 links: BTreeMap::new(),
@@ -110,17 +110,18 @@ impl Peers {
         self.segment.table()
     }
 
-    /// The view in force.
+    /// The current view.
     pub fn view(&self) -> Arc<View> {
         self.inner.lock().view.clone()
     }
 
-    /// Another member says that it misses one that may come back, or none does.
+    /// Records whether another member reports that a default voter is away.
     pub fn others_miss(&self, anyone: bool) {
         self.others_miss.store(anyone, Ordering::Relaxed);
     }
 
-    /// Whether any member misses a default voter. That voter may return with the only copy of a value.
+    /// Whether any member, including this one, misses a default voter. That voter may return with data that only it
+    /// has.
     pub fn misses_anyone(&self) -> bool {
         self.others_miss.load(Ordering::Relaxed) || self.view().misses_anyone()
     }
@@ -172,7 +173,7 @@ impl Peers {
                         if was_up { PeerEvent::Lost } else { PeerEvent::Down }
                     }
                     LinkEvent::Refused { reason, .. } => {
-                        // It is asked again every second.
+                        // The link retries every second, so throttle the warning.
                         let told =
                             |(last, at): &(String, Instant)| *last == reason && at.elapsed() < REFUSED_WARN_EVERY;
                         if !refused.as_ref().is_some_and(told) {
@@ -190,26 +191,26 @@ impl Peers {
         link
     }
 
-    /// Whether the node with this segment has left gracefully: it has handed over its slots, others know which requests
-    /// it applied, and its segment is gone.
+    /// Whether the node with this origin has left gracefully. Then it has handed its slots over, other members know
+    /// which requests it applied, and its segment is gone.
     pub fn has_left(&self, node_id: &str, origin: u64) -> bool {
         self.inner.lock().left.get(node_id) == Some(&origin)
     }
 
-    /// The members other than this node whose link stands.
+    /// The node ids of the connected peers.
     pub fn up(&self) -> Vec<String> {
         let inner = self.inner.lock();
         let is_up = |index: &u16| inner.links.get(index).is_some_and(|(_, link)| link.is_up());
         inner.indices.iter().filter(|(_, index)| is_up(index)).map(|(node_id, _)| node_id.clone()).collect()
     }
 
-    /// Whether the link to `node_id` stands.
+    /// Whether the link to `node_id` is connected.
     pub fn is_up(&self, node_id: &str) -> bool {
         let inner = self.inner.lock();
         inner.link(node_id).is_some_and(|link| link.is_up())
     }
 
-    /// Whether calls to `node_id` are sent: its link stands and its breaker is closed.
+    /// Whether calls to `node_id` are sent: its link is connected and its circuit breaker is closed.
     pub fn is_reachable(&self, node_id: &str) -> bool {
         let Some(index) = self.index_of(node_id) else { return false };
         self.is_up(node_id) && self.table().member(index).breaker_open.load(Ordering::Relaxed) == 0
@@ -221,7 +222,7 @@ impl Peers {
         link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
 
-    /// The same, to the member at `index` of the table.
+    /// Like [`Self::send`], to the member at `index` of the table.
     pub fn send_to(&self, index: u16, request: Request) -> CallResult<InFlight> {
         let link = self.inner.lock().links.get(&index).map(|(_, link)| link.clone());
         link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
@@ -239,7 +240,7 @@ impl Peers {
     }
 
     /// Fetches whole copies of the first `keys` from a member, and removes the keys that it looked up. With `older`, a
-    /// placeholder yields the bytes that it replaced. `None`: no reply.
+    /// member that has only a placeholder sends the version that the placeholder replaced. `None`: it did not reply.
     pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<KeyState>> {
         let asked = keys[..keys.len().min(FETCH_KEYS_MAX)].to_vec();
         let count = asked.len();
@@ -249,7 +250,7 @@ impl Peers {
         Some(copies)
     }
 
-    /// `node_id`, which has this node in its view, has answered a request that was sent then.
+    /// Records that `node_id` vouched for this node in its reply to a request sent at `sent`.
     pub fn note_answer(&self, node_id: &str, sent: Instant) {
         let mut inner = self.inner.lock();
         if inner.indices.contains_key(node_id) {
@@ -258,14 +259,13 @@ impl Peers {
         }
     }
 
-    /// How long ago the latest of the requests was sent that `node_id` has answered while it had this node in its view;
-    /// `None`: it has answered none.
+    /// The age of the latest request in whose reply `node_id` vouched for this node. `None`: there is no such request.
     pub fn answered_ago(&self, node_id: &str) -> Option<Duration> {
         self.inner.lock().answered.get(node_id).map(Instant::elapsed)
     }
 
-    /// How long ago the latest of the requests was sent that a quorum has answered while it had this node in its view;
-    /// `None`: no quorum has. This side can have spoken for the cluster since then.
+    /// How long ago a quorum last vouched for this node, measured from the sending of the requests. The lease runs from
+    /// that time. `None`: no quorum has vouched.
     pub fn quorum_answered_ago(&self) -> Option<Duration> {
         let view = self.view();
         let ago = |node_id: &str| if view.is_me(node_id) { Some(Duration::ZERO) } else { self.answered_ago(node_id) };
@@ -277,24 +277,24 @@ impl Peers {
         self.inner.lock().indices.get(node_id).copied()
     }
 
-    /// Index of `peer` in the table, if the view has this generation. Messages of other generations come too late: a
-    /// successor may have collected the copies already.
+    /// The table index of `peer`, if the view has this generation of it. A message from any other generation is too
+    /// late: a successor may already have collected the copies and taken over its slots.
     pub fn index_of_generation(&self, peer: &Peer) -> Option<u16> {
         let inner = self.inner.lock();
         let member = inner.view.member(&peer.node_id).filter(|member| member.info.generation == peer.generation)?;
         inner.indices.get(&member.info.node_id).copied()
     }
 
-    /// Whether the view shows this generation of `peer`.
+    /// Whether the view has this generation of `peer`.
     pub fn is_member(&self, peer: &Peer) -> bool {
         self.index_of_generation(peer).is_some()
     }
 
-    /// Whether this node vouches for this generation of `peer` as an owner: it is in the view, it knows the voters, and
-    /// no claimant may be taking over from it.
+    /// Whether this node's replies may count towards the quorum of `peer`. They do if this generation of it is in the
+    /// view, knows the voters, and is not fenced.
     pub fn vouches_for(&self, peer: &Peer) -> bool {
         let inner = self.inner.lock();
-        let over = inner.passed_over.iter().any(|((owner, generation, _), at)| {
+        let over = inner.fenced.iter().any(|((owner, generation, _), at)| {
             (owner, *generation) == (&peer.node_id, peer.generation) && at.elapsed() < TAKEOVER_MAX
         });
         let outdated = inner.view.outdated.contains(&peer.node_id);
@@ -302,17 +302,17 @@ impl Peers {
         !over && !outdated && self.is_member(peer)
     }
 
-    /// Records that this node has reported `owner` to `claimant` as gone.
-    pub fn pass_over(&self, owner: &str, claimant: &str) {
+    /// Stops vouching for the table's generation of `owner`, because this node tells `claimant` that it is gone.
+    pub fn fence(&self, owner: &str, claimant: &str) {
         let Some(generation) = self.cell(owner).map(|cell| cell.generation.load(Ordering::Acquire)) else { return };
         let over = (owner.to_string(), generation, claimant.to_string());
-        self.inner.lock().passed_over.insert(over, Instant::now());
+        self.inner.lock().fenced.insert(over, Instant::now());
     }
 
-    /// `claimant` has announced its takeover.
+    /// Lifts the fences that were set for `claimant`, which has announced its takeover.
     pub fn has_taken_over(&self, claimant: &str) {
         let mut inner = self.inner.lock();
-        inner.passed_over.retain(|(_, _, by), at| by != claimant && at.elapsed() < TAKEOVER_MAX);
+        inner.fenced.retain(|(_, _, by), at| by != claimant && at.elapsed() < TAKEOVER_MAX);
     }
 
     /// The table's cell of `node_id`.
@@ -320,7 +320,7 @@ impl Peers {
         self.table().index_of(node_id).map(|index| self.table().member(index))
     }
 
-    /// A call to the member at `index` had no answer in time.
+    /// Counts a timeout of the member at `index` towards opening its circuit breaker.
     pub fn timed_out(&self, index: u16) {
         let cell = self.table().member(index);
         if cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_TO_OPEN {
@@ -328,21 +328,21 @@ impl Peers {
         }
     }
 
-    /// The connection to `node_id` was lost, or cannot be made.
+    /// Opens the circuit breaker of `node_id`, because its connection was lost or cannot be made.
     pub fn no_connection(&self, node_id: &str) {
         if let Some(cell) = self.cell(node_id) {
             self.open(cell, "the connection to the peer is down");
         }
     }
 
-    /// Opens a breaker, and says so unless that was said a moment ago.
+    /// Opens a circuit breaker and logs a throttled warning.
     fn open(&self, cell: &MemberCell, why: &str) {
         if cell.breaker_open.swap(1, Ordering::Relaxed) != 0 {
             return;
         }
         let peer = cell.node_id.get();
         let mut inner = self.inner.lock();
-        // A client or a leaving member degrades no calls.
+        // Losing a client or a leaving member degrades no calls.
         if inner.view.member(&peer).is_none_or(|member| member.info.client || member.phase.leaves()) {
             return;
         }
@@ -355,7 +355,7 @@ impl Peers {
         }
     }
 
-    /// A call to the member at `index` was answered.
+    /// Resets the timeout count of the member at `index` after a reply.
     pub fn answered(&self, index: u16) {
         let cell = self.table().member(index);
         if cell.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
@@ -374,8 +374,8 @@ impl Peers {
         answered
     }
 
-    /// Whether the node that `suspect` was answers at its address, on a connection made for the question.
-    pub async fn still_there(&self, suspect: &NodeInfo, timeout: Duration) -> bool {
+    /// Whether `suspect` answers a new connection at its address, with the same origin as before.
+    pub async fn probe(&self, suspect: &NodeInfo, timeout: Duration) -> bool {
         let (events, mut news) = mpsc::unbounded_channel();
         let target = LinkTarget { address: suspect.address, expected_node_id: Some(suspect.node_id.clone()) };
         let _link = self.dialer.dial(target, events);
@@ -385,7 +385,8 @@ impl Peers {
         }
     }
 
-    /// Publishes the member at `index` as the owner of `slot` if `term` is news; returns whether it was.
+    /// Publishes the member at `index` as the owner of `slot` if `term` is higher than the known one, or equal while
+    /// the slot has no owner. Returns whether it did.
     pub fn learn_owner(&self, slot: u16, index: u16, term: u64) -> bool {
         let table = self.table();
         let known = table.term(slot);
@@ -427,7 +428,7 @@ impl Peers {
 }
 
 impl PeersState {
-    /// Remembers members that have gone after they said that others know all that was asked of them.
+    /// Records the members that left the view in [`Phase::Gone`].
     fn note_departures(&mut self, view: &View) {
         let is_there =
             |node_id: &str, origin: u64| view.member(node_id).is_some_and(|member| member.info.origin == origin);
@@ -449,7 +450,8 @@ impl PeersState {
     }
 }
 
-/// Writes `member` to its cell, taking a free one (or one of a node that is gone and owns nothing) when it has none.
+/// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without
+/// slots. `None`: the table is full.
 fn publish(table: &Table, member: &Member) -> Option<u16> {
     let known = table.index_of(&member.info.node_id);
     let index = known.or_else(|| table.free_cell());
@@ -458,14 +460,14 @@ fn publish(table: &Table, member: &Member) -> Option<u16> {
         return None;
     };
     let cell = table.member(index);
-    let same_life = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
+    let same_generation = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
     cell.node_id.set(&member.info.node_id);
     cell.address.set(&member.info.address.to_string());
     cell.origin.store(member.info.origin, Ordering::Release);
     cell.generation.store(member.info.generation, Ordering::Release);
     cell.client.store(u32::from(member.info.client), Ordering::Release);
-    if !same_life {
-        // A peer is called only once its connection stands: `Up` closes the breaker after a ping.
+    if !same_generation {
+        // A peer gets calls only once it is connected: `Up` closes the circuit breaker after a ping.
         cell.breaker_open.store(u32::from(!member.is_me), Ordering::Relaxed);
         cell.timeouts_in_a_row.store(0, Ordering::Relaxed);
     }

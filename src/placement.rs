@@ -1,12 +1,11 @@
-//! Pure placement: key to slot, slot to its order of members.
+//! Maps a key to its slot, and a slot to its order of members.
 //!
-//! Every byte that goes into a hash is fixed here, because all members of a cluster, of this release and of the next,
-//! must come to the same answer:
+//! The input of every hash is fixed, because all members, of this release and the next, must compute the same result:
 //!
-//! - slot of a key = `xxh3_64(name or its tag) % 16384` (seed 0); the namespace is no part of it.
+//! - slot of a key = `xxh3_64(name or its tag) % 16384` (seed 0). The namespace is not hashed.
 //! - weight of a member for a slot = `mix(xxh3_64(node id) ^ mix(slot + 1))`, with splitmix64's finalizer as `mix`.
-//!   The node id is hashed once per member and the rest is arithmetic, so that 16,384 slots of 256 members take
-//!   milliseconds. The member with the largest weight comes first (rendezvous hashing); ties go to the smaller node id.
+//!   Each node id is hashed once, so 16,384 slots of 256 members take milliseconds. The member with the largest weight
+//!   comes first (rendezvous hashing); ties go to the smaller node id.
 
 use std::cmp::Reverse;
 
@@ -64,7 +63,7 @@ pub fn replicas(slot: u16, members: &[&str], n: usize) -> Vec<usize> {
     order(slot, members).into_iter().skip(1).take(n).collect()
 }
 
-/// The order of a set of members for any slot, worked out when it is asked for.
+/// Computes the order of a set of members for a slot on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
     /// Node ids with their hashes, as given.
@@ -72,7 +71,7 @@ pub struct Order {
 }
 
 impl Order {
-    /// Of these node ids, which are unique.
+    /// Hashes the node ids, which must be unique.
     pub fn new<S: AsRef<str>>(members: &[S]) -> Self {
         let hashed = |id: &S| (id.as_ref().to_owned(), xxh3_64(id.as_ref().as_bytes()));
         Self { members: members.iter().map(hashed).collect() }
@@ -88,7 +87,7 @@ impl Order {
         self.members.is_empty()
     }
 
-    /// The first `n` members in [`order`] for `slot`, the one that should own it among them. A few ns a member.
+    /// The first `n` members in [`order`] for `slot`, starting with the intended owner. Takes a few ns per member.
     pub fn first(&self, slot: u16, n: usize) -> Vec<&str> {
         let mix = slot_mix(slot);
         let mut first: Vec<(Reverse<u64>, &str)> = Vec::with_capacity(n + 1);
@@ -243,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_an_order_are_the_first_of_it() {
+    fn order_first_matches_the_full_order() {
         let ids: Vec<String> = (0..20).map(|n| format!("10.0.0.{n}:7946")).collect();
         let members: Vec<&str> = ids.iter().map(String::as_str).collect();
         let lazily = Order::new(&members);
@@ -284,7 +283,7 @@ mod tests {
             for slot in 0..SLOTS as u16 {
                 if before.owner_id(slot) != after.owner_id(slot) {
                     assert_eq!(after.owner_id(slot), Some("newcomer:7946"));
-                    // The slot's former owner is the newcomer's first replica: if it goes again, the slot goes back.
+                    // The former owner is the first replica, so the slot returns to it if the newcomer leaves.
                     let successor = &ids[usize::from(after.replicas(slot, 1)[0])];
                     assert_eq!(Some(successor.as_str()), before.owner_id(slot));
                     moved += 1;

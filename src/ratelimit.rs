@@ -1,18 +1,18 @@
-//! The arithmetic of rate limits: a rule, a hit and a key's state give a decision. It uses no clock and no store.
+//! The arithmetic of rate limits: a rule, a hit and a key's stored state give a decision and the next state.
 //!
-//! The state has an expiry, after which nothing in it counts. Every time here is relative to that expiry, so it means
-//! the same on every host.
+//! The module uses no clock and no store. Every time is relative to the expiry of the stored state, so it means the
+//! same on hosts with different clocks. See `docs/design/limits.md`.
 
 /// How hits are counted against the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Policy {
-    /// A window begins with the first hit and has room for `limit`.
+    /// A window starts with the first hit and allows `limit` hits.
     Fixed = 0,
-    /// Windows follow each other; of the one before, the part counts that a window ending now would still cover
+    /// Consecutive windows. The previous one is weighted by its overlap with a window that ends now
     /// ([Cloudflare](https://blog.cloudflare.com/counting-things-a-lot-of-different-things/)).
     Sliding = 1,
-    /// The generic cell rate algorithm (ITU-T I.371): room for one more comes back every `window / limit`, up to `limit`.
+    /// The generic cell rate algorithm (ITU-T I.371): one hit is refilled every `window / limit`, up to `limit`.
     Gcra = 2,
 }
 
@@ -30,8 +30,7 @@ impl Policy {
         Self::ALL.into_iter().find(|policy| policy.name().as_bytes() == name)
     }
 
-    /// Whether hits that were counted on separate hosts are added up later. The other policies remember one host's
-    /// view.
+    /// Whether hits counted without the owner are summed later. The other policies keep only one host's state.
     pub fn adds_up(self) -> bool {
         self == Self::Fixed
     }
@@ -48,7 +47,7 @@ pub const LIMIT_MAX: u64 = u32::MAX as u64;
 /// Longest window in milliseconds: ten years of 365.25 days.
 pub const WINDOW_MS_MAX: u64 = 315_576_000_000;
 
-/// So many hits in so long.
+/// Allows `limit` hits per window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     /// 1 to [`LIMIT_MAX`].
@@ -62,58 +61,59 @@ pub struct Rule {
 /// One request against a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hit {
-    /// How many hits this is worth. 0 is always allowed, less than 0 refunds hits.
+    /// Its weight in hits. 0 is always allowed. A negative cost refunds counted hits.
     pub cost: i64,
-    /// Whether it is counted, if it is allowed: otherwise it is only a question.
+    /// Whether an allowed hit is counted. `false` only peeks.
     pub counts: bool,
 }
 
-/// The decision on a hit. Times in milliseconds.
+/// The result of a hit. Times are milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether there was room.
+    /// Whether the hit is within the limit.
     pub allowed: bool,
-    /// How much room there is now.
+    /// How many more hits are allowed now.
     pub remaining: u64,
-    /// Until the whole limit is there again, if nothing else is counted.
+    /// Time until the full limit is available, if nothing else is counted.
     pub reset_ms: u64,
-    /// Until the same hit would be allowed; 0 if it is. The window for one that costs more than the limit: it never is.
+    /// Time until the same hit would be allowed; 0 if it is allowed. If the cost exceeds the limit, the hit is never
+    /// allowed, and this is the window's length.
     pub retry_ms: u64,
 }
 
-/// Counts several hits or none of them; `limit` decides the hit with this index. It checks all first, so that a denial
-/// counts nothing. If a hit is then denied anyway, it refunds the earlier ones.
+/// Counts all hits or none. `limit` decides the hit at an index. A first pass only peeks, so a denial counts nothing.
+/// If the second pass is denied a hit or fails, it refunds the hits before that one.
 pub fn all_or_none<E>(
     hits: &[Hit],
     mut limit: impl FnMut(usize, Hit) -> Result<Decision, E>,
 ) -> Result<Vec<Decision>, E> {
-    let mut said = Vec::with_capacity(hits.len());
+    let mut peeked = Vec::with_capacity(hits.len());
     for (index, hit) in hits.iter().enumerate() {
-        said.push(limit(index, Hit { counts: false, ..*hit })?);
+        peeked.push(limit(index, Hit { counts: false, ..*hit })?);
     }
-    if said.iter().any(|decision| !decision.allowed) {
-        return Ok(said);
+    if peeked.iter().any(|decision| !decision.allowed) {
+        return Ok(peeked);
     }
     let mut counted = Vec::with_capacity(hits.len());
     for (index, hit) in hits.iter().enumerate() {
         let decided = limit(index, *hit);
         if !matches!(&decided, Ok(decision) if decision.allowed) {
             for (index, hit) in hits[..index].iter().enumerate() {
-                // An unreachable owner keeps the hit.
+                // If the refund fails, the hit stays counted.
                 let _ = limit(index, Hit { cost: hit.cost.saturating_neg(), ..*hit });
             }
-            said[index] = decided?;
-            return Ok(said);
+            peeked[index] = decided?;
+            return Ok(peeked);
         }
         counted.push(decided?);
     }
     Ok(counted)
 }
 
-/// The state to store: its bytes and its TTL in milliseconds.
-pub type Memory = (Vec<u8>, u64);
+/// The state to store: its bytes, and its TTL in milliseconds.
+pub type StoredState = (Vec<u8>, u64);
 
-/// `amount` less `by`, in whole parts of `of`, rounded up.
+/// `(amount - by) / of`, rounded up and saturating.
 fn parts_over(amount: u128, by: u128, of: u64) -> u64 {
     u64::try_from(amount.saturating_sub(by).div_ceil(of.into())).unwrap_or(u64::MAX)
 }
@@ -124,10 +124,10 @@ impl Rule {
         Decision { allowed: false, remaining, reset_ms, retry_ms: if never { self.window_ms } else { retry_ms() } }
     }
 
-    /// Decides by [`Policy::Fixed`], with `count` in a window that ends in `left_ms` (`None`: there is none). Also
-    /// returns the amount to add.
+    /// Decides by [`Policy::Fixed`]. The current window has `count` hits and ends in `left_ms` (`None`: no window).
+    /// Also returns the delta to add to the count.
     pub fn count(&self, hit: Hit, count: i64, left_ms: Option<u64>) -> (Decision, i64) {
-        // Hits may be given back in the moment in which a window ends: the next one must not begin below 0.
+        // A refund can race with the end of a window. The next window must not start below 0.
         let stored = if left_ms.is_some() { count } else { 0 };
         let (count, open) = (stored.max(0), left_ms.unwrap_or(0));
         let room = self.limit.saturating_sub(count as u64);
@@ -141,18 +141,19 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms, retry_ms: 0 }, delta)
     }
 
-    /// Decides by the other policies, from the key's state and its TTL. Also returns the new state; `None`: unchanged.
-    pub fn weigh(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<Memory>) {
+    /// Decides by the sliding or GCRA policy. `held` is the key's stored state and its remaining TTL. Also returns the
+    /// new state; `None`: unchanged.
+    pub fn weigh(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
         match self.policy {
-            Policy::Fixed | Policy::Sliding => self.slide(hit, held),
-            Policy::Gcra => self.drain(hit, held),
+            Policy::Fixed | Policy::Sliding => self.decide_sliding(hit, held),
+            Policy::Gcra => self.decide_gcra(hit, held),
         }
     }
 
-    fn slide(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<Memory>) {
+    fn decide_sliding(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
         let Self { limit, window_ms: window, .. } = *self;
         let mut now = Buckets::of(held, window).unwrap_or_default();
-        // In parts of a hit, as many as the window has milliseconds.
+        // In units of `1 / window_ms` hits.
         let used = now.used(window);
         let (whole, cost) = (u128::from(limit) * u128::from(window), hit.cost.max(0) as u64);
         let free = |used: u128| (whole.saturating_sub(used) / u128::from(window)) as u64;
@@ -172,16 +173,16 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms: now.gone_in(window), retry_ms: 0 }, memory)
     }
 
-    /// The debt drains by `limit` parts a millisecond; a hit adds as many as the window has milliseconds, and there is
-    /// room for `limit` hits.
-    fn drain(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<Memory>) {
+    /// GCRA as a leaky bucket. A hit adds `window_ms` units, `limit` units drain per millisecond, and the bucket holds
+    /// `limit` hits.
+    fn decide_gcra(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
         let (limit, window) = (self.limit, u128::from(self.window_ms));
         let (whole, cost) = (u128::from(limit) * window, u128::from(hit.cost.max(0) as u64) * window);
         let (owed, same_rule) = owed(held, self);
         let mut owed = owed.min(whole);
         let free = |owed: u128| (whole - owed) / window;
         let memory = |owed: u128| {
-            // Nothing can be remembered for no time at all.
+            // A TTL must be at least 1 ms.
             let left_ms = parts_over(owed, 0, limit).max(1);
             let early = u128::from(left_ms) * u128::from(limit) - owed;
             (encode(GCRA, [self.window_ms, limit, early as u64]), left_ms)
@@ -189,7 +190,7 @@ impl Rule {
         if cost > 0 && owed + cost > whole {
             let retry = || parts_over(owed + cost, whole, limit);
             let decision = self.refuse(hit, free(owed) as u64, parts_over(owed, 0, limit), retry);
-            // After a change of the rule, the debt drains at the new rate.
+            // If the rule has changed, rewrites the state so that it drains at the new rate.
             return (decision, (hit.counts && !same_rule).then(|| memory(owed)));
         }
         let changes = hit.counts && (cost > 0 || hit.cost < 0 && owed > 0);
@@ -205,7 +206,7 @@ impl Rule {
 const SLIDING: u8 = b's';
 const GCRA: u8 = b'g';
 
-/// The bytes of the state. The first one is no digit, so that it never reads as a number.
+/// Encodes the stored state. The first byte is not a digit, so the value never parses as a number.
 fn encode(kind: u8, words: [u64; 3]) -> Vec<u8> {
     std::iter::once(kind).chain(words.into_iter().flat_map(u64::to_le_bytes)).collect()
 }
@@ -216,17 +217,17 @@ fn decode(kind: u8, bytes: &[u8]) -> Option<[u64; 3]> {
     rest.is_empty().then(|| words.map(u64::from_le_bytes))
 }
 
-/// Two windows in a row.
+/// The hit counts of two consecutive windows.
 #[derive(Clone, Copy, Default)]
 struct Buckets {
     previous: u64,
     current: u64,
-    /// Since the current one began.
+    /// Time since the current window began.
     elapsed_ms: u64,
 }
 
 impl Buckets {
-    /// As they are now. Windows of another length do not count.
+    /// Decodes the state and advances it to now. Ignores a state with another window length.
     fn of(held: Option<(&[u8], u64)>, window: u64) -> Option<Self> {
         let (bytes, left_ms) = held?;
         let [of, current, previous] = decode(SLIDING, bytes)?;
@@ -253,9 +254,9 @@ impl Buckets {
         }
     }
 
-    /// Until no more than `room` is used.
+    /// Milliseconds until the weighted count is at most `room`.
     fn until(&self, window: u64, room: u64) -> u64 {
-        // When no more than `room` of `count` hits is covered: since the beginning of the window after theirs.
+        // The time into the following window at which a window's `count` hits weigh at most `room`.
         let when = |count: u64, room: u64| {
             window - (u128::from(room) * u128::from(window) / u128::from(count.max(1))).min(window.into()) as u64
         };
@@ -266,8 +267,8 @@ impl Buckets {
     }
 }
 
-/// The current debt, in as many parts of a hit as the window has milliseconds, and whether it was counted by this rule.
-/// By another it is as many hits.
+/// Returns the bucket's level in units of `1 / window_ms` hits, and whether this rule wrote the state. The level of
+/// another rule is converted to the same number of hits.
 fn owed(held: Option<(&[u8], u64)>, rule: &Rule) -> (u128, bool) {
     let parts = |(bytes, left_ms): (&[u8], u64)| {
         let [window, limit, early] = decode(GCRA, bytes)?;

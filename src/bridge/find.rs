@@ -47,7 +47,7 @@ pub(super) fn find(
         Some(segment) => (segment, SegmentSource::Former),
         None => match attach_to_node(config) {
             AttachResult::Attached(segment) => (segment, SegmentSource::Node),
-            AttachResult::Nobody | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
+            AttachResult::NoListener | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
         },
     };
     *KEPT.lock() = Some(segment.clone());
@@ -112,20 +112,20 @@ pub(super) enum AttachResult {
     /// This is it.
     Attached(Arc<Segment>),
     /// The host has no node, or its processes do not meet.
-    Nobody,
+    NoListener,
     /// There is a node, but its segment is not for this process; in words for an operator.
     Refused(String),
 }
 
 /// Asks the node of this host, if one serves, for its segment.
 pub(super) fn attach_to_node(config: &Config) -> AttachResult {
-    let Some(address) = host_address(config) else { return AttachResult::Nobody };
+    let Some(address) = host_address(config) else { return AttachResult::NoListener };
     match attach(&address, ATTACH_TIMEOUT) {
         Attached::Segment(descriptors) => match Segment::join(descriptors) {
             Ok(segment) => AttachResult::Attached(segment),
             Err(error) => AttachResult::Refused(error.to_string()),
         },
-        Attached::Nobody => AttachResult::Nobody,
+        Attached::NoListener => AttachResult::NoListener,
         Attached::Refused(why) => AttachResult::Refused(why),
     }
 }

@@ -148,7 +148,7 @@ impl Host {
                 launcher.be_guest(&why);
                 launcher.start(now);
             }
-            AttachResult::Nobody => launcher.start(now),
+            AttachResult::NoListener => launcher.start(now),
         }
         open
     }

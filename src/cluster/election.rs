@@ -1,8 +1,8 @@
-//! Agreement on the voter set: one round of Paxos for each number, with gossip as its only transport. Pure.
+//! Agrees on the voter set: one instance of Paxos for each set number, carried by gossip. This module does no I/O.
 //!
-//! Each node publishes its [`Vote`] and reads those of the others, so there is no leader. A ballot changes one name. Half
-//! of the voters can be a quorum, so a quorum of the old set and one of the new set need not overlap. Two rules close
-//! that gap:
+//! Each node publishes its [`Vote`] and reads those of the others, so there is no leader. A ballot adds or removes one
+//! node. Half of the voters can be a quorum, so a quorum of the old set and one of the new set need not overlap. Two
+//! rules close that gap:
 //!
 //! - A node that has promised a ballot needs a quorum of both sets.
 //! - A node that has accepted a ballot does not vouch for a member that does not know the new set.
@@ -13,12 +13,12 @@ use super::peer::Phase;
 use super::quorum::Voters;
 use super::vote::{Ballot, Vote};
 
-/// While the dead are remembered, deaths alone leave this many voters. Fewer would survive no further death, and a dead host
-/// would not count when it returns.
+/// While dead voters are remembered, deaths alone do not shrink the set below this size. A smaller set might not
+/// survive another death, and a dead host would not count when it returns.
 const VOTERS_KEPT: usize = 3;
 
-/// A confirmed write reaches the other members within this time, in milliseconds.
-pub(super) const ON_ITS_WAY_MS: u64 = 200;
+/// A write that a quorum has confirmed reaches the other members within this time, in milliseconds.
+pub(super) const PROPAGATION_MS: u64 = 200;
 
 /// A node that may own slots, as this node last heard of it.
 #[derive(Clone, Copy, Debug)]
@@ -30,17 +30,17 @@ pub(super) struct Elector<'a> {
     pub vote: &'a Vote,
 }
 
-/// This node's inputs for one step.
+/// This node's own state, as the input of one step.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
     pub node_id: &'a str,
     pub phase: Phase,
-    /// As of when it has all that the ready members own; `None`: it lacks something.
+    /// The time up to which it has all keys of the ready members. `None`: it lacks some.
     pub in_sync_ms: Option<u64>,
     pub has_lease: bool,
     /// Whether every slot has an owner in the view.
     pub slots_are_owned: &'a dyn Fn() -> bool,
-    /// It has run for as long as members are remembered: a voter that it does not know has been dead for that long.
+    /// It has run for as long as dead members are remembered. So a voter that it does not know has been dead that long.
     pub knows_the_dead: bool,
     pub now_ms: u64,
 }
@@ -49,9 +49,9 @@ pub(super) struct Facts<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Election {
     vote: Vote,
-    /// The names of all ballots that it has promised for this set. Any of them may have been chosen.
+    /// The node ids of all ballots that this node has promised for this set. Any of them may have been chosen.
     changes: BTreeSet<String>,
-    /// Since when all members have promised its ballot.
+    /// The time since which all members have promised this node's ballot.
     promised_ms: Option<u64>,
     /// `ephpm_kv.two_host_failover`
     pub failover: bool,
@@ -79,7 +79,7 @@ impl Election {
         self.vote.voters.union(&self.changes)
     }
 
-    /// The sets that a quorum is needed of now.
+    /// The sets in each of which this node now needs a quorum.
     pub fn voters(&self, is_present: impl Fn(&str) -> bool) -> Voters {
         self.joint(self.changes.iter().map(String::as_str), is_present)
     }
@@ -99,10 +99,10 @@ impl Election {
         self.vote.number != 0 && theirs.rank() <= self.vote.rank() && !knows
     }
 
-    /// Takes the highest set of the present members, or else the members that this node has `seen`. `me`: this node's id,
-    /// unless it is a client.
+    /// Adopts the highest-ranked set of the members in the view. If there is none, uses the default voters in `seen`.
+    /// `me` is this node's id, or `None` if it does not vote.
     pub fn follow(&mut self, me: Option<&str>, others: &[Elector<'_>], seen: BTreeSet<String>) {
-        // New hosts must not hand the names of a cluster that has ended from one to the next.
+        // A set without any known node belongs to a cluster that has ended. New hosts must not pass it on.
         let mut known: BTreeSet<&str> = others.iter().map(|other| other.node_id).collect();
         known.extend(me);
         let is_valid = |vote: &&Vote| vote.number != 0 && vote.voters.iter().any(|voter| known.contains(&**voter));
@@ -146,7 +146,7 @@ impl Election {
             return self.install(self.vote.number.saturating_add(1), self.vote.after(&chosen.node_id));
         }
         let ballot = match (votes().filter_map(|vote| vote.promised.as_ref()).max(), accepted) {
-            // An accepted ballot may have been chosen, so every later one carries its name.
+            // An accepted ballot may have been chosen, so every later ballot proposes the same change.
             (Some(highest), Some(accepted)) if highest.node_id != accepted.node_id => {
                 Ballot { round: highest.round.saturating_add(1), ..accepted.clone() }
             }
@@ -169,23 +169,22 @@ impl Election {
         }
     }
 
-    /// Whether this node has the writes that quorums of the old set have confirmed. Valid once all members have
-    /// promised.
+    /// Whether this node has all writes that quorums of the old set confirmed. Call it after all members have promised.
     fn has_data_for(&mut self, change: &str, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
-        // The slots of a voter that goes have just moved, and their new owners send every key once more.
-        let wait_ms = if self.vote.voters.contains(change) { ON_ITS_WAY_MS } else { 0 };
+        // If the ballot removes a voter, its slots have just moved, and their new owners are resending every key.
+        let wait_ms = if self.vote.voters.contains(change) { PROPAGATION_MS } else { 0 };
         let since_ms = *self.promised_ms.get_or_insert(me.now_ms) + wait_ms;
         me.in_sync_ms.is_some_and(|at_ms| at_ms >= since_ms) && self.owners_have_all(me, all)
     }
 
-    /// Whether the owners in the view have all that was confirmed. Without the lease they may have taken slots over from a
-    /// missing voter without its data. A leaver has given its lease up, and decides nothing alone.
+    /// Whether the owners in the view have all confirmed writes. Without the lease they may have taken over a missing
+    /// voter's slots without its data. A leaving node is exempt: it has given up its lease, and decides nothing alone.
     fn owners_have_all(&self, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
         let is_whole = || !self.vote.voters.iter().any(|voter| is_dead(all, voter));
         (me.has_lease || me.phase.leaves() || is_whole()) && (me.slots_are_owned)()
     }
 
-    /// Whether the nodes that `pick` picks can decide a ballot: a quorum of both sets, or all that do not leave.
+    /// Whether the nodes that match `pick` can decide a ballot: a quorum of both sets, or all that are not leaving.
     fn decides(&self, change: &str, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
         let picks = |node_id: &str| find(all, node_id).is_some_and(&pick);
         let stays = |node_id: &str| !find(all, node_id).is_some_and(|elector| elector.phase.leaves());
@@ -193,7 +192,7 @@ impl Election {
         both.is_quorum(picks) || both.any(stays) && !both.any(|node_id| stays(node_id) && !picks(node_id))
     }
 
-    /// The name that this node proposes to change. Dead voters go first, while a leaver's vote still helps.
+    /// The node that this node proposes to add or remove. Dead voters go first, while a leaving node can still vote.
     fn next_change(&self, me: Facts<'_>, all: &[Elector<'_>]) -> Option<String> {
         let voters = &self.vote.voters;
         let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.node_id).min();

@@ -1,8 +1,8 @@
-//! The gossip: a supervised chitchat task over the UDP transport of this crate.
+//! Runs chitchat over our own UDP transport, and restarts it when it fails.
 //!
-//! chitchat carries small data that changes slowly (liveness, phase, role, a few numbers), never keys or values. If its
-//! task panics, the supervisor restarts it on the same socket with a new chitchat generation. The node's own generation
-//! is a published value and stays, so peers do not take this for a restart of the node.
+//! chitchat carries only small, slowly changing state (liveness, phase, role, a few numbers), never keys or values. If
+//! its task panics, the supervisor restarts it on the same socket with a new chitchat generation. The node's own
+//! generation is a separate published value. It stays the same, so peers do not mistake this for a restart of the node.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
@@ -26,16 +26,16 @@ mod task;
 
 use task::{GossipTask, Seen};
 
-/// Names of numbers are this long at most, in bytes, and ASCII.
+/// Maximum length of a published number's name, in ASCII bytes.
 pub const NUMBER_NAME_MAX: usize = 32;
 /// A node publishes this many numbers at most.
 pub const NUMBERS_MAX: usize = 40;
 
-/// A gossip that has lived this long was healthy: its end is answered at once.
+/// If the task ran at least this long before it ended, the restart backoff is reset.
 const HEALTHY: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Most seeds to greet in one tick while no peer is live or this node joins.
+/// Maximum number of seeds contacted in one tick, while no peer is live or this node is joining.
 const SEEDS_PER_TICK: usize = 16;
 
 /// The settings of the gossip.
@@ -45,7 +45,7 @@ pub struct GossipConfig {
     pub cluster_id: String,
     /// This node's stable identity.
     pub node_id: String,
-    /// Its boot time in nanoseconds, see [`clock::generation`](crate::clock::generation).
+    /// The node's start time in nanoseconds, see [`clock::generation`](crate::clock::generation).
     pub generation: u64,
     /// UDP address to bind, if no bound socket is handed in. With port 0 the system chooses one.
     pub listen: SocketAddr,
@@ -57,11 +57,11 @@ pub struct GossipConfig {
     pub interval_ms: u64,
     /// The origin of this node's segment.
     pub origin: u64,
-    /// This node owns nothing.
+    /// This node never owns slots.
     pub client: bool,
-    /// Its protocol version.
+    /// The protocol version it speaks.
     pub protocol: u16,
-    /// The keys that seal datagrams.
+    /// The keys that encrypt datagrams. `None`: the cluster has no secret.
     pub seals: Option<Arc<Seals>>,
 }
 
@@ -76,7 +76,7 @@ enum Command {
     EndTask,
 }
 
-/// A running gossip. Dropping it ends it without a word to the others.
+/// A running gossip. Dropping it stops it without notifying the peers.
 pub struct Gossip {
     commands: mpsc::UnboundedSender<Command>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -117,8 +117,8 @@ impl Gossip {
         let (publish, snapshots) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
-            published: Published { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
-            task_id: cfg.generation,
+            published: PublishedState { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
+            task_generation: cfg.generation,
             cfg,
             socket,
             stats: stats.clone(),
@@ -135,7 +135,7 @@ impl Gossip {
         Ok(Self { commands, snapshots, stats, advertise, supervisor })
     }
 
-    /// The latest snapshot, refreshed on every change and at least once per interval.
+    /// The current snapshot, refreshed on every change and at least once per interval.
     pub fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshots.clone()
     }
@@ -150,7 +150,7 @@ impl Gossip {
         self.advertise
     }
 
-    /// Publishes a phase and tells all live nodes at once. Returns when it is on its way.
+    /// Publishes a phase and starts an exchange with all live nodes. Does not wait for their replies.
     pub async fn set_phase(&self, phase: Phase) {
         let (done, sent) = oneshot::channel();
         if self.commands.send(Command::Phase(phase, done)).is_ok() {
@@ -158,9 +158,8 @@ impl Gossip {
         }
     }
 
-    /// Publishes a number under a name of 1 to [`NUMBER_NAME_MAX`] ASCII bytes; it travels with the next round. A name
-    /// beyond that, or one more than [`NUMBERS_MAX`] names, is not published (and logged): everything published is
-    /// copied between all nodes.
+    /// Publishes a number with the next round. The name must have 1 to [`NUMBER_NAME_MAX`] ASCII bytes, and there may
+    /// be [`NUMBERS_MAX`] names, because every node keeps a copy. Otherwise this logs an error and publishes nothing.
     pub async fn set_number(&self, name: &str, value: u64) {
         let (done, sent) = oneshot::channel();
         if self.commands.send(Command::Number(name.to_owned(), value, done)).is_ok() {
@@ -173,7 +172,7 @@ impl Gossip {
         let _ = self.commands.send(Command::Vote(vote));
     }
 
-    /// Tells the last phase to all live nodes, goes on for `rounds` intervals and ends. The port is free afterwards.
+    /// Sends the last phase to all live nodes, runs for `rounds` more intervals and stops. The port is free afterwards.
     pub async fn shutdown(mut self, rounds: u32) {
         let _ = self.commands.send(Command::Shutdown { rounds });
         let _ = (&mut self.supervisor).await;
@@ -192,8 +191,8 @@ impl Drop for Gossip {
     }
 }
 
-/// The changing values that this node publishes. They outlive chitchat's task.
-struct Published {
+/// The changeable state that this node publishes. It outlives chitchat's task.
+struct PublishedState {
     phase: Phase,
     numbers: BTreeMap<String, u64>,
     vote: Vote,
@@ -201,15 +200,15 @@ struct Published {
 
 struct Supervisor {
     cfg: GossipConfig,
-    published: Published,
+    published: PublishedState,
     /// The chitchat generation of the current task.
-    task_id: u64,
+    task_generation: u64,
     socket: UdpSocket,
     stats: Arc<GossipStats>,
     seeds: Seeds,
     publish: watch::Sender<Arc<Snapshot>>,
     commands: mpsc::UnboundedReceiver<Command>,
-    /// The peers that the current task saw last.
+    /// The peers that the current task last saw.
     seen: Vec<Seen>,
     /// The live peers of the previous task. They count as live until the new task has had time to hear them.
     carried: Vec<Seen>,
@@ -226,19 +225,19 @@ impl Supervisor {
     async fn run(mut self, mut task: GossipTask) {
         let mut backoff = BACKOFF_MIN;
         loop {
-            let born = Instant::now();
+            let started = Instant::now();
             let reason = match self.supervise(task).await {
                 GossipEnd::Shutdown => return,
                 GossipEnd::Died(reason) => reason,
             };
-            backoff = if born.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
+            backoff = if started.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
             tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip task ended; restarting it");
             task = loop {
                 if self.pause(backoff).await {
                     return;
                 }
-                // A clock that was set back must not bring an old generation again.
-                self.task_id = crate::clock::generation().max(self.task_id + 1);
+                // A clock that was set back must not repeat an old generation.
+                self.task_generation = crate::clock::generation().max(self.task_generation + 1);
                 match self.begin().await {
                     Ok(task) => break task,
                     Err(error) => tracing::error!(%error, "cannot restart the gossip task yet"),
@@ -246,11 +245,11 @@ impl Supervisor {
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             };
             self.stats.restarts.fetch_add(1, Ordering::Relaxed);
-            // As long as the failure detector would have taken.
+            // Keep the live peers for as long as the failure detector needs to detect a death.
             self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.peer.live).collect();
             self.carried_until = Instant::now() + self.interval() * 10;
             for seen in &self.carried {
-                task.greet(seen.peer.info.address);
+                task.contact(seen.peer.info.address);
             }
         }
     }
@@ -260,10 +259,17 @@ impl Supervisor {
     }
 
     async fn begin(&self) -> anyhow::Result<GossipTask> {
-        GossipTask::begin(&self.cfg, &self.published, self.task_id, self.socket.try_clone()?, self.stats.clone()).await
+        GossipTask::begin(
+            &self.cfg,
+            &self.published,
+            self.task_generation,
+            self.socket.try_clone()?,
+            self.stats.clone(),
+        )
+        .await
     }
 
-    /// Waits before the next start, obeying commands; true: shut down.
+    /// Waits before a restart and handles commands meanwhile. Returns `true` on shutdown.
     async fn pause(&mut self, pause: Duration) -> bool {
         let deadline = Instant::now() + pause;
         loop {
@@ -271,13 +277,13 @@ impl Supervisor {
                 _ = tokio::time::sleep_until(deadline) => return false,
                 command = self.commands.recv() => match command {
                     None | Some(Command::Shutdown { .. }) => return true,
-                    Some(command) => self.take_jobs(command, None).await,
+                    Some(command) => self.handle_command(command, None).await,
                 },
             }
         }
     }
 
-    /// Supervises one chitchat task until it ends.
+    /// Handles commands and refreshes the snapshot until the task ends.
     async fn supervise(&mut self, task: GossipTask) -> GossipEnd {
         let mut tick = tokio::time::interval(self.interval());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -290,17 +296,17 @@ impl Supervisor {
                 command = self.commands.recv() => match command {
                     None => return GossipEnd::Shutdown,
                     Some(Command::Shutdown { rounds }) => {
-                        self.greet_all(&task);
+                        self.contact_all(&task);
                         tokio::time::sleep(self.interval() * rounds).await;
                         task.end().await;
                         return GossipEnd::Shutdown;
                     }
-                    Some(command) => self.take_jobs(command, Some(&task)).await,
+                    Some(command) => self.handle_command(command, Some(&task)).await,
                 },
                 _ = tick.tick() => {
                     self.ticks = self.ticks.wrapping_add(1);
                     self.refresh(&task).await;
-                    self.greet_seeds(&task);
+                    self.contact_seeds(&task);
                 }
                 Ok(()) = changes.changed() => self.refresh(&task).await,
                 () = votes.notified() => self.refresh(&task).await,
@@ -308,20 +314,20 @@ impl Supervisor {
         }
     }
 
-    async fn take_jobs(&mut self, command: Command, task: Option<&GossipTask>) {
+    async fn handle_command(&mut self, command: Command, task: Option<&GossipTask>) {
         match command {
             Command::Phase(phase, done) => {
                 self.published.phase = phase;
                 if let Some(task) = task {
                     task.publish_phase(phase).await;
-                    self.greet_all(task);
+                    self.contact_all(task);
                 }
                 let _ = done.send(());
             }
             Command::Vote(vote) => {
                 if let Some(task) = task {
                     task.publish_vote(&vote).await;
-                    self.greet_all(task);
+                    self.contact_all(task);
                 }
                 self.published.vote = vote;
             }
@@ -347,9 +353,9 @@ impl Supervisor {
         }
     }
 
-    fn greet_all(&self, task: &GossipTask) {
+    fn contact_all(&self, task: &GossipTask) {
         for seen in self.seen.iter().filter(|seen| seen.peer.live) {
-            task.greet(seen.peer.info.address);
+            task.contact(seen.peer.info.address);
         }
     }
 
@@ -358,22 +364,22 @@ impl Supervisor {
         self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
     }
 
-    /// Greets silent seeds: one per tick, or all while no peer is live or this node joins. Hosts that start together
-    /// must not found several clusters. A restarted seed without seeds of its own must hear of its cluster before it
-    /// founds another.
-    fn greet_seeds(&self, task: &GossipTask) {
+    /// Contacts silent seeds. While no peer is live or this node is joining, it contacts up to [`SEEDS_PER_TICK`], so
+    /// that hosts that start together found one cluster. Otherwise it contacts one: a restarted seed that has no seeds
+    /// itself must learn of its cluster before it founds another.
+    fn contact_seeds(&self, task: &GossipTask) {
         let alone = !self.seen.iter().any(|seen| seen.peer.live);
         let eager = alone || self.published.phase == Phase::Joining;
 
         let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
         let count = if eager { SEEDS_PER_TICK } else { 1 };
         for offset in 0..count.min(silent.len()) {
-            task.greet(silent[(self.ticks + offset) % silent.len()]);
+            task.contact(silent[(self.ticks + offset) % silent.len()]);
         }
     }
 
     async fn refresh(&mut self, task: &GossipTask) {
-        self.seen = task.see().await;
+        self.seen = task.peers().await;
         if Instant::now() < self.carried_until {
             for old in &self.carried {
                 let is_same = |s: &&Seen| {

@@ -1,4 +1,4 @@
-//! The node's interface to its gossip, real or simulated.
+//! The node's interface to gossip, which the simulation also implements.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use tokio::sync::watch;
 
 use super::{Gossip, Phase, Snapshot, Vote};
 
-/// Publishes this node's state, and shows the state of the others.
+/// Publishes this node's state and reports the state of its peers.
 #[async_trait]
 pub trait GossipHandle: Send + Sync {
-    /// The latest snapshot, refreshed on every change and periodically.
+    /// The current snapshot, refreshed on every change and periodically.
     fn watch(&self) -> watch::Receiver<Arc<Snapshot>>;
 
-    /// Publishes this node's phase. Returns when it is on its way.
+    /// Publishes this node's phase. Does not wait until peers have it.
     async fn set_phase(&self, phase: Phase);
 
-    /// Publishes a number under a name. Returns when it is on its way.
+    /// Publishes a named number. Does not wait until peers have it.
     async fn set_number(&self, name: &str, value: u64);
 
     /// Publishes this node's vote and tells all live nodes at once.

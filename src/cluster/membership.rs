@@ -1,11 +1,12 @@
-//! Computes the view from gossip and pings: the members, whether this node has joined, and whether it has a quorum. It
-//! does no I/O and reads no clock. Times are milliseconds of the caller's monotonic clock.
+//! Computes the view from gossip and pings: the members, whether this node has joined, and whether it has a quorum.
+//!
+//! This module does no I/O and reads no clock. Times are milliseconds of any monotonic clock that the caller chooses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::election::{Election, ON_ITS_WAY_MS};
+use super::election::{Election, PROPAGATION_MS};
 use super::peer::{GossipPeer, NodeInfo, Phase, Snapshot};
 use super::quorum::Voters;
 use crate::config::testing_number;
@@ -20,8 +21,8 @@ pub fn remember_ms() -> u64 {
     testing_number("EPHPM_KV_TEST_REMEMBER_MS").unwrap_or(REMEMBER_MS)
 }
 
-/// An earlier node with this node's id may be dead while gossip still reports it live. After this time it really is
-/// live.
+/// An earlier node with this node's id may be dead although gossip still reports it live. If gossip reports it live for
+/// this long, it is a real duplicate.
 const NAMESAKE_TIMEOUT_MS: u64 = 2_000;
 
 /// One member of a view.
@@ -33,11 +34,11 @@ pub struct Member {
     pub phase: Phase,
     /// It is this node.
     pub is_me: bool,
-    /// When gossip or a ping last said that it lives (the caller's clock). A change makes no new epoch.
+    /// When gossip or a ping last showed it alive, on the caller's clock. A change does not raise the epoch.
     pub last_heard_ms: u64,
 }
 
-/// The live nodes. Two views of one node with the same epoch differ in `last_heard_ms` at most.
+/// The nodes that this node considers alive. Two of its views with the same epoch differ at most in `last_heard_ms`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// Raised by one with each change; local to this node and its run, starting at 1.
@@ -50,11 +51,10 @@ pub struct View {
     pub outdated: BTreeSet<String>,
     /// See [`View::misses_anyone`].
     anyone_away: bool,
-    /// Another node that may own slots (for a member also: a client that has joined) has been seen alive since the
-    /// start, or no other seed is configured.
+    /// This node has seen another member alive since its start, or has no seed to join. For a member, a ready client
+    /// counts too.
     pub joined: bool,
-    /// This side may hold the lease: joined, and more than half of the voters are alive here, or
-    /// exactly half with the lowest node id among them.
+    /// This node has joined, is not refused, and has a quorum of the voters in its view. The lease requires this.
     pub quorum: bool,
     /// Why this node must not take part: another node has its id and was there first.
     pub refused: Option<String>,
@@ -93,11 +93,11 @@ impl View {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Liveness {
-    /// Gossip says that it lives.
+    /// Gossip reports it live.
     Live,
-    /// Gossip says that it is dead, no ping has failed since.
+    /// Gossip reports it dead, and no ping has failed since.
     Suspect,
-    /// A ping failed after gossip's verdict.
+    /// A ping failed after gossip reported it dead.
     Dead,
 }
 
@@ -106,8 +106,8 @@ struct KnownNode {
     peer: GossipPeer,
     liveness: Liveness,
     last_heard_ms: u64,
-    /// It is a voter while no set is agreed: it was ready or founded the cluster with this node, is no client, and has
-    /// not left gracefully.
+    /// It votes while no voter set is agreed. Set for a member that was seen ready, or seen while the cluster was being
+    /// founded. Cleared after a graceful leave.
     default_voter: bool,
     /// When this node learned of its graceful leave.
     left_ms: Option<u64>,
@@ -118,12 +118,12 @@ impl KnownNode {
         self.liveness != Liveness::Dead
     }
 
-    /// Updates the entry from the peer's gossip. `founding`: see [`Membership::is_founding`].
+    /// Stores the state that the node publishes. For `founding` see [`Membership::is_founding`].
     fn learn(&mut self, peer: &GossipPeer, founding: bool) {
         self.default_voter = match peer.phase {
             _ if peer.info.client => false,
             Phase::Ready => true,
-            // A default voter stays one over a restart.
+            // A default voter that has restarted remains one.
             Phase::Joining => self.default_voter || founding,
             Phase::Leaving | Phase::Gone => self.default_voter,
         };
@@ -131,10 +131,11 @@ impl KnownNode {
     }
 }
 
+/// A duplicate: another live node with this node's id.
 #[derive(Debug)]
 struct Namesake {
     peer: GossipPeer,
-    /// It was there before this node. Decided when it is first seen, since both sides' phases change later.
+    /// It had the id before this node. This is decided at first sight, because both nodes' phases change later.
     precedes: bool,
     since_ms: u64,
     answered: bool,
@@ -150,14 +151,14 @@ pub struct Membership {
     namesakes: BTreeMap<SocketAddr, Namesake>,
     view: Option<Arc<View>>,
     remember_ms: u64,
-    /// As of when this node has all that the members own; `None`: it lacks something.
+    /// See [`Membership::set_in_sync`].
     in_sync_ms: Option<u64>,
     election: Election,
     started_ms: Option<u64>,
 }
 
 impl Membership {
-    /// A membership that knows only this node, joining. `seeds_others`: the seeds name another node (see
+    /// Starts with only this node, joining. `seeds_others`: the seeds include another node (see
     /// [`names_others`](super::names_others)).
     pub fn new(me: NodeInfo, seeds_others: bool) -> Self {
         Self {
@@ -174,12 +175,13 @@ impl Membership {
         }
     }
 
-    /// Sets the time up to which this node has all keys of the ready members, by their replies; `None`: it lacks some.
+    /// Sets the time up to which this node has all keys of the ready members, judged by their replies. `None`: it lacks
+    /// some.
     pub fn set_in_sync(&mut self, as_of_ms: Option<u64>) {
         self.in_sync_ms = as_of_ms;
     }
 
-    /// Updates the members from a gossip snapshot.
+    /// Applies a gossip snapshot.
     pub fn observe(&mut self, snapshot: &Snapshot, now_ms: u64) {
         self.joined |= snapshot.seeds_are_me;
         self.observe_namesakes(&snapshot.namesakes, now_ms);
@@ -187,14 +189,14 @@ impl Membership {
         for peer in snapshot.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id) {
             by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
-        // Those gossip has forgotten, too, are not live.
+        // A node that is missing from the snapshot is not live either.
         for known in self.known.values_mut() {
             known.peer.live = false;
         }
         let founding = self.is_founding(&by_id);
         for (node_id, peers) in by_id {
             let Some(chosen) = choose(self.known.get(node_id), &peers) else { continue };
-            // A client that has not joined may be as lost as this node: scripts come in crowds.
+            // Many scripts can start together, so a client that has not joined is no evidence of a cluster.
             let knows_more = !chosen.info.client || chosen.phase == Phase::Ready && !self.me.client;
             self.joined |= chosen.live && knows_more;
             let known = self.known.entry(node_id.to_owned()).or_insert_with(|| KnownNode {
@@ -220,14 +222,14 @@ impl Membership {
                 known.liveness = Liveness::Suspect;
             }
         }
-        self.remove_leavers();
+        self.release_leavers();
         let remember_ms = self.remember_ms;
         self.known.retain(|_, known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < remember_ms);
     }
 
-    /// Whether this node and those that it sees are about to become a cluster together: all of them count for its
-    /// quorum, so that a cut before they are ready does not make several clusters of them. Where there is a cluster,
-    /// only its members count: one that starts and fails again and again must not outvote them.
+    /// Whether this node and its peers are founding a cluster. Then joining members count for the quorum, so that an
+    /// early partition does not create several clusters. In an existing cluster they do not count: nodes in a crash
+    /// loop must not outvote the ready members.
     fn is_founding(&self, peers: &BTreeMap<&str, Vec<&GossipPeer>>) -> bool {
         let is_ready = |peer: &GossipPeer| peer.phase == Phase::Ready && !peer.info.client;
         let seen = peers.values().flatten().copied();
@@ -235,20 +237,22 @@ impl Membership {
         self.phase == Phase::Joining && !all.any(is_ready)
     }
 
-    /// Removes default voters that have left gracefully, once this node has every write that they confirmed. A quorum
-    /// with the leaver and one without it may be disjoint. So the leaver counts while another member is missing or has
-    /// not answered since.
-    fn remove_leavers(&mut self) {
+    /// Removes leaving members from the default voters, once this node has all writes that others confirmed with them.
+    ///
+    /// A quorum with the leaving member and one without it need not overlap. For example, A and B cannot reach each
+    /// other, and C confirms a write with A. If C then stopped counting, B could be a quorum without that write. So C
+    /// counts while another default voter is missing, or has not replied since C began to leave.
+    fn release_leavers(&mut self) {
         let left = |known: &KnownNode| known.peer.phase.leaves();
         let missing = |known: &KnownNode| known.default_voter && !known.in_view() && !left(known);
         let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };
-        let since = |left_ms: u64| in_sync_ms >= left_ms + ON_ITS_WAY_MS;
+        let since = |left_ms: u64| in_sync_ms >= left_ms + PROPAGATION_MS;
         let released = |known: &&mut KnownNode| left(known) && known.left_ms.is_some_and(since);
         self.known.values_mut().filter(released).for_each(|known| known.default_voter = false);
     }
 
     fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
-        // With this node's address or segment it is the previous generation, which gossip still reports live.
+        // A peer with this node's address or segment is its previous generation, which gossip still reports live.
         let is_other = |s: &&GossipPeer| s.live && s.info.address != self.me.address && s.info.origin != self.me.origin;
         let others: BTreeMap<SocketAddr, &GossipPeer> =
             peers.iter().filter(is_other).map(|peer| (peer.info.address, peer)).collect();
@@ -258,7 +262,7 @@ impl Membership {
                 namesake.peer = peer.clone();
                 continue;
             }
-            // Clocks differ by minutes, so boot times decide only between two that are equally far.
+            // Clocks can differ by minutes, so start times decide only if both nodes are ready or neither is.
             let precedes = match (peer.phase == Phase::Ready, self.phase == Phase::Ready) {
                 (true, false) => true,
                 (false, true) => false,
@@ -271,9 +275,9 @@ impl Membership {
         }
     }
 
-    /// Takes in the result of a TCP ping, or other news of a connection (made: ok, lost: not). Only a failure after
-    /// gossip's verdict counts, so report failures of pings that were begun after [`Self::suspects`] named the node.
-    /// For a namesake (this node's own id) `ok` means that it answered with its own origin.
+    /// Records the result of a TCP ping, or that a connection was made (`ok`) or lost. A failure counts only after
+    /// gossip reported the node dead, so report only failed pings that began after [`Self::suspects`] listed it. For
+    /// this node's own id, `ok` means that the duplicate replied with its own origin.
     pub fn ping(&mut self, node_id: &str, ok: bool, now_ms: u64) {
         if node_id == self.me.node_id {
             for namesake in self.namesakes.values_mut() {
@@ -291,27 +295,27 @@ impl Membership {
         }
     }
 
-    /// Nodes to be pinged now: members that gossip calls dead while no ping has failed since (they stay members until
-    /// one does), and earlier nodes with this node's id.
+    /// The nodes to ping now: members that gossip reports dead, and earlier nodes with this node's id. Such a member
+    /// stays in the view until a ping fails.
     pub fn suspects(&self) -> Vec<NodeInfo> {
         let silent = self.known.values().filter(|known| known.liveness == Liveness::Suspect);
         let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
         silent.map(|known| &known.peer).chain(namesakes.map(|n| &n.peer)).map(|peer| peer.info.clone()).collect()
     }
 
-    /// Members that are gone and remembered. A ping now and then brings one back that TCP reaches and gossip does not.
+    /// The dead default voters that are still remembered. If TCP reaches one and gossip does not, a ping restores it.
     pub fn lost(&self) -> Vec<NodeInfo> {
         let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.default_voter);
         dead.map(|known| known.peer.info.clone()).collect()
     }
 
-    /// Whether a default voter is out of the view. It may return with copies of keys that were deleted since.
+    /// Whether a default voter is out of the view. It may return with copies of keys that are deleted meanwhile.
     pub fn anyone_away(&self, now_ms: u64) -> bool {
         let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         self.known.values().any(|known| known.default_voter && !known.in_view() && remembered(known))
     }
 
-    /// The segments of this node and of all that it knows, those included that are gone and remembered.
+    /// The origins of this node and of all known nodes, including dead ones that are still remembered.
     pub fn origins(&self) -> BTreeSet<u64> {
         self.known.values().map(|known| known.peer.info.origin).chain([self.me.origin]).collect()
     }
@@ -351,17 +355,17 @@ impl Membership {
     }
 }
 
-/// Chooses the peer that stands for a node id. A node that changed its address looks like a second node with the same
-/// id. So the one in the view stays until it is dead, as in `observe_namesakes`. `None`: no peer qualifies, for example
-/// because none was ever live.
+/// Chooses among the gossip peers that share a node id. A node that changed its address looks like a duplicate at
+/// first. So the peer in the view stays until it is dead; `observe_namesakes` decides the same way on that peer.
+/// `None`: there is nothing to record, for example because the node was never seen live.
 fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
-    let seated = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
-    if known.is_some_and(KnownNode::in_view) || seated.is_some_and(|peer| peer.live) {
-        return seated.copied();
+    let incumbent = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
+    if known.is_some_and(KnownNode::in_view) || incumbent.is_some_and(|peer| peer.live) {
+        return incumbent.copied();
     }
     let live = peers.iter().filter(|peer| peer.live);
     let first = live.min_by_key(|peer| (peer.phase != Phase::Ready, peer.info.generation, peer.info.address));
-    first.or(seated).copied()
+    first.or(incumbent).copied()
 }
 
 fn member(known: &KnownNode) -> Member {

@@ -1,7 +1,7 @@
-//! Membership: the nodes of the cluster, their liveness, and the quorum.
+//! Tracks the nodes of the cluster, their liveness and the quorum. See `docs/design/membership.md`.
 //!
-//! [`gossip`] runs chitchat over UDP and reports the peers as a [`Snapshot`]; [`membership`] turns snapshots and the
-//! results of TCP pings into the [`View`] that placement and quorum are computed from. The latter is pure.
+//! [`gossip`] runs chitchat over UDP and reports its state as a [`Snapshot`]. [`membership`] does no I/O. It turns
+//! snapshots and the results of TCP pings into the [`View`], from which placement and quorum are computed.
 
 mod election;
 pub mod gossip;

@@ -1,4 +1,4 @@
-//! The nodes as gossip reports them.
+//! The types that describe nodes as gossip reports them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use super::vote::Vote;
 
-/// The stage of a node between its start and its exit.
+/// The stage of a node's lifecycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
     /// Catching up; owns nothing yet.
     Joining,
     /// Owns slots, if it is not a client.
     Ready,
-    /// On its way out; owns nothing any more.
+    /// In a graceful leave; hands its slots over.
     Leaving,
-    /// It has left gracefully, and the others have its applied request ids.
+    /// Has left gracefully, and the other members know which requests it applied.
     Gone,
 }
 
@@ -30,7 +30,7 @@ impl Phase {
         }
     }
 
-    /// Whether it is on its way out, or has gone.
+    /// Whether the node is leaving or has left.
     pub fn leaves(self) -> bool {
         matches!(self, Self::Leaving | Self::Gone)
     }
@@ -58,14 +58,14 @@ pub struct NodeInfo {
     pub protocol: u16,
 }
 
-/// Another node, as gossip reports it.
+/// The gossiped state of one other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipPeer {
     /// Its identity.
     pub info: NodeInfo,
     /// Its phase.
     pub phase: Phase,
-    /// Whether the failure detector takes it for alive.
+    /// Whether the failure detector considers it alive.
     pub live: bool,
     /// The small numbers it publishes, by name.
     pub numbers: BTreeMap<String, u64>,
@@ -73,11 +73,11 @@ pub struct GossipPeer {
     pub vote: Option<Arc<Vote>>,
 }
 
-/// All that gossip knows at one moment.
+/// The gossip state at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The other nodes, sorted by node id and then newest generation first. One node id appears once per address:
-    /// of several generations at one address the newest live one is shown, or the newest when none lives.
+    /// The other nodes, sorted by node id and then newest generation first. A node id appears once for each address,
+    /// with its newest live generation there, or its newest if none is live.
     pub peers: Vec<GossipPeer>,
     /// Whether any other node is live.
     pub heard_anyone: bool,
@@ -85,6 +85,6 @@ pub struct Snapshot {
     pub namesakes: Vec<GossipPeer>,
     /// Whether every seed is known to be this node itself (also: there is no seed).
     pub seeds_are_me: bool,
-    /// Whether a seed is silent: its name does not resolve, or no live node has its address.
+    /// Whether a seed is silent: its name has not resolved, or no live node has its address.
     pub seeds_silent: bool,
 }

@@ -1,9 +1,9 @@
-//! The voters, and how many of them make a quorum.
+//! Decides whether a group of nodes is a quorum of the voters.
 
 use std::collections::BTreeSet;
 
-/// The node ids that count, in the view or not. While the voter set changes there are several sets, and a quorum is one of
-/// each.
+/// The node ids that count for the quorum, in the view or not. While the voter set changes there are several sets, and
+/// a quorum is needed in each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Voters(Vec<BTreeSet<String>>);
 
@@ -27,8 +27,8 @@ impl Voters {
         self
     }
 
-    /// The largest value that a quorum has reached: more than half of the voters, or half of them with the lowest node id
-    /// among them. `None`: no quorum has any.
+    /// The largest value that a quorum has reached: more than half of the voters, or half of them with the lowest
+    /// node id among them. `None`: no quorum has any.
     pub fn reached<T: Ord + Copy>(&self, by: impl Fn(&str) -> Option<T>) -> Option<T> {
         let in_set = |set: &BTreeSet<String>| {
             let mut values: Vec<Option<T>> = set.iter().map(|node_id| by(node_id)).collect();
@@ -42,19 +42,19 @@ impl Voters {
         self.0.iter().map(in_set).min().flatten()
     }
 
-    /// Whether `pick` picks any of them.
+    /// Whether any voter matches `pick`.
     pub fn any(&self, pick: impl Fn(&str) -> bool) -> bool {
         self.0.iter().flatten().any(|node_id| pick(node_id))
     }
 
-    /// All but this one.
+    /// The voters without `node_id`.
     pub fn without(&self, node_id: &str) -> Self {
         let mut sets = self.0.clone();
         sets.retain_mut(|set| !(set.remove(node_id) && set.is_empty()));
         Self(sets)
     }
 
-    /// Whether those that `pick` picks are a quorum.
+    /// Whether the voters that match `pick` are a quorum.
     pub fn is_quorum(&self, pick: impl Fn(&str) -> bool) -> bool {
         self.reached(|node_id| pick(node_id).then_some(())).is_some()
     }

@@ -1,4 +1,4 @@
-//! The gossip schema: the keys that a node publishes, and their parser.
+//! Defines and parses the keys that a node publishes in gossip.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,16 +15,16 @@ pub(super) const ROLE: &str = "role";
 pub(super) const ORIGIN: &str = "origin";
 /// The protocol version.
 pub(super) const PROTOCOL: &str = "protocol";
-/// The boot time in nanoseconds.
+/// The node's start time in nanoseconds.
 pub(super) const GENERATION: &str = "generation";
 /// A [`Vote`].
 pub(super) const VOTE: &str = "vote";
-/// Before the name of a number.
+/// The prefix of a number's name.
 pub(super) const NUMBER: &str = "n.";
 pub(super) const CLIENT: &str = "client";
 pub(super) const MEMBER: &str = "member";
 
-/// The node that published `values` (names and texts). `None`: a key is missing or invalid.
+/// Parses the keys and values that a node published. `None`: a required key has not arrived yet, or is invalid.
 pub fn parse_peer<'a>(
     node_id: &str,
     address: SocketAddr,

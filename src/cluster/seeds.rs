@@ -1,8 +1,8 @@
-//! The seeds of `ephpm_kv.join`: names looked up in the background, this node's own address left out.
+//! Resolves the seeds of `ephpm_kv.join` in the background, and leaves out this node's own address.
 //!
-//! chitchat's own look-up runs at its start, which it delays, and then once a minute. A name that appears a moment
-//! after the first node (a container's, say) would cost up to that minute, so names are looked up here, every [`RETRY`]
-//! until they are known, and the gossip gets addresses.
+//! chitchat's own lookup delays its start and then runs once a minute. A name that appears just after the start (a
+//! container's, say) would delay the join by up to that minute. So this module retries a name every [`RETRY`] until it
+//! resolves, and gives chitchat only addresses.
 
 use std::future::Future;
 use std::io;
@@ -18,9 +18,9 @@ use super::transport::is_local;
 use crate::config::HostPort;
 use crate::log_throttle::LogThrottle;
 
-/// Between two attempts for a name that is not known yet.
+/// Time between lookups of a name that does not resolve.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
-/// Between two look-ups of a known name: its addresses may change while the node runs.
+/// Time between lookups of a resolved name. Its addresses may change while the node runs.
 const REFRESH: Duration = Duration::from_secs(30);
 
 /// Resolves one name.
@@ -34,9 +34,9 @@ pub(super) fn system_lookup() -> Lookup {
     })
 }
 
-/// Whether `seeds` name another node, as far as can be said without looking names up: a name counts as another node,
-/// except `localhost` with this node's port. Once names are known,
-/// [`Snapshot::seeds_are_me`](super::Snapshot::seeds_are_me) says it exactly.
+/// Whether `seeds` include another node, judged without a lookup. Every name counts as another node, except `localhost`
+/// with this node's port. After the lookups, [`Snapshot::seeds_are_me`](super::Snapshot::seeds_are_me) has the exact
+/// answer.
 pub fn names_others(seeds: &[HostPort], listen: SocketAddr, advertise: SocketAddr) -> bool {
     let own = Own { listen, advertise };
     seeds.iter().any(|seed| match literal(seed) {
@@ -80,7 +80,7 @@ pub(super) struct Seeds {
 }
 
 impl Seeds {
-    /// Starts the look-ups, those that fail every `retry` again; never blocks. To be called inside a tokio runtime.
+    /// Starts the lookups without blocking. A failed one is repeated every `retry`. Needs a tokio runtime.
     pub fn start(
         seeds: &[HostPort],
         listen: SocketAddr,
@@ -150,7 +150,7 @@ async fn keep_looking_up(
                 REFRESH
             }
             Err(error) => {
-                // Addresses known from before stay: a name server that fails must not cost the cluster.
+                // Keep the previous addresses, so that a failing name server does not break up the cluster.
                 if throttle.due() {
                     tracing::warn!(name = %seed.host, port = seed.port, %error,
                         "a seed in ephpm_kv.join does not resolve; trying again");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn joining_only_oneself_names_nobody_else() {
+    fn own_address_as_seed_is_not_another_node() {
         let me = "127.0.0.1:7".parse().unwrap();
         assert!(!names_others(&[], me, me));
         assert!(!names_others(&[seed("127.0.0.1", 7), seed("localhost", 7)], me, me));

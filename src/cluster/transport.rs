@@ -1,5 +1,7 @@
-//! The UDP socket under chitchat, sealed where the cluster has a secret. No datagram can end the gossip: one that does
-//! not open or decode is dropped and counted, and a send that fails is a datagram lost, as on any network.
+//! The UDP transport for chitchat, encrypted if the cluster has a secret.
+//!
+//! No datagram can make this layer end the gossip. A datagram that cannot be decrypted or decoded is dropped and
+//! counted. A failed send is treated as a lost datagram.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -17,13 +19,13 @@ use crate::log_throttle::{KeyedLogThrottle, LogThrottle};
 use crate::seal::Seals;
 use crate::seal::datagram::{Exchange, Opened};
 
-/// Largest datagram in bytes, sent or accepted: the limit of UDP over IPv4.
+/// Largest datagram in bytes, sent or accepted. This is the limit of UDP over IPv4.
 pub(super) const DATAGRAM_MAX: usize = 65_507;
 
-/// Receive buffer asked for, in bytes: a burst of saturated replies from many nodes must not be dropped by the kernel.
+/// Requested size of the receive buffer, in bytes. It must hold a burst of full-size replies from many nodes.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// A delayed datagram is accepted for at most this long.
+/// Time between two changes of the token. This limits how long a withheld datagram is still accepted.
 const TOKEN_LIFE: Duration = Duration::from_secs(60);
 
 /// So many receive errors in a row mean that the socket is broken.
@@ -36,7 +38,7 @@ pub struct GossipStats {
     pub received: AtomicU64,
     /// Datagrams dropped: too long, not decodable, or with bytes left over.
     pub undecodable: AtomicU64,
-    /// Dropped datagrams that were not sealed with this cluster's secret.
+    /// Datagrams dropped because they were not sealed with this cluster's secret.
     pub unopened: AtomicU64,
     /// Datagrams dropped because they belong to another cluster.
     pub foreign: AtomicU64,
@@ -47,7 +49,7 @@ pub struct GossipStats {
 }
 
 impl GossipStats {
-    /// All rejected datagrams.
+    /// The number of datagrams dropped for any reason.
     pub fn refused(&self) -> u64 {
         [&self.undecodable, &self.unopened, &self.foreign].map(|counter| counter.load(Ordering::Relaxed)).iter().sum()
     }
@@ -57,7 +59,7 @@ fn bump(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Binds the gossip socket. Fails when the address cannot be had.
+/// Binds the gossip socket. Fails if the address is not available.
 pub fn bind(listen: SocketAddr) -> Result<UdpSocket, SetupError> {
     UdpSocket::bind(listen).map_err(|error| SetupError::new(format!("ephpm_kv.bind (UDP {listen})"), error))
 }
@@ -65,15 +67,15 @@ pub fn bind(listen: SocketAddr) -> Result<UdpSocket, SetupError> {
 /// Makes a bound socket fit for gossip: non-blocking, with a large receive buffer where the system allows one.
 pub(super) fn prepare(socket: &UdpSocket) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    // Beyond net.core.rmem_max only with CAP_NET_ADMIN; without it the kernel caps the size.
+    // Exceeding net.core.rmem_max needs CAP_NET_ADMIN. Without it the kernel caps the size.
     if rustix::net::sockopt::set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER).is_err() {
         let _ = rustix::net::sockopt::set_socket_recv_buffer_size(socket, RECEIVE_BUFFER);
     }
     Ok(())
 }
 
-/// Whether `ip` is an address of this host: to those, and only to those, one sends from the same address. (That it can
-/// be bound proves nothing: `net.ipv4.ip_nonlocal_bind`.) Sends nothing.
+/// Whether `ip` is an address of this host. Only then does the kernel choose `ip` itself as the source address for it.
+/// A successful bind would prove nothing, because of `net.ipv4.ip_nonlocal_bind`. Sends no packet.
 pub(super) fn is_local(ip: IpAddr) -> bool {
     let source = || {
         let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -84,8 +86,7 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
     ip.is_loopback() || source().is_ok_and(|source| source.ip() == ip)
 }
 
-/// Opens gossip sockets on one bound UDP socket. Each is a duplicate, so that the port stays bound while the gossip
-/// task is started again.
+/// Gives chitchat duplicates of one bound UDP socket, so that the port stays bound while the gossip task restarts.
 pub(super) struct UdpTransport {
     socket: UdpSocket,
     cluster_id: String,
@@ -119,7 +120,7 @@ impl Transport for UdpTransport {
 }
 
 fn random(bytes: &mut [u8]) {
-    // Every supported kernel has the call, and always fills up to 256 bytes.
+    // Every supported kernel has the call, and fills up to 256 bytes whatever happens.
     let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty());
     assert_eq!(filled, Ok(bytes.len()), "random numbers");
 }
@@ -127,11 +128,11 @@ fn random(bytes: &mut [u8]) {
 struct GossipSocket {
     socket: tokio::net::UdpSocket,
     cluster_id: String,
-    /// Seals and opens datagrams, if there is a secret.
+    /// Encrypts and decrypts datagrams, if there is a secret.
     exchange: Option<Exchange>,
     token_since: Instant,
     stats: Arc<GossipStats>,
-    /// One byte longer than a datagram may be, so that a longer one is seen to be.
+    /// One byte longer than [`DATAGRAM_MAX`], to detect oversized datagrams.
     incoming: Box<[u8]>,
     outgoing: Vec<u8>,
     foreign: LogThrottle,
@@ -147,7 +148,7 @@ impl Socket for GossipSocket {
         if let Some(exchange) = &mut self.exchange {
             if self.token_since.elapsed() >= TOKEN_LIFE {
                 self.token_since = Instant::now();
-                exchange.take_token();
+                exchange.renew_token();
             }
             self.outgoing = exchange.seal(to, &self.outgoing);
         }
@@ -157,7 +158,7 @@ impl Socket for GossipSocket {
                 tracing::error!(bytes = self.outgoing.len(), "the gossip state does not fit a datagram");
             }
         } else if let Err(error) = self.socket.send_to(&self.outgoing, to).await {
-            // An unreachable peer is the failure detector's business; an error here would only be logged at each tick.
+            // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
             bump(&self.stats.send_errors);
             tracing::debug!(%to, %error, "cannot send a gossip datagram");
         }
@@ -168,7 +169,7 @@ impl Socket for GossipSocket {
         let (mut errors, mut again) = (0, false);
         loop {
             if std::mem::replace(&mut again, true) {
-                // However much comes that is of no use: calls have their turn after each datagram of it.
+                // Yield after each dropped datagram, so that a flood does not starve calls.
                 tokio::task::yield_now().await;
             }
             let (len, from) = match self.socket.recv_from(&mut self.incoming).await {
@@ -215,7 +216,7 @@ impl Socket for GossipSocket {
 }
 
 impl GossipSocket {
-    /// Rejects datagrams of another cluster here, because chitchat would log each one.
+    /// Whether the message belongs to this cluster. Rejects others here, because chitchat would log every one.
     fn is_ours(&mut self, from: SocketAddr, message: &ChitchatMessage) -> bool {
         match message {
             ChitchatMessage::Syn { cluster_id, .. } if *cluster_id != self.cluster_id => {
@@ -243,12 +244,12 @@ impl GossipSocket {
     }
 }
 
-/// Whether a datagram, once it is opened, holds a gossip message and nothing else.
+/// Whether a decrypted datagram holds exactly one gossip message.
 pub fn is_message(datagram: &[u8]) -> bool {
     decode(datagram).is_some()
 }
 
-/// The message in a datagram; `None` when it is not exactly one. A panic in the decoder costs the datagram only.
+/// Decodes a datagram. `None`: it is not exactly one message, or the decoder panicked.
 fn decode(datagram: &[u8]) -> Option<ChitchatMessage> {
     if datagram.len() > DATAGRAM_MAX {
         return None;

@@ -1,4 +1,4 @@
-//! A node's vote on the voter set, and its text in the gossip.
+//! A node's published Paxos state for the voter set, and its text form in gossip.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,14 +8,14 @@ use std::fmt;
 pub struct Ballot {
     /// Counts the proposals for one voter set, from 1.
     pub round: u32,
-    /// The name that changes: a voter is removed, another node is added.
+    /// The node to remove if it is a voter, or else to add.
     pub node_id: String,
 }
 
 /// A node's voter set, and its part in the choice of the next one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
-    /// The number of the set. 0: no set is agreed, and `voters` are the members that the node has seen.
+    /// The number of the set. 0: no set is agreed, and `voters` are the node's default voters.
     pub number: u64,
     /// Node ids.
     pub voters: BTreeSet<String>,
@@ -41,7 +41,7 @@ impl Vote {
         &self.voters ^ &BTreeSet::from([node_id.to_owned()])
     }
 
-    /// Parses the text of `Display`; `None`: invalid.
+    /// Parses the output of `Display`. `None`: the text is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let ballot = |line: &str| match line.split_once(' ') {
             Some((round, node_id)) => Some(Some(Ballot { round: round.parse().ok()?, node_id: node_id.to_owned() })),

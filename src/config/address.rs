@@ -1,11 +1,11 @@
-//! Resolves the configured addresses, or gives the reason why no cluster may start.
+//! Resolves the configured bind and advertise addresses, or explains why the cluster must not start.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use super::HostPort;
 
-/// Name resolution and the addresses of this machine.
+/// Name resolution and interface addresses; tests replace them.
 pub trait Network {
     /// All addresses of a name, or of an address written as text.
     fn resolve(&self, target: &HostPort) -> io::Result<Vec<SocketAddr>>;
@@ -84,7 +84,7 @@ fn reachable(ip: IpAddr) -> bool {
 
 fn interface_addresses() -> Vec<IpAddr> {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
-    // SAFETY: `list` is a valid place for the result, which freeifaddrs below gives back.
+    // SAFETY: `list` is a valid out pointer. freeifaddrs below frees the result.
     if unsafe { libc::getifaddrs(&mut list) } != 0 {
         return Vec::new();
     }
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_resolved_is_refused() {
+    fn an_unresolvable_address_is_refused() {
         assert!(
             try_plan("nowhere.invalid:7", None, true).unwrap_err().contains("nowhere.invalid:7 cannot be resolved")
         );

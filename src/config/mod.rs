@@ -1,7 +1,7 @@
-//! The validated settings. `php::ini` reads php.ini; this module decides which values are allowed.
+//! Defines and validates the settings. `php::ini` reads them from php.ini.
 //!
-//! [`settings`] lists all entries, [`parse`] parses values, [`secret`] derives keys, and [`address`] resolves
-//! addresses.
+//! [`settings`] is the table of all entries, [`parse`] parses values, [`secret`] derives keys from secrets, and
+//! [`address`] resolves the bind and advertise addresses.
 
 pub mod address;
 pub mod parse;
@@ -11,7 +11,7 @@ pub mod settings;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// A number from the environment, in test builds only. Tests use it mostly to shorten long times.
+/// Reads a number from the environment, in test builds only. Tests mostly use it to shorten long timeouts.
 pub fn testing_number(name: &str) -> Option<u64> {
     if cfg!(feature = "testing") { std::env::var(name).ok()?.parse().ok() } else { None }
 }
@@ -30,7 +30,7 @@ pub enum Role {
 /// Where the node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Runtime {
-    /// The SAPI decides.
+    /// Chosen by the SAPI.
     Auto,
     /// A background thread of the process that starts it.
     Thread,
@@ -49,14 +49,14 @@ pub enum LogTarget {
     Syslog,
 }
 
-/// Where the host's processes meet.
+/// The host socket, through which processes find the host's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SocketName {
     /// An abstract Unix socket.
     Auto,
     /// A Unix socket at this path.
     Path(PathBuf),
-    /// None.
+    /// No host socket.
     Off,
 }
 
@@ -96,9 +96,9 @@ pub struct Config {
     pub node_id: String,
     /// `ephpm_kv.cluster_id`
     pub cluster_id: String,
-    /// `ephpm_kv.secret` or `secret_file` is set: all traffic between hosts is sealed.
+    /// `ephpm_kv.secret` or `secret_file` is set, so all traffic between hosts is encrypted.
     pub secret: bool,
-    /// `ephpm_kv.insecure`: beyond loopback without a secret.
+    /// `ephpm_kv.insecure`: allows non-loopback addresses without a secret.
     pub insecure: bool,
     /// `ephpm_kv.role`
     pub role: Role,
@@ -112,7 +112,7 @@ pub struct Config {
     pub replicate_ms: u64,
     /// `ephpm_kv.replicas`: copies of large values.
     pub replicas: u32,
-    /// `ephpm_kv.copy_all_max`: up to this many members every host holds every small entry.
+    /// `ephpm_kv.copy_all_max`: up to this many members, every host holds every small entry.
     pub copy_all_max: u32,
     /// `ephpm_kv.small_value_max`
     pub small_value_max: u32,
@@ -138,8 +138,8 @@ pub struct Config {
     pub log: LogTarget,
     /// `ephpm_kv.log_level`
     pub log_level: tracing::Level,
-    /// Why no cluster may start although one is configured, in words for an operator. Then the host counts alone and
-    /// every answer is degraded, regardless of `bind`, unless another process of the host runs a node.
+    /// Why the configured cluster must not start, for the operator. If set, the host counts alone and every answer is
+    /// degraded, regardless of `bind`, unless another process of the host runs a node.
     pub refusal: Option<String>,
 }
 

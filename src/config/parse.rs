@@ -1,4 +1,4 @@
-//! Parsers for the values of php.ini. Every parser returns `None` for a value that is not allowed.
+//! Parses php.ini values. Every parser returns `None` for an invalid value.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ const HOST_LEN_MAX: usize = 253;
 /// Longest path of a Unix socket in bytes, its terminating NUL not counted.
 const SOCKET_PATH_LEN_MAX: usize = 107;
 
-/// A switch: php.ini's own parser has already made `1` of on, yes and true, and nothing of off, no, false and none.
+/// A boolean. PHP's ini parser turns unquoted on, yes and true into `1`, and off, no, false and none into "".
 pub fn switch(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "on" | "yes" | "true" => Some(true),
@@ -117,7 +117,7 @@ pub fn runtime(value: &str) -> Option<Runtime> {
     }
 }
 
-/// `auto`, `off` (which php.ini's own parser turns into nothing) or an absolute path of at most 107 bytes.
+/// `auto`, `off` (which PHP's ini parser turns into "") or an absolute path of at most 107 bytes.
 pub fn socket(value: &str) -> Option<SocketName> {
     match value {
         "auto" => Some(SocketName::Auto),
@@ -147,7 +147,7 @@ pub fn log_level(value: &str) -> Option<tracing::Level> {
     }
 }
 
-/// Nothing, or an absolute path.
+/// An empty string or an absolute path.
 pub fn secret_file(value: &str) -> Option<Option<PathBuf>> {
     if value.is_empty() { Some(None) } else { absolute(value).map(Some) }
 }

@@ -1,4 +1,4 @@
-//! Derives one key from each secret in php.ini or in a file. The secret's text does not leave this module.
+//! Derives one key from each secret in php.ini or in the secret file. The layers above see only the keys.
 
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -8,16 +8,16 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::{Zeroize, Zeroizing};
 
-/// Most secrets at a time: the old one and the new one are enough to change it.
+/// Most secrets at a time. A rotation needs only two.
 pub const SECRETS_MAX: usize = 4;
 
-/// Longest file that may hold them, in bytes.
+/// Most bytes that are read from the secret file.
 const FILE_LEN_MAX: u64 = 16 << 10;
 
 /// Length of a key in bytes.
 pub const KEY_LEN: usize = 32;
 
-/// The key derived from a secret. Wiped when dropped, and never shown.
+/// A key derived from a secret. It is wiped on drop and never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey(pub [u8; KEY_LEN]);
 
@@ -31,7 +31,7 @@ impl SecretKey {
         key
     }
 
-    /// Derives the key for one purpose (the second step). It reveals neither this key nor that of another purpose.
+    /// Derives the key for one purpose (HKDF-Expand). It reveals neither this key nor that of another purpose.
     pub fn for_purpose(&self, purpose: &str) -> Self {
         let mut derived = Self([0; KEY_LEN]);
         let keyed = Hkdf::<Sha256>::from_prk(&self.0).expect("a key is as long as the hash");
@@ -52,11 +52,11 @@ impl std::fmt::Debug for SecretKey {
     }
 }
 
-/// The keys of all secrets, the first of which seals; empty: no secret is set.
+/// The keys of all secrets; the first one encrypts. Empty if no secret is set.
 pub type Keyring = Vec<SecretKey>;
 
-/// The keys of comma-separated secrets; blanks around them do not count. `None`: one of them is empty, there are more
-/// than [`SECRETS_MAX`], or the text is not UTF-8 (it has a replacement character).
+/// Derives keys from comma-separated secrets, ignoring surrounding blanks. Returns `None` if a secret is empty, there
+/// are more than [`SECRETS_MAX`], or the text was not UTF-8 (it contains a replacement character).
 pub fn keys(text: &str) -> Option<Keyring> {
     if text.is_empty() {
         return Some(Keyring::new());
@@ -67,8 +67,8 @@ pub fn keys(text: &str) -> Option<Keyring> {
         .then(|| secrets.iter().map(|secret| SecretKey::of(secret.as_bytes())).collect())
 }
 
-/// The keys of the secrets in a file, separated by commas or line ends. Errors, in words for an operator: it cannot be
-/// read, others than its owner and group may read it, or [`keys`] rejects its content.
+/// Derives keys from a file of secrets separated by commas or newlines. Errors, for the operator: the file is
+/// unreadable, it grants access beyond its owner and group, or [`keys`] rejects its content.
 pub fn keys_in(path: &Path) -> Result<Keyring, String> {
     let fail = |why: &dyn std::fmt::Display| format!("ephpm_kv.secret_file {}: {why}", path.display());
     let file = std::fs::File::open(path).map_err(|error| fail(&error))?;
@@ -101,7 +101,7 @@ mod tests {
         }
     }
 
-    /// Hosts of two releases must come to the same.
+    /// Hosts of different releases must derive the same keys.
     #[test]
     fn keys_stay_the_same() {
         let hex = |key: &SecretKey| key.0.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -16,11 +16,11 @@ pub struct Setting<D: 'static = Draft> {
     pub default: &'static str,
     /// Its purpose, in one sentence without a full stop.
     pub meaning: &'static str,
-    /// The allowed values, as the warning about a bad value names them.
+    /// Describes the allowed values, for the warning about an invalid one.
     pub allowed: &'static str,
     /// Never shown, neither by phpinfo nor in a warning.
     pub hidden: bool,
-    /// Puts a value where it belongs; `None`: it is not allowed, and nothing has changed.
+    /// Parses and stores a value. `None`: it is invalid and was not stored.
     pub apply: fn(&mut D, &str) -> Option<()>,
 }
 
@@ -30,7 +30,7 @@ impl<D: Default> Setting<D> {
         (self.apply)(&mut D::default(), value).is_some()
     }
 
-    /// The warning about a value that is not allowed: entry, value, allowed values, and the replacement.
+    /// The warning about an invalid value. It names the entry, the value, the allowed values and the fallback.
     pub fn complaint(&self, value: &str) -> String {
         let Self { name, default, allowed, hidden, .. } = self;
         if *hidden {
@@ -42,14 +42,14 @@ impl<D: Default> Setting<D> {
     }
 }
 
-/// The settings while they are read. Addresses are not resolved yet, and secrets are kept separately.
+/// The settings while they are being read. Addresses are unresolved, and secrets are kept outside the [`Config`].
 pub struct Draft {
     config: Config,
     bind: Option<HostPort>,
     advertise: Option<HostPort>,
-    /// `None`: not understood.
+    /// `None`: the value is invalid.
     secret: Option<Keyring>,
-    /// The same.
+    /// `None`: the value is invalid. `Some(None)`: it is not set.
     secret_file: Option<Option<PathBuf>>,
 }
 
@@ -61,8 +61,8 @@ impl Default for Draft {
 }
 
 impl Draft {
-    /// The keys of the secrets. A secret that is not understood is still one: nothing may start without sealing because of a
-    /// slip. The error says why no cluster may start.
+    /// Returns the keys of the secrets, or why the cluster must not start. An invalid secret is an error, so that a
+    /// typo cannot start an unencrypted cluster.
     fn keyring(&mut self) -> Result<Keyring, String> {
         let unclear = |setting: &Setting| format!("{}: the value is not allowed ({})", setting.name, setting.allowed);
         let written = self.secret.take().ok_or_else(|| unclear(&SECRET))?;
@@ -74,7 +74,7 @@ impl Draft {
     }
 }
 
-/// A table of settings whose names begin alike.
+/// Builds a table of settings with a common name prefix.
 macro_rules! settings {
     ($prefix:literal: $($name:literal, $default:literal, $meaning:literal, $allowed:literal, $apply:expr;)*) => {
         [$($crate::config::settings::Setting {
@@ -90,7 +90,7 @@ macro_rules! settings {
 
 pub(crate) use settings;
 
-/// Stores a parsed value.
+/// Stores a parsed value, if parsing succeeded.
 pub(crate) fn put<T>(slot: &mut T, value: Option<T>) -> Option<()> {
     *slot = value?;
     Some(())
@@ -101,7 +101,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
     if value.is_empty() { Some(None) } else { parser(value).map(Some) }
 }
 
-/// All settings but the two secrets, which [`all`] adds.
+/// All settings except the log level and the two for secrets, which [`all`] adds.
 static PLAIN: [Setting; 26] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
@@ -201,11 +201,11 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
     PLAIN.iter().chain([&LOG_LEVEL, &SECRET, &SECRET_FILE])
 }
 
-/// Builds the settings from php.ini, and the keys of its secrets. `get` returns the text of an entry (full name), `None`
-/// where it is not set; that of a secret is wiped.
+/// Builds the settings and the keys of the secrets. `get` returns the text of an entry by its full name, or `None` if
+/// it is not set. The text of a secret is wiped after use.
 ///
-/// A value that is not allowed counts as not set; for the secrets it makes the cluster refuse to start. Addresses are
-/// resolved through `network`; the reason why no cluster may start is in [`Config::refusal`].
+/// An invalid value counts as not set, but an invalid secret stops the cluster from starting. `network` resolves
+/// addresses. If the cluster must not start, [`Config::refusal`] has the reason.
 pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Config, Keyring) {
     let mut draft = Draft::default();
     for setting in all() {

@@ -1,9 +1,9 @@
-//! Measures how long a message was in transit.
+//! Measures how long the frames of a connection were delayed.
 //!
-//! TCP buffers data during a partition, so a call or a copy may arrive seconds late. Each side therefore sends its
-//! clock between the frames. The clocks of two hosts are unrelated, but their offset is stable: any excess over the
-//! usual offset is transit time. The receiver rejects a call that is too old, since its caller has timed out, and
-//! shortens TTLs.
+//! TCP buffers data during a partition. So a call, or a copy with its remaining TTL, may arrive seconds after it was
+//! sent. To detect this, each side sends its clock between the frames. The clocks of two hosts are unrelated, but their
+//! offset is stable: any excess over the usual offset is delay. The receiver shortens remaining times by the delay. It
+//! refuses a call that is too old, because the caller has already timed out.
 
 use std::time::Duration;
 
@@ -13,27 +13,27 @@ use crate::wire::Frame;
 use crate::wire::frame::{encode_time, time_of};
 use crate::wire::message::Request;
 
-/// Frames that follow within this time of a clock's are as old as that (milliseconds).
+/// Least interval between two clock frames, in milliseconds. Frames within it share the clock frame's age.
 const EVERY_MS: u64 = 10;
 
 /// Clocks drift apart by at most one part in this many.
 const DRIFT: u64 = 5_000;
 
-/// If all messages are late for this long, one clock has stood still, as in a suspend (milliseconds).
+/// A delay that persists for this many milliseconds becomes the usual offset: a clock has stopped, as in a suspend.
 const ALWAYS_LATE_MS: u64 = 5_000;
 
-/// The sender of a batch or a hinted handoff waits this long for the reply, and then starts again. An older message may
-/// belong to an incarnation that has ended without a tombstone.
+/// Longest accepted delay of replication and hinted handoff. After this time the sender starts again. An older change
+/// may belong to an incarnation that has since ended without a trace.
 pub const CHANGE_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Writes this side's clock between the frames.
+/// Writes this side's clock frames.
 #[derive(Debug, Default)]
-pub struct Stamper {
+pub struct ClockSender {
     last_ms: Option<u64>,
 }
 
-impl Stamper {
-    /// To be called before a frame is put into `out`; `now_ms` counts on while the host sleeps.
+impl ClockSender {
+    /// Writes a clock frame if one is due. Call it before each frame. `now_ms` must include time in suspend.
     pub fn stamp(&mut self, now_ms: u64, out: &mut BytesMut) {
         if self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= EVERY_MS) {
             self.last_ms = Some(now_ms);
@@ -42,27 +42,27 @@ impl Stamper {
     }
 }
 
-/// Finds out how late the frames of one connection are.
+/// Estimates the delay of incoming frames on one connection.
 #[derive(Debug, Default)]
-pub struct Ages {
+pub struct DelayEstimator {
     state: Option<ClockOffset>,
 }
 
 #[derive(Debug)]
 struct ClockOffset {
-    /// How much more this side's clock showed than the other's at first; the rest is relative to that.
+    /// The first measured offset: the local clock minus the peer's. The other offsets are relative to it.
     base: u32,
-    /// The same when nothing was late.
+    /// The offset without delay.
     usual: i64,
     heard_ms: u64,
     late_ms: u64,
-    /// The start of the current measurement, and its smallest offset.
+    /// Start of the current observation period. `least` is the smallest offset in that period.
     since_ms: u64,
     least: i64,
 }
 
-impl Ages {
-    /// Takes `frame` if it is the other side's clock.
+impl DelayEstimator {
+    /// If `frame` is a clock frame, records it and returns `true`.
     pub fn take(&mut self, frame: &Frame, now_ms: u64) -> bool {
         let Some(sent) = time_of(frame) else { return false };
         let offset = (now_ms as u32).wrapping_sub(sent);
@@ -86,7 +86,7 @@ impl Ages {
         true
     }
 
-    /// How many milliseconds a frame that is taken now was on the way, beyond the usual.
+    /// The delay of a frame that is read now, in milliseconds beyond the usual latency.
     pub fn late_ms(&self, now_ms: u64) -> u64 {
         self.state
             .as_ref()
@@ -94,11 +94,13 @@ impl Ages {
     }
 }
 
-/// A request that was on the way for `late_ms`. `None`: one that is too late. A call's (later than `call_max`) caller has
-/// been answered, and may have made other calls since; changes have been brought in another way, or will be.
+/// Shortens the remaining times in `request` by its delay, `late_ms`. Returns `None` if it is too late to apply.
+///
+/// After `call_max` a caller has timed out and may have made further calls. Late changes are delivered another way.
 pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Request> {
     let late_max = match &request {
-        // About `timeout_ms`: then its caller writes the session itself, and the next request can follow at once.
+        // About `timeout_ms`. After that the caller writes the session locally, and the next request can follow at
+        // once.
         Request::Call(call) if call.writes_session() => call_max / 4,
         Request::Call(_) => call_max,
         Request::Replicate(_) | Request::Share(_) | Request::Replay(_) | Request::Offer(_) => CHANGE_AGE_MAX,
@@ -117,18 +119,18 @@ mod tests {
     use crate::wire::decode_frame;
     use crate::wire::message::Batch;
 
-    fn hear(ages: &mut Ages, sent: u64, now: u64) -> u64 {
+    fn hear(ages: &mut DelayEstimator, sent: u64, now: u64) -> u64 {
         let mut bytes = BytesMut::new();
-        Stamper::default().stamp(sent, &mut bytes);
+        ClockSender::default().stamp(sent, &mut bytes);
         let frame = decode_frame(&mut bytes, 100).unwrap().unwrap();
         assert!(ages.take(&frame, now));
         ages.late_ms(now)
     }
 
     #[test]
-    fn what_was_held_up_is_that_much_late() {
+    fn delay_is_measured_at_any_clock_offset() {
         for offset in [0, 1 << 31, (1 << 32) - 3, 77_000_000_000] {
-            let mut ages = Ages::default();
+            let mut ages = DelayEstimator::default();
             assert_eq!(ages.late_ms(0), 0);
             assert_eq!(hear(&mut ages, 1_000 + offset, 500), 0);
             assert_eq!(hear(&mut ages, 1_020 + offset, 521), 1);
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_any_more_is_refused_unless_it_may_come_at_any_time() {
+    fn late_changes_are_refused_and_late_pings_are_not() {
         let call_max = Duration::from_millis(200);
         let batch = || Request::Replicate(Batch { position: 1, after: 0, applied: Vec::new(), copies: Vec::new() });
         let results = || [batch(), Request::Share(Vec::new()), Request::Replay(Vec::new()), Request::Offer(Vec::new())];
@@ -155,18 +157,18 @@ mod tests {
 
     #[test]
     fn clocks_may_drift() {
-        let mut ages = Ages::default();
+        let mut ages = DelayEstimator::default();
         let day = 86_400_000;
         for round in 0..100 {
-            // This one gains a second in three hours.
+            // The receiver's clock gains a second in three hours.
             let now = round * day / 4;
             assert!(hear(&mut ages, now - now / 10_000, now) < 5);
         }
     }
 
     #[test]
-    fn a_clock_that_stood_still_is_not_held_against_its_host() {
-        let mut ages = Ages::default();
+    fn the_offset_adapts_after_a_suspend() {
+        let mut ages = DelayEstimator::default();
         hear(&mut ages, 1_000, 1_000);
         for second in 0..20 {
             let late = hear(&mut ages, 2_000 + second * 1_000, 3_602_000 + second * 1_000);
@@ -175,10 +177,10 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_is_not_said_with_every_frame() {
-        let (mut stamper, mut bytes) = (Stamper::default(), BytesMut::new());
+    fn clock_frames_are_sent_at_intervals() {
+        let (mut clock_sender, mut bytes) = (ClockSender::default(), BytesMut::new());
         for now in 0..100 {
-            stamper.stamp(now, &mut bytes);
+            clock_sender.stamp(now, &mut bytes);
         }
         assert_eq!(bytes.len(), 10 * (13 + 4));
     }

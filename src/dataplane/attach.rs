@@ -1,5 +1,7 @@
-//! Passes a segment to another process of the host. A process that connects to the host socket gets the descriptors or
-//! a refusal. The node reads only the kernel's credentials, so no caller can make it wait.
+//! Passes the segment to other processes of the host.
+//!
+//! A process that connects to the host socket receives the segment's descriptors, or the reason for a refusal. The node
+//! uses only the kernel's credentials and reads nothing, so no caller can block it.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -16,7 +18,7 @@ use super::UnixAddr;
 use super::server::HostListener;
 use crate::segment::descriptors::Descriptors;
 
-/// Begins every answer; the last byte is the version of the format.
+/// Prefix of every answer. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"EPKVATT\x01";
 
 /// Longest answer in bytes: the magic, and a reason.
@@ -28,9 +30,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The kernel's credentials of a process that asks for the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// Its user.
+    /// Its user id.
     pub uid: u32,
-    /// Its process, in this one's numbers; 0: not one of this pid namespace.
+    /// Its process id in this pid namespace; 0 if it is outside the namespace.
     pub pid: i32,
 }
 
@@ -39,9 +41,9 @@ pub struct Credentials {
 pub enum Attached {
     /// The host has a node, and this is its segment.
     Segment(Descriptors),
-    /// No process listens there.
-    Nobody,
-    /// The listener does not share its segment; the reason is for an operator.
+    /// No node listens at the address.
+    NoListener,
+    /// The listener will not or cannot share a segment. Holds the reason for the operator.
     Refused(String),
 }
 
@@ -58,7 +60,7 @@ pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Res
         if let Err(reason) = &answer {
             tracing::info!(user = caller.uid, pid = caller.pid, "refused to attach a process: {reason}");
         }
-        // A fresh socket's buffer takes this at once; a caller that has disconnected needs no answer.
+        // The answer fits in a new socket's buffer. A caller that has disconnected needs no answer.
         let _ = send(stream.as_fd(), &answer);
     }
 }
@@ -79,15 +81,15 @@ fn send(socket: std::os::fd::BorrowedFd<'_>, answer: &Result<Descriptors, String
     Ok(())
 }
 
-/// Asks the listener at `address` for its segment, for at most twice `timeout`.
+/// Asks the node at `address` for its segment. Takes at most twice `timeout`.
 pub fn attach(address: &UnixAddr, timeout: Duration) -> Attached {
     match ask(address, timeout) {
         Ok(attached) => attached,
         Err(error) => match error.kind() {
-            // A node lets every user connect, so an inaccessible file is no node's socket. The node that tries to
-            // listen there reports it.
+            // A node's socket file is open to all users, so an inaccessible file is not a node's. The node that tries
+            // to listen there reports the problem.
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
-                Attached::Nobody
+                Attached::NoListener
             }
             _ => Attached::Refused(format!("{address}: {error}")),
         },
@@ -96,7 +98,7 @@ pub fn attach(address: &UnixAddr, timeout: Duration) -> Attached {
 
 fn ask(address: &UnixAddr, timeout: Duration) -> io::Result<Attached> {
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-    // While the backlog is full, connecting waits as long as a send may.
+    // If the backlog is full, `connect` blocks for up to the send timeout.
     sockopt::set_socket_timeout(&socket, Timeout::Send, Some(timeout))?;
     sockopt::set_socket_timeout(&socket, Timeout::Recv, Some(timeout))?;
     rustix::net::connect(&socket, &address.to_rustix()?)?;
@@ -122,7 +124,7 @@ fn ask(address: &UnixAddr, timeout: Duration) -> io::Result<Attached> {
     let Some(text) = bytes[..received.bytes].strip_prefix(&MAGIC) else {
         return Ok(Attached::Refused(format!("the listener at {address} is not an ephpm_kv node")));
     };
-    // Robust locks name their holders by numbers of the pid namespace.
+    // Robust mutexes identify their holders by ids that are valid in one pid namespace only.
     if super::peer_pid(socket.as_fd())? == 0 {
         return Ok(Attached::Refused(format!("the node at {address} is in another pid namespace")));
     }
@@ -146,10 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_travels_or_the_reason_why_not() {
+    fn attach_returns_the_segment_or_a_refusal() {
         let runtime = runtime();
         let address = UnixAddr::Abstract(format!("ephpm_kv/attach-{}", super::super::random()).into_bytes());
-        assert!(matches!(ask(&address), Attached::Nobody));
+        assert!(matches!(ask(&address), Attached::NoListener));
         let made = Descriptors::create(1 << 16).unwrap();
         let name = made.describe().unwrap();
         let me = Credentials { uid: rustix::process::geteuid().as_raw(), pid: std::process::id() as i32 };
@@ -177,9 +179,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let address = UnixAddr::Path(path.clone());
-        assert!(matches!(ask(&address), Attached::Nobody));
+        assert!(matches!(ask(&address), Attached::NoListener));
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        assert!(matches!(ask(&address), Attached::Nobody), "a stale file is nobody");
+        assert!(matches!(ask(&address), Attached::NoListener), "a stale file is nobody");
         let first = runtime.block_on(async { bind_unix(&address) }).unwrap();
         let second = runtime.block_on(async { bind_unix(&address) });
         assert_eq!(second.err().map(|error| error.kind()), Some(io::ErrorKind::AddrInUse));

@@ -1,8 +1,7 @@
-//! The calling side for a PHP process that runs no runtime: a blocking connection to its host's node, or to another host's.
+//! A blocking connection from a PHP process without an async runtime to a node of this host or another.
 //!
-//! Waiting is ppoll's: its timer is exact where a socket's own timeout is rounded up to the kernel's tick. The
-//! connection is one thread's and one process's: a forked child drops it and opens its own (dropping only closes the
-//! child's descriptor).
+//! It waits with `ppoll`, whose timer is exact; the kernel rounds a socket timeout up to its tick. A connection belongs
+//! to one thread of one process. A forked child drops it, which closes only the child's descriptor, and opens its own.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +13,7 @@ use rustix::io::Errno;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
 
-use super::age::{Ages, Stamper};
+use super::age::{ClockSender, DelayEstimator};
 use super::io::tune;
 use super::spin::SpinPolicy;
 use super::{UnixAddr, stream_of_process};
@@ -22,7 +21,7 @@ use crate::clock::Clock;
 use crate::config::secret::SecretKey;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
-use crate::seal::Unopened;
+use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
@@ -31,18 +30,18 @@ use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_reques
 /// No connection was made; nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// No node listens there, it answers too late, or it runs as another user.
+    /// Nothing listens at the address, the attempt timed out, or the listener is not the node's process.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The node refused.
     #[error("{0}")]
     Refused(#[from] HelloRefused),
-    /// The listener is not a node.
+    /// The answer is not a valid handshake.
     #[error("{0}")]
     Wire(#[from] WireError),
-    /// It has another secret.
+    /// The node has a different secret.
     #[error("{0}")]
-    Unopened(#[from] Unopened),
+    DecryptError(#[from] DecryptError),
 }
 
 /// Another host's node, as the calling process knows it.
@@ -50,22 +49,22 @@ pub enum ConnectError {
 pub struct RemoteNode {
     /// The address that it advertises.
     pub address: SocketAddr,
-    /// The expected node id.
+    /// The node id that the handshake must return.
     pub node_id: String,
-    /// The key that seals connections; `None`: no encryption.
+    /// The encryption key; `None`: no encryption.
     pub key: Option<SecretKey>,
 }
 
-/// A connection that has been idle for longer may have been closed by the other side meanwhile.
-const QUIET_MAX: Duration = Duration::from_millis(10);
+/// After this idle time, [`Blocking::is_open`] checks whether the peer has closed the connection.
+const PROBE_AFTER: Duration = Duration::from_millis(10);
 
-/// One that has been idle for longer is closed: in a moment the other side will do so ([`super::server`]).
+/// After this idle time the connection counts as lost, because [`super::server`] will soon close it.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// How often a spinning caller polls and yields before it sleeps. On an idle machine that takes about 50 us.
+/// How often a spinning caller yields and polls for its answer before it sleeps: about 50 us on an idle CPU.
 const YIELDS_MAX: u32 = 100;
 
-/// A longer wait means that other processes are CPU-bound. Then the caller sleeps.
+/// If spinning takes this long, other processes are CPU-bound, and the caller sleeps instead.
 const SPINNING_MAX: Duration = Duration::from_millis(1);
 
 /// A connection to a node.
@@ -75,17 +74,17 @@ pub struct Blocking {
     id_last: u64,
     frame_max: usize,
     lost: bool,
-    /// When something was sent, and when the other side was last looked after.
+    /// Time of the last send. `probed` is the time of the last check for a closed connection.
     used: Instant,
-    looked: Instant,
-    /// This call spins.
+    probed: Instant,
+    /// Whether the current call spins.
     spinning: bool,
     spin_policy: SpinPolicy,
     read: BytesMut,
     write: BytesMut,
     scratch: Box<[u8]>,
-    /// To another host.
-    far: Option<Box<RemoteState>>,
+    /// Set if the connection goes to another host.
+    remote: Option<Box<RemoteState>>,
 }
 
 impl std::fmt::Debug for Blocking {
@@ -94,14 +93,14 @@ impl std::fmt::Debug for Blocking {
     }
 }
 
-/// The extra state of a connection to another host.
+/// Encryption and delay tracking, which only connections between hosts need.
 #[derive(Default)]
 struct RemoteState {
-    session: Option<Cipher>,
+    cipher: Option<Cipher>,
     sealed: BytesMut,
     sealed_in: BytesMut,
-    stamper: Stamper,
-    ages: Ages,
+    clock_sender: ClockSender,
+    ages: DelayEstimator,
 }
 
 enum Waited {
@@ -111,8 +110,8 @@ enum Waited {
 }
 
 impl Blocking {
-    /// Connects to the process `node_pid` and shakes hands, within `timeout`. `hello.token` must be the segment's: it
-    /// is shown to that process only. `frame_max` as in [`super::Limits`].
+    /// Connects to the process `node_pid` and completes the handshake within `timeout`. `hello.token` must be the
+    /// segment's token; it is sent only to that process. For `frame_max` see [`super::Limits`].
     pub fn connect(
         address: &UnixAddr,
         node_pid: u32,
@@ -131,24 +130,24 @@ impl Blocking {
         Ok(blocking)
     }
 
-    /// Connects to another host's node and shakes hands, within `timeout`. Returns the peer's hello, too.
+    /// Connects to another host's node and completes the handshake within `timeout`. Also returns the node's hello.
     pub fn connect_remote(
-        far: &RemoteNode,
+        remote: &RemoteNode,
         hello: &LocalHello,
         frame_max: usize,
         timeout: Duration,
     ) -> Result<(Self, Hello), ConnectError> {
         let deadline = Instant::now() + timeout;
-        let stream = TcpStream::connect_timeout(&far.address, timeout.max(Duration::from_micros(1)))?;
+        let stream = TcpStream::connect_timeout(&remote.address, timeout.max(Duration::from_micros(1)))?;
         tune(&stream)?;
-        let mut blocking = Self { far: Some(Box::default()), ..Self::over(stream.into(), frame_max) };
-        if let Some(key) = &far.key {
-            let session = blocking.seal(key, deadline)?;
-            blocking.far = Some(Box::new(RemoteState { session: Some(session), ..RemoteState::default() }));
+        let mut blocking = Self { remote: Some(Box::default()), ..Self::over(stream.into(), frame_max) };
+        if let Some(key) = &remote.key {
+            let cipher = blocking.seal(key, deadline)?;
+            blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
         }
         let answer = blocking.shake_hands(hello, false, deadline)?;
-        if answer.node_id != far.node_id {
-            let reason = format!("{} is at {}", answer.node_id, far.address);
+        if answer.node_id != remote.node_id {
+            let reason = format!("{} is at {}", answer.node_id, remote.address);
             return Err(HelloRefused { code: RefusalCode::OtherNode, reason }.into());
         }
         hello.judge(&answer)?;
@@ -163,13 +162,13 @@ impl Blocking {
             frame_max,
             lost: false,
             used: Instant::now(),
-            looked: Instant::now(),
+            probed: Instant::now(),
             spinning: false,
             spin_policy: SpinPolicy::default(),
             read: BytesMut::new(),
             write: BytesMut::new(),
             scratch: vec![0; 16 << 10].into(),
-            far: None,
+            remote: None,
         }
     }
 
@@ -186,9 +185,9 @@ impl Blocking {
 
     fn shake_hands(&mut self, hello: &LocalHello, here: bool, deadline: Instant) -> Result<Hello, ConnectError> {
         encode_hello(&hello.hello(self.stream, here), &mut self.write);
-        if let Some(far) = &mut self.far {
-            // So that not even the first call is late without its being seen.
-            far.stamper.stamp(Clock::System.since_boot_ms(), &mut self.write);
+        if let Some(remote) = &mut self.remote {
+            // Gives the peer a clock baseline, so that it detects a delay of the first call too.
+            remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         self.send(deadline)?;
         match self.receive(HELLO_LEN_MAX, deadline)? {
@@ -198,12 +197,12 @@ impl Blocking {
         }
     }
 
-    /// Names the ids of this connection's requests.
+    /// The stream id, within which this connection's request ids are unique.
     pub fn stream(&self) -> u64 {
         self.stream
     }
 
-    /// Id of the last request that was sent, 0 before the first: with the stream its name in a [`Request::Resolve`].
+    /// Id of the last request sent; 0 before the first. Stream and id identify it in a [`Request::Resolve`].
     pub fn id_last(&self) -> u64 {
         self.id_last
     }
@@ -218,19 +217,19 @@ impl Blocking {
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
-    /// Sets whether the next call spins; `None`: the spin policy decides.
+    /// Sets whether the next call spins. `None` leaves the choice to the connection's spin policy.
     pub fn begin(&mut self, spinning: Option<bool>) {
         self.spinning = spinning.unwrap_or_else(|| self.spin_policy.next_spins());
     }
 
-    /// The call has been answered after `took`.
+    /// Reports the latency of an answered call to the spin policy.
     pub fn learn(&mut self, took: Duration) {
         self.spin_policy.learn(self.spinning, took);
     }
 
-    /// As [`Blocking::call`], for several requests that are sent at once with the ids that follow the last one's.
-    /// `answered` gets each response with its request's index. If sending several fails, some may have arrived, so the
-    /// result is never [`NotApplied`].
+    /// Like [`Blocking::call`], but sends several requests at once, with consecutive ids. `answered` gets each response
+    /// with the index of its request. If sending several requests fails, some may have arrived, so the result is
+    /// [`Unknown`].
     pub fn call_all<'r>(
         &mut self,
         requests: impl IntoIterator<Item = &'r Request>,
@@ -242,8 +241,8 @@ impl Blocking {
         }
         left(deadline).map_err(|_| NotApplied(Cause::TimedOut))?;
         self.write.clear();
-        if let Some(far) = &mut self.far {
-            far.stamper.stamp(Clock::System.since_boot_ms(), &mut self.write);
+        if let Some(remote) = &mut self.remote {
+            remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         let first = self.id_last + 1;
         let mut next = first;
@@ -262,8 +261,8 @@ impl Blocking {
         let mut unanswered = next - first;
         while unanswered > 0 {
             let (frame, late_ms) = self.next_answer(deadline)?;
-            // Older ones were given up. One that was never asked for (0: a complaint) means that the two sides no
-            // longer agree on where a frame begins.
+            // Lower ids belong to abandoned calls. An id that was never sent (0 is an error report) means that the two
+            // sides disagree on frame boundaries.
             if (1..first).contains(&frame.id) {
                 continue;
             }
@@ -283,23 +282,23 @@ impl Blocking {
         Ok(())
     }
 
-    /// The next frame, and for how many milliseconds it was on the way beyond the usual.
+    /// Returns the next frame and its delay in milliseconds.
     fn next_answer(&mut self, deadline: Instant) -> CallResult<(Frame, u64)> {
         loop {
             let frame = match self.receive(self.frame_max, deadline) {
                 Ok(Waited::Frame(frame)) => frame,
                 Ok(Waited::TimedOut) => return Err(Unknown(Cause::TimedOut)),
-                // A Unix socket reports this when its peer closed with unread data. That data is this request, the last
-                // one sent.
-                Ok(Waited::Lost(error)) if self.far.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
+                // A Unix socket reports a reset if the peer closed it with unread data. This request was sent last, so
+                // the peer has not read it.
+                Ok(Waited::Lost(error)) if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
                     return Err(NotApplied(Cause::Disconnected));
                 }
                 Ok(Waited::Lost(_)) | Err(_) => return Err(Unknown(Cause::Disconnected)),
             };
-            let Some(far) = &mut self.far else { return Ok((frame, 0)) };
+            let Some(remote) = &mut self.remote else { return Ok((frame, 0)) };
             let now_ms = Clock::System.since_boot_ms();
-            if !far.ages.take(&frame, now_ms) {
-                return Ok((frame, far.ages.late_ms(now_ms)));
+            if !remote.ages.take(&frame, now_ms) {
+                return Ok((frame, remote.ages.late_ms(now_ms)));
             }
         }
     }
@@ -309,19 +308,19 @@ impl Blocking {
         self.lost
     }
 
-    /// Ends the connection: no request will be sent after those that were.
+    /// Marks the connection as lost, so that it sends no further request.
     pub fn give_up(&mut self) {
         self.lost = true;
     }
 
-    /// Whether requests may be sent. After an idle time it checks that the peer has not closed: a request sent then
-    /// would have an unknown result.
+    /// Whether requests may be sent. After an idle period this checks whether the peer has closed the connection,
+    /// because a request sent on a closed connection would have an unknown result.
     pub fn is_open(&mut self) -> bool {
         let now = Instant::now();
-        if now.saturating_duration_since(self.used.max(self.looked)) > QUIET_MAX {
+        if now.saturating_duration_since(self.used.max(self.probed)) > PROBE_AFTER {
             let look = rustix::net::recv(&self.socket, &mut [0_u8; 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
             self.lost |= !matches!(look, Ok((1.., _)) | Err(Errno::AGAIN | Errno::INTR));
-            self.looked = now;
+            self.probed = now;
         }
         self.lost |= now.saturating_duration_since(self.used) > IDLE_MAX;
         !self.lost
@@ -329,8 +328,8 @@ impl Blocking {
 
     fn open(&self, address: &SocketAddrUnix, deadline: Instant) -> io::Result<()> {
         loop {
-            // While the node's backlog is full a Unix socket's connect waits as long as a send may take; there is
-            // nothing to poll for.
+            // If the node's backlog is full, `connect` on a Unix socket blocks for up to the send timeout. It cannot be
+            // polled.
             sockopt::set_socket_timeout(&self.socket, Timeout::Send, Some(left(deadline)?))?;
             match rustix::net::connect(&self.socket, address) {
                 Err(Errno::INTR) => {}
@@ -340,7 +339,7 @@ impl Blocking {
         }
     }
 
-    /// Any user can listen under a free name, so this asks the kernel which process listens.
+    /// Asks the kernel whether the listener is the node's process. Any user can listen under a free name.
     fn check_process(&self, node_pid: u32) -> io::Result<()> {
         let listens = super::peer_pid(self.socket.as_fd())?;
         if u32::try_from(listens) == Ok(node_pid) {
@@ -371,14 +370,14 @@ impl Blocking {
         }
     }
 
-    /// Sends all of `write`. After an error its last frame will not be understood: half a frame is no request, and the
-    /// connection is over then.
+    /// Sends all of `write`. After an error the last frame is incomplete, so the peer does not apply it. A partial send
+    /// ends the connection.
     fn send(&mut self, deadline: Instant) -> io::Result<()> {
-        if let Some(RemoteState { session: Some(session), sealed, .. }) = self.far.as_deref_mut() {
+        if let Some(RemoteState { cipher: Some(cipher), sealed, .. }) = self.remote.as_deref_mut() {
             let mut sent = 0;
             sealed.clear();
             while sent < self.write.len() {
-                sent += session.seal(&self.write[sent..], sealed);
+                sent += cipher.seal(&self.write[sent..], sealed);
             }
             std::mem::swap(&mut self.write, sealed);
         }
@@ -402,8 +401,8 @@ impl Blocking {
                 }
             }
         };
-        // A record that was sealed and not sent is missing in the sequence of those that follow.
-        if result.is_err() && (sent > 0 || self.far.is_some()) {
+        // An encrypted record that was not sent leaves a gap, and the peer cannot decrypt later records.
+        if result.is_err() && (sent > 0 || self.remote.is_some()) {
             self.lost = true;
         }
         self.write.clear();
@@ -428,13 +427,13 @@ impl Blocking {
         }
     }
 
-    /// Reads without waiting.
+    /// Reads without blocking.
     fn read_now(&mut self) -> Result<usize, Errno> {
         let (count, _) = rustix::net::recv(&self.socket, &mut self.scratch[..], RecvFlags::DONTWAIT)?;
         Ok(count)
     }
 
-    /// Spins until data arrives or it is time to sleep.
+    /// Spins until bytes arrive. Returns `AGAIN` when the caller should sleep instead.
     fn read_spinning(&mut self) -> Result<usize, Errno> {
         let begun = Instant::now();
         for _ in 0..YIELDS_MAX {
@@ -449,19 +448,19 @@ impl Blocking {
 
     /// Waits for bytes and reads them. Error: none came in time, or the connection is lost.
     fn read_more(&mut self, deadline: Instant) -> io::Result<()> {
-        let mut came = Err(Errno::AGAIN);
+        let mut received = Err(Errno::AGAIN);
         if self.spinning {
             left(deadline)?;
-            came = self.read_spinning();
+            received = self.read_spinning();
         }
-        if came == Err(Errno::AGAIN) {
+        if received == Err(Errno::AGAIN) {
             if let Err(error) = self.wait(libc::POLLIN, deadline) {
                 self.lost |= error.kind() != io::ErrorKind::TimedOut;
                 return Err(error);
             }
-            came = self.read_now();
+            received = self.read_now();
         }
-        let count = match came {
+        let count = match received {
             Ok(count) => count,
             Err(Errno::INTR | Errno::AGAIN) => return Ok(()),
             Err(error) => {
@@ -473,22 +472,22 @@ impl Blocking {
             self.lost = true;
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let came = &self.scratch[..count];
-        let Some(RemoteState { session: Some(session), sealed_in, .. }) = self.far.as_deref_mut() else {
-            self.read.extend_from_slice(came);
+        let received = &self.scratch[..count];
+        let Some(RemoteState { cipher: Some(cipher), sealed_in, .. }) = self.remote.as_deref_mut() else {
+            self.read.extend_from_slice(received);
             return Ok(());
         };
-        sealed_in.extend_from_slice(came);
-        session.open(sealed_in, &mut self.read).map_err(|error| {
+        sealed_in.extend_from_slice(received);
+        cipher.open(sealed_in, &mut self.read).map_err(|error| {
             self.lost = true;
             io::Error::new(io::ErrorKind::InvalidData, error)
         })
     }
 }
 
-/// The time left. Error: none.
+/// Returns the time until `deadline`, or an error if it has passed.
 fn left(deadline: Instant) -> io::Result<Duration> {
     let left = deadline.saturating_duration_since(Instant::now());
-    // The kernel takes less than a microsecond for "for ever" where it counts in those.
+    // A socket timeout below one microsecond would become 0, which means no timeout.
     if left < Duration::from_micros(1) { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
 }

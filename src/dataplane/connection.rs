@@ -12,29 +12,29 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::age::{Ages, Stamper, aged};
+use super::age::{ClockSender, DelayEstimator, aged};
 use super::io::{Broken, Stream, poll_read, poll_write, write_all};
 use super::{Answer, Handler, Limits, Peer};
 use crate::clock::Clock;
 use crate::wire::message::{Request, Response};
 use crate::wire::{WireError, decode_frame, decode_request, encode_response};
 
-/// How long the last answers and the other side's last bytes are waited for when a connection is closed.
+/// Timeout of each step of closing: writing the last responses, and draining the peer's input.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Most of the other side's last bytes that are read and thrown away.
+/// Most bytes that are read and discarded while closing.
 const LINGER_BYTES_MAX: usize = 256 << 10;
 
 /// Why serving ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum End {
-    /// The connection is gone, or its data cannot be decoded.
+    /// The connection was lost, or its data was invalid.
     #[error("{0}")]
     Broken(#[from] Broken),
     /// The peer does not read its answers.
     #[error("closed the connection: the peer does not read its responses")]
     SlowReader,
-    /// A later answer panicked; which request's it was is lost.
+    /// The task of an [`Answer::Later`] panicked. Its request id is lost.
     #[error("a request's task panicked")]
     Panicked,
 }
@@ -50,38 +50,38 @@ pub(super) struct Connection<S> {
     read: BytesMut,
     write: BytesMut,
     later: JoinSet<(u64, Response)>,
-    ages: Ages,
-    stamper: Stamper,
-    /// Whether to send this side's clock. Only other hosts use it.
-    tells_time: bool,
-    /// Runs while the peer does not read its responses.
+    ages: DelayEstimator,
+    clock_sender: ClockSender,
+    /// Whether to send clock frames. Processes on the Unix socket do not understand them.
+    sends_clock: bool,
+    /// A timer that runs while writes make no progress.
     stalled: Option<Pin<Box<Sleep>>>,
     limits: Limits,
-    /// Frames that have come.
-    taken: Arc<AtomicU64>,
+    /// Number of frames received.
+    frames_received: Arc<AtomicU64>,
 }
 
 impl<S: Stream> Connection<S> {
-    /// Takes over after the handshake; `read` holds the bytes that followed it.
+    /// Wraps a stream after its hello. `read` holds the bytes that followed the hello.
     pub(super) fn new(stream: S, read: BytesMut, limits: Limits) -> Self {
-        let (ages, stamper) = (Ages::default(), Stamper::default());
+        let (ages, clock_sender) = (DelayEstimator::default(), ClockSender::default());
         Self {
             stream,
             read,
             write: BytesMut::new(),
             later: JoinSet::new(),
             ages,
-            stamper,
-            tells_time: false,
+            clock_sender,
+            sends_clock: false,
             stalled: None,
             limits,
-            taken: Arc::default(),
+            frames_received: Arc::default(),
         }
     }
 
-    /// Counts the frames that have come.
-    pub(super) fn taken(&self) -> Arc<AtomicU64> {
-        self.taken.clone()
+    /// The shared counter of received frames.
+    pub(super) fn frames_received(&self) -> Arc<AtomicU64> {
+        self.frames_received.clone()
     }
 
     /// Whether the unprocessed input starts with `bytes`.
@@ -96,7 +96,7 @@ impl<S: Stream> Connection<S> {
 
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
     pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler) -> End {
-        self.tells_time = !peer.local;
+        self.sends_clock = !peer.local;
         poll_fn(|cx| self.poll(peer, handler, cx)).await
     }
 
@@ -106,7 +106,7 @@ impl<S: Stream> Connection<S> {
                 Ok(more) => more,
                 Err(error) => return Poll::Ready(error.into()),
             };
-            // After the frames: a set that was empty when it was last polled would not wake this task.
+            // Must follow `answer_frames`: a set that was empty when it was last polled would not wake this task.
             while let Poll::Ready(Some(ended)) = self.later.poll_join_next(cx) {
                 match ended {
                     Ok((id, response)) => self.respond(id, &response),
@@ -116,7 +116,7 @@ impl<S: Stream> Connection<S> {
             if let Err(end) = self.poll_flush(cx) {
                 return Poll::Ready(end);
             }
-            match (more, self.paused()) {
+            match (more, self.is_backpressured()) {
                 (true, false) => continue,
                 (_, true) => return Poll::Pending,
                 (false, false) => {}
@@ -129,21 +129,21 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Whether requests must wait: the peer sends more than it reads, or more than may be under way.
-    fn paused(&self) -> bool {
+    /// Whether to apply backpressure: too many responses are unwritten, or too many requests are in progress.
+    fn is_backpressured(&self) -> bool {
         self.write.len() >= self.limits.write_buffer_max / 2 || self.later.len() >= self.limits.pending_max
     }
 
-    /// Answers every complete frame that was read; whether it stopped before, for a pause.
+    /// Answers the complete frames in the read buffer. Returns `true` if backpressure stopped it.
     fn answer_frames(&mut self, peer: &Peer, handler: &dyn Handler) -> Result<bool, WireError> {
-        while !self.paused() {
+        while !self.is_backpressured() {
             let Some(frame) = decode_frame(&mut self.read, self.limits.frame_max).inspect_err(|error| {
                 encode_response(0, &Response::Error(error.to_string()), &mut self.write);
             })?
             else {
                 return Ok(false);
             };
-            self.taken.fetch_add(1, Ordering::Relaxed);
+            self.frames_received.fetch_add(1, Ordering::Relaxed);
             let now_ms = Clock::System.since_boot_ms();
             if self.ages.take(&frame, now_ms) {
                 continue;
@@ -157,7 +157,7 @@ impl<S: Stream> Connection<S> {
                     }
                     Answer::Nothing => {}
                 },
-                // A later release's request: the frame was sound, so the next can be read.
+                // A request of a later release. The frame itself was valid, so the next one can be read.
                 Err(error @ WireError::UnknownType(_)) => self.respond(id, &Response::Error(error.to_string())),
                 Err(error) => {
                     self.respond(id, &Response::Error(error.to_string()));
@@ -176,8 +176,8 @@ impl<S: Stream> Connection<S> {
     }
 
     fn respond(&mut self, id: u64, response: &Response) {
-        if self.tells_time {
-            self.stamper.stamp(Clock::System.since_boot_ms(), &mut self.write);
+        if self.sends_clock {
+            self.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         let start = self.write.len();
         encode_response(id, response, &mut self.write);
@@ -221,13 +221,13 @@ impl<S: Stream> Connection<S> {
         self.later.abort_all();
     }
 
-    /// Flushes and closes, and reads nothing more.
+    /// Flushes and closes without reading further input.
     pub(super) async fn hang_up(mut self) {
         let _ = timeout(LINGER, write_all(&mut self.stream, &mut self.write)).await;
     }
 
-    /// Flushes and closes, so that the peer gets to read the last responses: closing with unread input would reset the
-    /// connection and take the last answers with it. Takes at most twice [`LINGER`].
+    /// Flushes, drains the input and closes. Closing with unread input would reset the connection and could discard the
+    /// last responses. Takes at most twice [`LINGER`].
     pub(super) async fn close(mut self) {
         if !matches!(timeout(LINGER, write_all(&mut self.stream, &mut self.write)).await, Ok(Ok(()))) {
             return;

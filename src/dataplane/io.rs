@@ -11,22 +11,21 @@ use bytes::{Buf, BytesMut};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use crate::seal::Unopened;
+use crate::seal::DecryptError;
 use crate::wire::hello::HELLO_LEN_MAX;
 use crate::wire::{Frame, WireError, decode_frame};
 
-/// Room made for one read.
+/// Bytes reserved for one read.
 const READ_CHUNK: usize = 32 << 10;
 
-/// A buffer that a large frame has grown beyond this is given back when it is empty.
+/// An empty buffer with a larger capacity is freed.
 const KEEP_MAX: usize = 1 << 20;
 
-/// Bytes sent but not acknowledged for this long end a connection. The kernel alone would back off for minutes, and
-/// find out only that much later that a cut network is whole again. A peer that leaves its receive buffer full counts
-/// as silent too.
+/// A connection ends if sent bytes stay unacknowledged for this long, or the peer's receive buffer stays full. By
+/// default the kernel backs off for minutes, and would notice the end of a partition that late.
 const UNACKNOWLEDGED_MAX_MS: u32 = 3_000;
 
-/// A socket, or a sealed one.
+/// A plain or encrypted socket.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
@@ -34,15 +33,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 /// Why a connection is over.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
-    /// The peer closed it.
+    /// The peer closed it cleanly.
     #[error("closed by the peer")]
     Closed,
-    /// By the network.
+    /// A network error.
     #[error("{0}")]
     Io(io::Error),
-    /// The data was sealed for another connection, or changed on its way.
+    /// Decryption failed: the data belongs to another connection, or was modified in transit.
     #[error("{0}")]
-    Unopened(Unopened),
+    DecryptError(DecryptError),
     /// The data cannot be decoded.
     #[error("{0}")]
     Wire(#[from] WireError),
@@ -50,13 +49,13 @@ pub(super) enum Broken {
 
 impl From<io::Error> for Broken {
     fn from(error: io::Error) -> Self {
-        // A sealed stream has no other way to say so.
-        let unopened = error.get_ref().and_then(|inner| inner.downcast_ref::<Unopened>());
-        unopened.copied().map_or(Self::Io(error), Self::Unopened)
+        // An encrypted stream can report a decryption failure only inside an `io::Error`.
+        let unopened = error.get_ref().and_then(|inner| inner.downcast_ref::<DecryptError>());
+        unopened.copied().map_or(Self::Io(error), Self::DecryptError)
     }
 }
 
-/// Sets the options of every TCP connection: no delay, and detection of a dead peer.
+/// Sets the options of every TCP connection: no Nagle delay, and timeouts that detect a dead host.
 pub(super) fn tune(stream: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -67,7 +66,7 @@ pub(super) fn tune(stream: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads once, to the end of `buffer`. The number is at least 1.
+/// Reads once and appends to `buffer`. Returns the number of bytes, at least 1.
 pub(super) fn poll_read<S: Stream>(
     stream: &mut S,
     buffer: &mut BytesMut,

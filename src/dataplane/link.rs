@@ -1,4 +1,4 @@
-//! The calling side: one lasting connection to one peer.
+//! A node's persistent outgoing connection to one peer.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -14,9 +14,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::age::{Ages, Stamper};
+use super::age::{ClockSender, DelayEstimator};
 use super::io::{Broken, Stream, poll_read, poll_write, read_hello, tune, write_all};
-use super::sealed::{Channel, Unsealed};
+use super::sealed::{Channel, HandshakeError};
 use super::{Limits, Peer, random, stream_of_node};
 use crate::clock::Clock;
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -26,10 +26,10 @@ use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, e
 use crate::wire::message::{Request, Response};
 use crate::wire::{decode_frame, decode_response, encode_request};
 
-/// How long a TCP connection may take to come up, and then its handshake.
+/// Timeout for connecting, and again for the handshake.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// Waits between two attempts, doubling from the first to the second, each shortened at random by up to half.
+/// First and longest pause between attempts. The pause doubles each time; jitter shortens it by up to half.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// Where to connect.
@@ -37,26 +37,26 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 pub struct LinkTarget {
     /// The address that the peer advertises.
     pub address: SocketAddr,
-    /// The expected node id; `None`: any node of the cluster.
+    /// The node id that the handshake must return; `None`: any node of the cluster.
     pub expected_node_id: Option<String>,
 }
 
-/// An event of a [`Link`]. Events arrive in order.
+/// A state change of a [`Link`]. Events arrive in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// Connected, on a new stream.
     Up {
-        /// The node that answered.
+        /// The peer that answered.
         peer: Peer,
     },
     /// The connection was lost, or an attempt failed. Another attempt follows.
     Down {
         /// For the log.
         reason: String,
-        /// A connection was lost.
+        /// `true`: a connection was lost. `false`: an attempt failed.
         was_up: bool,
     },
-    /// The peer (or this side) refuses to talk. Another attempt follows within a second.
+    /// One side refused the handshake. Another attempt follows within a second.
     Refused {
         /// Why, as a number.
         code: RefusalCode,
@@ -65,10 +65,10 @@ pub enum LinkEvent {
     },
 }
 
-/// A request under way. Dropping it does not take the request back.
+/// A request that awaits its response. Dropping it does not cancel the request.
 #[derive(Debug)]
 pub struct InFlight {
-    /// The stream it was sent on: with `id` its name in a [`Request::Resolve`].
+    /// The stream that it was sent on. Stream and `id` identify it in a [`Request::Resolve`].
     pub stream: u64,
     /// Its id.
     pub id: u64,
@@ -83,7 +83,7 @@ impl InFlight {
     }
 }
 
-/// A lasting connection to one peer, as callers see it.
+/// The caller's interface to a persistent connection.
 pub trait PeerLink: Send + Sync {
     /// See [`Link::call`].
     fn call(&self, request: &Request) -> CallResult<InFlight>;
@@ -94,18 +94,17 @@ pub trait PeerLink: Send + Sync {
 
 /// Makes a node's connections.
 pub trait Dialer: Send + Sync {
-    /// Starts connecting to `target`, on the current runtime, until the link is dropped. `events` gets the link's
-    /// events.
+    /// Keeps a connection to `target`, on the current runtime, until the link is dropped. Reports to `events`.
     fn dial(&self, target: LinkTarget, events: mpsc::UnboundedSender<LinkEvent>) -> Arc<dyn PeerLink>;
 }
 
-/// Over TCP.
+/// A [`Dialer`] for TCP.
 pub struct TcpDialer {
-    /// This node's hello.
+    /// This node's handshake data.
     pub hello: Arc<LocalHello>,
-    /// The keys that seal its connections.
+    /// The encryption keys; `None`: no encryption.
     pub seals: Option<Arc<Seals>>,
-    /// Of each connection.
+    /// The limits of each connection.
     pub limits: Limits,
 }
 
@@ -131,12 +130,12 @@ type ReplySender = oneshot::Sender<CallResult<Response>>;
 struct LinkState {
     /// The peer while connected.
     peer: Option<Peer>,
-    /// Closed permanently.
+    /// The link is closed and will not reconnect.
     closed: bool,
     /// Frames that the task has not taken yet, in order of their ids.
     out: BytesMut,
     id_last: u64,
-    stamper: Stamper,
+    clock_sender: ClockSender,
     pending: HashMap<u64, ReplySender>,
     /// The task, while it waits for something to send.
     waker: Option<Waker>,
@@ -148,7 +147,7 @@ struct LinkShared {
 }
 
 impl LinkShared {
-    /// Forgets the connection; every unanswered request learns that it is lost.
+    /// Marks the link as disconnected and fails every unanswered request with an unknown result.
     fn down(&self) {
         let mut state = self.state.lock();
         state.peer = None;
@@ -161,15 +160,15 @@ impl LinkShared {
     }
 }
 
-/// A connection to one peer that reconnects whenever it is lost. Calls may come from any thread. Dropping it closes it.
+/// A connection to one peer that reconnects automatically. Any thread may call it. Dropping it closes it.
 pub struct Link {
     shared: Arc<LinkShared>,
     task: AbortHandle,
 }
 
 impl Link {
-    /// Starts connecting, on the current runtime. `events` gets at most a few messages a second; that its receiver is
-    /// gone does no harm.
+    /// Starts connecting on the current runtime. `events` gets at most a few messages a second; its receiver may be
+    /// dropped.
     pub fn spawn(
         target: LinkTarget,
         hello: Arc<LocalHello>,
@@ -195,8 +194,8 @@ impl Link {
             return Err(NotApplied(Cause::QueueFull));
         }
         let id = state.id_last + 1;
-        let LinkState { out, stamper, .. } = &mut *state;
-        stamper.stamp(Clock::System.since_boot_ms(), out);
+        let LinkState { out, clock_sender, .. } = &mut *state;
+        clock_sender.stamp(Clock::System.since_boot_ms(), out);
         let start = out.len();
         encode_request(id, request, out);
         if out.len() - start - 4 > limits.frame_max {
@@ -224,7 +223,7 @@ impl Link {
         self.shared.state.lock().peer.clone()
     }
 
-    /// Closes permanently: unanswered requests are lost, no event follows.
+    /// Closes the link permanently. Unanswered requests get an unknown result, and no event follows.
     pub fn close(&self) {
         self.shared.state.lock().closed = true;
         self.shared.down();
@@ -252,10 +251,10 @@ enum Failed {
     Broken(Broken),
 }
 
-impl From<Unsealed> for Failed {
-    fn from(error: Unsealed) -> Self {
+impl From<HandshakeError> for Failed {
+    fn from(error: HandshakeError) -> Self {
         match error {
-            Unsealed::Io(error) => Self::Broken(error.into()),
+            HandshakeError::Io(error) => Self::Broken(error.into()),
             _ => {
                 let reason =
                     "it does not seal its traffic as this node does (ephpm_kv.secret), or has too many connections";
@@ -288,16 +287,16 @@ async fn run(
                     if state.closed {
                         return;
                     }
-                    (state.id_last, state.stamper) = (0, Stamper::default());
+                    (state.id_last, state.clock_sender) = (0, ClockSender::default());
                     state.peer = Some(peer.clone());
                 }
                 let _ = events.send(LinkEvent::Up { peer });
-                let (mut write, mut ages, since) = (BytesMut::new(), Ages::default(), Instant::now());
+                let (mut write, mut ages, since) = (BytesMut::new(), DelayEstimator::default(), Instant::now());
                 let broken = poll_fn(|cx| poll(&mut stream, &mut read, &mut write, &mut ages, &shared, cx)).await;
-                // Mark the link as down first, so that the receiver of the event sees that state.
+                // Changes the state first, so that the event's receiver finds the link down.
                 guard.0.down();
                 let _ = events.send(LinkEvent::Down { reason: broken.to_string(), was_up: true });
-                // A peer that accepts and hangs up again is no better than one that does not accept.
+                // A connection that ends right after its handshake does not reset the backoff.
                 if since.elapsed() >= BACKOFF.1 {
                     wait = BACKOFF.0;
                 }
@@ -344,8 +343,8 @@ async fn shake_hands<S: Stream>(
     let name = stream_of_node();
     let mut write = BytesMut::new();
     encode_hello(&hello.hello(name, false), &mut write);
-    // So that not even the first request is late without its being seen.
-    Stamper::default().stamp(Clock::System.since_boot_ms(), &mut write);
+    // Gives the peer a clock baseline, so that it detects a delay of the first request too.
+    ClockSender::default().stamp(Clock::System.since_boot_ms(), &mut write);
     write_all(stream, &mut write).await?;
     let mut answer = decode_answer(read_hello(stream, read).await?)?.map_err(Failed::Refused)?;
     if target.expected_node_id.as_ref().is_some_and(|expected| *expected != answer.node_id) {
@@ -353,7 +352,7 @@ async fn shake_hands<S: Stream>(
         return Err(Failed::Refused(HelloRefused { code: RefusalCode::OtherNode, reason }));
     }
     let version = hello.judge(&answer).map_err(Failed::Refused)?;
-    // This side names the stream, regardless of the answer.
+    // The calling side chooses the stream id, so the id in the answer is ignored.
     answer.stream = name;
     Ok(Peer::new(answer, version, false))
 }
@@ -362,7 +361,7 @@ fn poll<S: Stream>(
     stream: &mut S,
     read: &mut BytesMut,
     write: &mut BytesMut,
-    ages: &mut Ages,
+    ages: &mut DelayEstimator,
     shared: &LinkShared,
     cx: &mut Context<'_>,
 ) -> Poll<Broken> {
@@ -395,7 +394,7 @@ fn poll<S: Stream>(
 }
 
 /// Hands every complete response to its caller.
-fn deliver(read: &mut BytesMut, ages: &mut Ages, shared: &LinkShared) -> Result<(), Broken> {
+fn deliver(read: &mut BytesMut, ages: &mut DelayEstimator, shared: &LinkShared) -> Result<(), Broken> {
     while let Some(frame) = decode_frame(read, shared.limits.frame_max)? {
         let now_ms = Clock::System.since_boot_ms();
         if ages.take(&frame, now_ms) {
@@ -405,7 +404,7 @@ fn deliver(read: &mut BytesMut, ages: &mut Ages, shared: &LinkShared) -> Result<
         response.shorten_ttls(ages.late_ms(now_ms));
         let reply = shared.state.lock().pending.remove(&id);
         match (reply, response) {
-            // The caller may have given up; its request is answered all the same.
+            // The send fails if the caller has stopped waiting. The request still counts as answered.
             (Some(reply), response) => drop(reply.send(Ok(response))),
             (None, Response::Error(text)) => tracing::warn!("the peer could not read what was sent to it: {text}"),
             (None, _) => tracing::debug!(id, "received a response without a request"),

@@ -1,13 +1,12 @@
-//! Connections that carry requests and responses: between hosts over TCP, and between a PHP process and its host's
-//! node over a Unix socket.
+//! Carries requests and responses: between hosts over TCP, and from a PHP process to its node over a Unix socket.
 //!
-//! - [`server`] accepts and answers through a [`Handler`];
-//! - [`link`] keeps one connection to a peer, for callers on any thread;
-//! - [`client_blocking`] is for a PHP process that runs no runtime, to its host's node or to another host's;
-//! - [`attach`] hands a host's segment to further processes of the host.
+//! - [`server`] accepts connections and answers through a [`Handler`].
+//! - [`link`] keeps one connection to a peer, for callers on any thread.
+//! - [`client_blocking`] connects a PHP process without an async runtime to a node.
+//! - [`attach`] passes a host's segment to further processes of the host.
 //!
-//! One task owns one connection and does its reading and writing: a reply takes one wake-up, and all that waits goes
-//! out in one write.
+//! One task does all reading and writing of a connection. So a reply takes one wake-up, and all queued frames go out in
+//! one write.
 
 pub mod age;
 pub mod attach;
@@ -35,15 +34,15 @@ use crate::wire::message::{Request, Response};
 
 const _: () = assert!(placement::SLOTS == table::SLOTS);
 
-/// Bounds of connections, their queues and their timeouts.
+/// Limits and timeouts of connections and their queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest frame, as its length says, in bytes.
+    /// Largest value of a frame's length field, in bytes.
     pub frame_max: usize,
-    /// Most connections of one listener, half-open ones included; further ones are closed at once. A quarter of them may
-    /// come from one address (or one 64-bit network of IPv6).
+    /// Most connections of one listener, half-open ones included; further ones are closed at once. A quarter of them
+    /// may come from one address (or one 64-bit network of IPv6).
     pub connections_max: usize,
-    /// Most connections whose handshake is not done; the same, but a further one takes the place of the oldest.
+    /// Most connections in their handshake; a further one evicts the oldest. A quarter may come from one address.
     pub half_open_max: usize,
     /// Most unanswered requests of one connection.
     pub pending_max: usize,
@@ -53,12 +52,12 @@ pub struct Limits {
     pub handshake_max: Duration,
     /// How long a peer may leave bytes unread that were written to it.
     pub stall_max: Duration,
-    /// Calls that were on the way for longer, beyond the usual, are refused: their callers wait no more.
+    /// Calls with a longer delay are refused, because their callers have timed out.
     pub late_max: Duration,
 }
 
 impl Limits {
-    /// The same for callers that wait `timeout_ms`.
+    /// Sets `late_max` for callers that wait `timeout_ms`.
     pub fn with_timeout(self, timeout_ms: u64) -> Self {
         Self { late_max: Duration::from_millis(2 * timeout_ms + 100), ..self }
     }
@@ -107,16 +106,16 @@ impl std::fmt::Display for UnixAddr {
     }
 }
 
-/// The other side of a connection, as its handshake named it.
+/// The other side of a connection, as described by its hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Its node id; on the Unix socket that of its host's node.
     pub node_id: String,
-    /// Its boot time in nanoseconds; 0: a PHP process that asks for itself.
+    /// The start time of its node in nanoseconds; 0 for a PHP process with a direct connection.
     pub generation: u64,
-    /// Its segment.
+    /// The id of its segment.
     pub origin: u64,
-    /// Names the request ids of this connection: random, chosen by the side that opened it.
+    /// The scope of this connection's request ids. The calling side chooses it at random.
     pub stream: u64,
     /// Where to dial it, if it can be dialled.
     pub address: Option<SocketAddr>,
@@ -129,7 +128,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Whether it is a PHP process that asks for itself, not its host's node.
+    /// Whether it is a PHP process with a direct connection, rather than a node.
     pub fn is_process(&self) -> bool {
         self.generation == 0
     }
@@ -150,21 +149,21 @@ impl Peer {
 
 /// A [`Handler`]'s answer to a request.
 pub enum Answer {
-    /// Known at once: written with all other answers of the same read.
+    /// An immediate response. It is written together with the other responses to the same read.
     Now(Response),
-    /// Known later; any number of these (up to [`Limits::pending_max`]) run at once, each as a task, and are answered
-    /// in the order in which they end. Dropped, wherever it waits, when the connection goes.
+    /// A deferred response. Up to [`Limits::pending_max`] run at once as tasks, and are sent as they complete. If the
+    /// connection ends, the future is dropped at any await point.
     Later(Pin<Box<dyn Future<Output = Response> + Send>>),
-    /// None. The caller goes on waiting until its deadline.
+    /// No response. The caller waits until its deadline.
     Nothing,
 }
 
-/// Answers the requests of a listener. Called on the runtime's thread: it must not block.
+/// Handles the connections and requests of a listener. It runs on the runtime's thread and must not block.
 pub trait Handler: Send + Sync + 'static {
     /// A handshake has succeeded. An `Err` refuses the peer and tells it the reason.
     fn connected(&self, peer: &Peer) -> Result<(), String>;
 
-    /// A connection was rejected, or closed because of invalid data.
+    /// A connection was refused, or was closed because the peer misbehaved.
     fn refused(&self) {}
 
     /// The connection of a peer that was not refused is gone. Called exactly once for each.
@@ -175,7 +174,7 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer;
 }
 
-/// Whether a process listens at `address`: connects without waiting, and sends nothing.
+/// Whether a process listens at `address`. Connects without blocking and sends nothing.
 pub fn is_served(address: &UnixAddr) -> bool {
     address.to_rustix().and_then(connect_without_waiting).is_ok()
 }
@@ -185,14 +184,14 @@ fn connect_without_waiting(address: rustix::net::SocketAddrUnix) -> std::io::Res
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     match rustix::net::connect(&socket, &address) {
-        // A full backlog also means that a process listens.
+        // A full backlog also proves that there is a listener.
         Ok(()) | Err(rustix::io::Errno::AGAIN) => Ok(socket),
         Err(error) => Err(error.into()),
     }
 }
 
-/// The process at the other end of a Unix socket (the one that connected, or that called `listen`), in this process's
-/// numbers; 0: it is in another pid namespace. (rustix's type for credentials cannot hold that 0.)
+/// Returns the pid at the other end of a Unix socket: the process that connected or called `listen`. It is 0 for a
+/// process outside this pid namespace; rustix's credentials type cannot hold that value.
 fn peer_pid(socket: std::os::fd::BorrowedFd<'_>) -> std::io::Result<i32> {
     use std::os::fd::AsRawFd;
     let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
@@ -203,12 +202,12 @@ fn peer_pid(socket: std::os::fd::BorrowedFd<'_>) -> std::io::Result<i32> {
     if code == 0 { Ok(credentials.pid) } else { Err(std::io::Error::last_os_error()) }
 }
 
-/// A random name of a stream of a node.
+/// A random stream id for a node.
 fn stream_of_node() -> u64 {
     random() & !PROCESS_STREAM | 1
 }
 
-/// The same of a PHP process.
+/// A random stream id for a PHP process.
 fn stream_of_process() -> u64 {
     random() | PROCESS_STREAM
 }
@@ -219,7 +218,7 @@ fn random() -> u64 {
     loop {
         let filled = rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty());
         let number = u64::from_ne_bytes(bytes);
-        // Every supported kernel has the call; only a signal can interrupt it.
+        // Every supported kernel has `getrandom`, so only a signal can make it fail.
         if filled == Ok(bytes.len()) && number != 0 {
             return number;
         }

@@ -1,4 +1,4 @@
-//! Listeners: accept, shake hands, serve.
+//! Accepts connections, runs their handshakes and serves them.
 
 use std::future::Future;
 use std::io;
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::{Connection, End};
 use super::gate::{Caller, Gate, Permit};
 use super::io::{Broken, Stream, read_hello, tune};
-use super::sealed::{Channel, Unsealed};
+use super::sealed::{Channel, HandshakeError};
 use super::{Handler, Limits, Peer, UnixAddr};
 use crate::log_throttle::KeyedLogThrottle;
 use crate::seal::Seals;
@@ -26,16 +26,16 @@ use crate::wire::encode_response;
 use crate::wire::hello::{Hello, HelloRefused, LocalHello, RefusalCode, decode_hello, encode_answer};
 use crate::wire::message::Response;
 
-/// Pauses after a failed accept (out of descriptors, say), doubling from the first to the second.
+/// First and longest pause after a failed accept (out of descriptors, say). The pause doubles each time.
 const ACCEPT_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// PHP processes that ask for nothing in this time are hung up on. They use no connection that has been idle for so long.
+/// The server closes a PHP process's direct connection after this idle time. The process stops using it earlier.
 const PROCESS_IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// Where peers call.
+/// The listener for other hosts.
 pub type PeerListener = TcpListener;
 
-/// Where the host's own processes call.
+/// The listener for this host's processes.
 pub type HostListener = UnixListener;
 
 /// Listens for peers. Errors: the address is in use, or not this host's.
@@ -43,7 +43,7 @@ pub async fn bind(address: SocketAddr) -> io::Result<PeerListener> {
     TcpListener::bind(address).await
 }
 
-/// Listens for the host's own processes. A socket file without a listener is replaced. Errors: a process listens there
+/// Listens for the host's own processes, and replaces a stale socket file. Errors: another process listens there
 /// (`AddrInUse`), or the file system refuses.
 pub fn bind_unix(address: &UnixAddr) -> io::Result<HostListener> {
     use std::os::unix::net::UnixListener as Listener;
@@ -60,7 +60,7 @@ pub fn bind_unix(address: &UnixAddr) -> io::Result<HostListener> {
                 }
                 result => result?,
             };
-            // The caller's credentials decide about access, not the umask.
+            // The node checks each caller itself, so access must not depend on the umask.
             std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o666))?;
             listener
         }
@@ -69,7 +69,7 @@ pub fn bind_unix(address: &UnixAddr) -> io::Result<HostListener> {
     UnixListener::from_std(listener)
 }
 
-/// A socket file that its last owner left behind.
+/// Whether `path` is a socket file without a listener.
 fn is_stale(path: &std::path::Path) -> bool {
     use std::os::unix::fs::FileTypeExt;
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
@@ -77,8 +77,8 @@ fn is_stale(path: &std::path::Path) -> bool {
     is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(refused)
 }
 
-/// Serves peers over TCP until `stop` is true (or its sender gone); all connections are closed when it returns. With
-/// `seals` they must be sealed.
+/// Serves peers over TCP until `stop` is true or its sender is dropped. Closes all connections before it returns. If
+/// `seals` is set, connections must be encrypted.
 pub async fn serve(
     listener: TcpListener,
     hello: Arc<LocalHello>,
@@ -90,7 +90,7 @@ pub async fn serve(
     accept_all(listener, ServerShared::new(hello, seals, limits, handler), stop).await;
 }
 
-/// The same for the processes of this host on its Unix socket: the caller must know the segment's token.
+/// Like [`serve`], for this host's processes on its Unix socket. A caller must know the segment's token.
 pub async fn serve_unix(
     listener: UnixListener,
     hello: Arc<LocalHello>,
@@ -106,7 +106,7 @@ trait Listener: Send + 'static {
 
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
 
-    /// The kernel's facts about the caller, before a byte is read.
+    /// Prepares an accepted socket before the first read. An error refuses the connection.
     fn admit(stream: &Self::Stream) -> io::Result<()>;
 }
 
@@ -132,7 +132,7 @@ impl Listener for UnixListener {
     }
 
     fn admit(_: &UnixStream) -> io::Result<()> {
-        // Pools of several users share a segment, and so its token.
+        // No check of the user: pools of several users share a segment and its token.
         Ok(())
     }
 }
@@ -143,17 +143,17 @@ struct ServerShared {
     limits: Limits,
     handler: Arc<dyn Handler>,
     gate: Arc<Gate>,
-    complaints: Mutex<KeyedLogThrottle<Caller>>,
+    log_throttle: Mutex<KeyedLogThrottle<Caller>>,
 }
 
 impl ServerShared {
     fn new(hello: Arc<LocalHello>, seals: Option<Arc<Seals>>, limits: Limits, handler: Arc<dyn Handler>) -> Arc<Self> {
-        Arc::new(Self { hello, seals, limits, handler, gate: Gate::new(limits), complaints: Mutex::default() })
+        Arc::new(Self { hello, seals, limits, handler, gate: Gate::new(limits), log_throttle: Mutex::default() })
     }
 
-    fn complain(&self, caller: Caller, what: &dyn std::fmt::Display) {
+    fn report_refusal(&self, caller: Caller, what: &dyn std::fmt::Display) {
         self.handler.refused();
-        if !self.complaints.lock().due(caller) {
+        if !self.log_throttle.lock().due(caller) {
             return;
         }
         match caller {
@@ -163,7 +163,7 @@ impl ServerShared {
     }
 }
 
-/// Tells the handler that a peer is gone, however its connection ended.
+/// Tells the handler that a peer is gone, whatever ended its connection.
 struct Connected<'a> {
     handler: &'a dyn Handler,
     peer: &'a Peer,
@@ -189,15 +189,15 @@ async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut sto
             Ok((stream, caller)) => {
                 pause = ACCEPT_PAUSE.0;
                 while connections.try_join_next().is_some() {}
-                let Some(pass) = shared.gate.enter(caller) else {
-                    shared.complain(caller, &"closed at once: too many connections");
+                let Some(permit) = shared.gate.enter(caller) else {
+                    shared.report_refusal(caller, &"closed at once: too many connections");
                     continue;
                 };
                 if let Err(error) = L::admit(&stream) {
-                    shared.complain(caller, &error);
+                    shared.report_refusal(caller, &error);
                     continue;
                 }
-                connections.spawn(attend(stream, caller, pass, shared.clone(), stop.clone()));
+                connections.spawn(serve_connection(stream, caller, permit, shared.clone(), stop.clone()));
             }
             Err(error) => {
                 tracing::warn!("cannot accept connections: {error}");
@@ -212,59 +212,59 @@ async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut sto
     while connections.join_next().await.is_some() {}
 }
 
-/// Ends when `stop` is true or its sender is dropped.
+/// Completes when `stop` is true or its sender is dropped.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-async fn attend<S: Stream>(
+async fn serve_connection<S: Stream>(
     stream: S,
     caller: Caller,
-    mut pass: Permit,
+    mut permit: Permit,
     shared: Arc<ServerShared>,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut read = BytesMut::new();
     let opening = async {
         let mut stream = Channel::answer(stream, shared.seals.as_deref()).await?;
-        let hello = first(&mut stream, &mut read).await;
+        let hello = receive_hello(&mut stream, &mut read).await;
         Ok((stream, hello))
     };
     let opened = tokio::select! {
         () = stopped(&mut stop) => return,
-        () = pass.is_pushed_out() => return shared.complain(caller, &"closed in the middle of its handshake: too many connections"),
+        () = permit.evicted() => return shared.report_refusal(caller, &"closed in the middle of its handshake: too many connections"),
         opened = timeout(shared.limits.handshake_max, opening) => opened,
     };
-    pass.is_through();
+    permit.end_handshake();
     let (stream, hello) = match opened {
         Ok(Ok(opened)) => opened,
-        Ok(Err((stream, why))) => return reject(stream, caller, &shared, why).await,
+        Ok(Err((stream, why))) => return refuse_handshake(stream, caller, &shared, why).await,
         Err(_) => return tracing::debug!("no handshake in time"),
     };
     let mut connection = Connection::new(stream, read, shared.limits);
     let hello = match hello {
         Ok(hello) => hello,
         Err(Broken::Wire(_)) if connection.begins_with(&MAGIC) => {
-            shared.complain(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
+            shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
             return connection.close().await;
         }
         Err(Broken::Wire(error)) => {
-            shared.complain(caller, &format_args!("no handshake: {error}"));
+            shared.report_refusal(caller, &format_args!("no handshake: {error}"));
             connection.queue(|out| encode_response(0, &Response::Error(error.to_string()), out));
             return connection.close().await;
         }
-        Err(Broken::Unopened(why)) => return shared.complain(caller, &why),
-        // Health checks and port scans come and go like this.
+        Err(Broken::DecryptError(why)) => return shared.report_refusal(caller, &why),
+        // Health checks and port scans end here, so this is not a warning.
         Err(error) => return tracing::debug!("no handshake: {error}"),
     };
-    let stream_name = hello.stream;
+    let stream_id = hello.stream;
     let local = caller == Caller::Local;
     let judged = match local {
         true => shared.hello.judge_local(&hello),
         false => shared.hello.judge(&hello),
     };
-    if judged.is_ok() && !local && hello.is_process() && !pass.is_process() {
-        // No reason to complain: it asks through its host's node then.
+    if judged.is_ok() && !local && hello.is_process() && !permit.admit_process() {
+        // Not logged: the process falls back to its host's node.
         let reason = "too many direct connections from PHP processes".to_string();
         connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::NotAdmitted, reason }), out));
         return connection.close().await;
@@ -279,40 +279,40 @@ async fn attend<S: Stream>(
     let peer = match admitted {
         Ok(peer) => peer,
         Err(refused) => {
-            shared.complain(caller, &refused);
+            shared.report_refusal(caller, &refused);
             connection.queue(|out| encode_answer(&Err(refused), out));
             return connection.close().await;
         }
     };
     let connected = Connected { handler: &*shared.handler, peer: &peer };
-    connection.queue(|out| encode_answer(&Ok(shared.hello.hello(stream_name, false)), out));
-    let taken = connection.taken();
+    connection.queue(|out| encode_answer(&Ok(shared.hello.hello(stream_id, false)), out));
+    let frames_received = connection.frames_received();
     let end = tokio::select! {
         biased;
         () = stopped(&mut stop) => None,
-        () = is_idle(&taken), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
+        () = is_idle(&frames_received), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
         end = connection.serve(&peer, &*shared.handler) => Some(end),
     };
     connection.abandon();
     drop(connected);
     match end {
-        // The kernel then reports to the PHP process that its last request was not read.
+        // Leaves the input unread, so that the kernel tells the process that its last request was not read.
         None if local => connection.hang_up().await,
         None | Some(End::Broken(Broken::Closed)) => connection.close().await,
         Some(end @ End::Broken(Broken::Wire(_))) => {
-            shared.complain(caller, &format_args!("{}: {end}", peer.node_id));
+            shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id));
             connection.close().await;
         }
         Some(End::Broken(Broken::Io(error))) => tracing::debug!("connection of {}: {error}", peer.node_id),
-        Some(end) => shared.complain(caller, &format_args!("{}: {end}", peer.node_id)),
+        Some(end) => shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id)),
     }
 }
 
-/// Completes when no request has come for [`PROCESS_IDLE_MAX`] at least: others may need the place.
-async fn is_idle(taken: &AtomicU64) {
+/// Completes when no frame has arrived for at least [`PROCESS_IDLE_MAX`]. Closing then makes room for other callers.
+async fn is_idle(frames_received: &AtomicU64) {
     let mut before = None;
     loop {
-        let now = taken.load(Ordering::Relaxed);
+        let now = frames_received.load(Ordering::Relaxed);
         if before.replace(now) == Some(now) {
             return;
         }
@@ -320,21 +320,21 @@ async fn is_idle(taken: &AtomicU64) {
     }
 }
 
-/// Rejects a caller that does not seal its traffic as this node does. A caller without encryption gets the reason.
-async fn reject<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: Unsealed) {
-    if let Unsealed::Io(error) = why {
+/// Closes a connection whose encryption handshake failed. Tells an unencrypted caller that it needs the secret.
+async fn refuse_handshake<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: HandshakeError) {
+    if let HandshakeError::Io(error) = why {
         return tracing::debug!("no handshake: {error}");
     }
-    shared.complain(caller, &why);
+    shared.report_refusal(caller, &why);
     let mut connection = Connection::new(Channel::plain(stream), BytesMut::new(), shared.limits);
-    if let Unsealed::Plain(_) = why {
+    if let HandshakeError::Plain(_) = why {
         let reason = "this cluster seals its traffic: ephpm_kv.secret is missing".into();
         connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::Secret, reason }), out));
     }
     connection.close().await;
 }
 
-async fn first<S: Stream>(stream: &mut S, read: &mut BytesMut) -> Result<Hello, Broken> {
+async fn receive_hello<S: Stream>(stream: &mut S, read: &mut BytesMut) -> Result<Hello, Broken> {
     Ok(decode_hello(read_hello(stream, read).await?)?)
 }
 
@@ -347,7 +347,7 @@ mod tests {
     use crate::wire::hello::{Settings, decode_answer, encode_hello};
     use crate::wire::message::Request;
 
-    /// Out of descriptors three times, then well.
+    /// A listener whose first three accepts fail with `EMFILE`.
     struct Failing(TcpListener, AtomicUsize);
 
     impl Listener for Failing {
@@ -402,7 +402,7 @@ mod tests {
         super::super::io::write_all(&mut stream, &mut write).await.unwrap();
         let answer = timeout(Duration::from_secs(20), read_hello(&mut stream, &mut read)).await.unwrap().unwrap();
         assert_eq!(decode_answer(answer).unwrap().unwrap().node_id, "node");
-        // That the last one to say "stop" is gone is a stop too.
+        // Dropping the sender also stops the server.
         drop(stop);
         timeout(Duration::from_secs(20), serving).await.unwrap().unwrap();
     }

@@ -1,26 +1,26 @@
-//! Decides whether a caller spins or sleeps until its reply. It picks the way that was faster on the connection.
+//! Chooses whether a caller spins or sleeps while it waits, by the measured latency of each mode on its connection.
 //!
-//! Sleeping and waking often takes longer than the reply, and the requests of spinning callers are read together. But
-//! among CPU-bound processes the scheduler runs woken threads first, and on a slow network spinning only wastes
-//! processor time.
+//! Sleeping and waking often takes longer than the answer. Also, the node reads the requests of several spinning
+//! callers together. But among CPU-bound processes the scheduler runs a woken thread sooner, and on a slow network
+//! spinning only wastes CPU time.
 
 use std::time::Duration;
 
-/// Calls after which the other way is tried again: at first, and when it has been slower many times.
+/// First and largest number of calls between trials of the slower mode.
 const TRY_EVERY: (u32, u32) = (32, 2_048);
 
-/// The latency of both ways on one connection, in nanoseconds; 0: not known.
+/// The estimated latency of each mode on one connection, in nanoseconds; 0: unknown.
 #[derive(Debug, Default)]
 pub(super) struct SpinPolicy {
     sleeping: u64,
     spinning: u64,
-    /// Calls until the other way is tried, and how many they were the last time.
+    /// Calls until the next trial of the slower mode. `every` is the current interval.
     left: u32,
     every: u32,
 }
 
 impl SpinPolicy {
-    /// Whether the next call spins.
+    /// Whether the next call should spin.
     pub fn next_spins(&mut self) -> bool {
         let usual = self.is_spinning_better();
         if let Some(left) = self.left.checked_sub(1) {
@@ -32,20 +32,20 @@ impl SpinPolicy {
         !usual
     }
 
-    /// Processor time is worth a quarter of the wait.
+    /// Spinning costs CPU time, so it must save more than a quarter of the latency.
     fn is_spinning_better(&self) -> bool {
         4 * self.spinning < 3 * self.sleeping
     }
 
-    /// A call has been answered.
+    /// Records the latency of an answered call.
     pub fn learn(&mut self, spinning: bool, took: Duration) {
         let (took, usual) = (took.as_nanos() as u64, self.is_spinning_better());
         let known = if spinning { &mut self.spinning } else { &mut self.sleeping };
-        // Near the median: one answer that took a hundred times as long says little.
+        // The clamp limits outliers, so the estimate stays near the median.
         *known = if *known == 0 { took } else { (*known + took.clamp(*known / 2, 2 * *known)) / 2 };
         let other = if spinning { self.sleeping } else { self.spinning };
         if spinning != usual && 4 * took < 3 * other {
-            // It may be better by now: the next call tells more.
+            // The trial was clearly faster, so the next call is another trial.
             (self.left, self.every) = (0, 0);
         }
     }
@@ -55,12 +55,12 @@ impl SpinPolicy {
 mod tests {
     use super::*;
 
-    /// How many of 10,000 calls spin if that takes `spinning` microseconds, and sleeping `sleeping`.
+    /// Counts how many of 10,000 calls spin, given each mode's latency in microseconds.
     fn spinning_calls(spin_policy: &mut SpinPolicy, sleeping: u64, spinning: u64) -> u32 {
         let mut calls = 0;
         for call in 0..10_000_u64 {
             let is_spinning = spin_policy.next_spins();
-            // Now and then anything takes long.
+            // Adds occasional outliers in both modes.
             let late = if call % 37 == 5 { 3_000 } else { 0 };
             spin_policy.learn(is_spinning, Duration::from_micros(late + if is_spinning { spinning } else { sleeping }));
             calls += u32::from(is_spinning);
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quicker_way_is_found_and_found_again() {
+    fn the_policy_follows_the_faster_mode() {
         let mut spin_policy = SpinPolicy::default();
         assert!(spinning_calls(&mut spin_policy, 80, 40) > 9_500);
         assert!(spinning_calls(&mut spin_policy, 20, 130) < 500, "among processes that compute");

@@ -1,4 +1,5 @@
-//! Real sockets on ports that the system chooses. Every wait has a deadline.
+//! Helpers for data plane tests. The tests use real sockets on ephemeral ports, and wait for conditions with a
+//! deadline.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ mod blocking;
 mod link;
 mod server;
 
-/// The deadline of every wait.
+/// Upper bound for any wait in a test.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn in_time<T>(what: impl Future<Output = T>) -> T {
@@ -72,7 +73,7 @@ fn value(value: i64) -> Response {
     Response::Reply(Reply { outcome: Outcome::Values(vec![Ok(value)]), state: None, degraded: false })
 }
 
-/// Sets its flag when it is dropped.
+/// Increments its counter when it is dropped.
 struct Dropped(Arc<Mutex<u32>>);
 
 impl Drop for Dropped {
@@ -81,7 +82,7 @@ impl Drop for Dropped {
     }
 }
 
-/// Counts; answers a get of any key when [`Counter::release`] says so, one of "nothing" never.
+/// A handler that sums increments. A get waits for [`Counter::release`]; a get of "nothing" is never answered.
 #[derive(Default)]
 struct Counter {
     total: Mutex<i64>,
@@ -174,7 +175,7 @@ impl Node {
         Self::start_at("127.0.0.1:0".parse().unwrap(), node_id, None, limits).await
     }
 
-    /// The same with a secret, which its links have, too.
+    /// Starts a node with a secret. Its links use the same secret.
     async fn sealed(node_id: &str, limits: Limits) -> Self {
         Self::start_at("127.0.0.1:0".parse().unwrap(), node_id, seals("hush"), limits).await
     }
@@ -237,7 +238,7 @@ async fn ask(link: &Link, request: Request) -> Response {
     in_time(link.call(&request).expect("not sent").answer()).await.expect("lost")
 }
 
-/// A caller that is free to misbehave.
+/// A raw TCP client that can violate the protocol.
 struct Raw {
     socket: TcpStream,
     read: BytesMut,
@@ -272,7 +273,7 @@ impl Raw {
         in_time(async {
             loop {
                 match decode_frame(&mut self.read, 64 << 20).unwrap() {
-                    // The peer sends its clock between the frames.
+                    // Skips clock frames.
                     Some(frame) if crate::wire::frame::time_of(&frame).is_some() => continue,
                     Some(frame) => return Some(frame),
                     None => {}

@@ -3,22 +3,22 @@
 use super::parts::Node;
 use crate::cluster::{GossipHandle, GossipPeer, Snapshot, View, Vote};
 
-/// Time between two positions that this node publishes, in milliseconds.
-const TELL_POSITION_MS: u64 = 1_000;
+/// Minimum time between two publications of the position, in milliseconds.
+const POSITION_EVERY_MS: u64 = 1_000;
 
-/// Name of the gossiped number of the last batch.
+/// Gossip key: the number of the node's last batch.
 const POSITION: &str = "position";
 
-/// Name of the number that is 1 while a host is isolated.
+/// Gossip key: 1 while the host is isolated.
 pub(super) const ISOLATED: &str = "apart";
 
-/// Name of the number that is 1 while a ready member has no quorum. A joining node that sees only such members waits.
+/// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
 const MINORITY: &str = "minority";
 
-/// Name of the number that is 1 while a member misses another that may come back: new hosts have never heard of that one.
+/// Gossip key: 1 while the node misses a default voter. A new host has no other way to learn that one is away.
 const MISSES: &str = "misses";
 
-/// The number that `node_id`, in the view's generation, publishes under `name`.
+/// The number that the view's generation of `node_id` publishes under `name`.
 fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Option<u64> {
     let member = view.member(node_id)?;
     let same = |s: &&GossipPeer| s.info.node_id == node_id && s.info.generation == member.info.generation;
@@ -37,28 +37,28 @@ pub(super) struct PublishedNumbers {
 }
 
 impl PublishedNumbers {
-    /// Publishes the changed numbers; the position once a second at the most. `minority`: this member has no quorum.
-    pub(super) async fn tell(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
+    /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
+    pub(super) async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
         let isolated = node.segment.table().is_isolated();
-        for (name, is_so, told) in [
+        for (name, is_so, published) in [
             (MINORITY, minority, &mut self.minority),
             (MISSES, view.misses_anyone(), &mut self.misses),
             (ISOLATED, isolated, &mut self.isolated),
         ] {
-            if is_so != *told {
-                *told = is_so;
+            if is_so != *published {
+                *published = is_so;
                 gossip.set_number(name, is_so.into()).await;
             }
         }
         let (position, now) = (node.replicator.position(), node.now_ms());
-        if position != self.position && now >= self.at_ms + TELL_POSITION_MS {
+        if position != self.position && now >= self.at_ms + POSITION_EVERY_MS {
             (self.position, self.at_ms) = (position, now);
             gossip.set_number(POSITION, position).await;
         }
     }
 
-    /// Publishes this node's vote if it has changed. The view that follows from the vote must be in force.
-    pub(super) fn tell_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
+    /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from the vote.
+    pub(super) fn publish_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
         if vote == self.vote {
             return;
         }
@@ -70,8 +70,8 @@ impl PublishedNumbers {
     }
 }
 
-/// Reads the peers' batch positions, and whether they miss a member.
-pub(super) fn hear_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
+/// Reads the peers' batch positions, and whether any peer misses a default voter.
+pub(super) fn read_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
     let mut misses = false;
     for member in view.members.iter().filter(|member| !member.is_me) {
         if let Some(position) = number_of(snapshot, view, &member.info.node_id, POSITION) {
@@ -82,12 +82,12 @@ pub(super) fn hear_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
     node.peers.others_miss(misses);
 }
 
-/// Returns a test of whether the member with a node id is isolated.
+/// Returns a test for whether a member reports that it is isolated.
 pub(super) fn is_isolated<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
     move |node_id| number_of(snapshot, view, node_id, ISOLATED) == Some(1)
 }
 
-/// Tells of a member's node id whether that has no quorum.
+/// Returns a test for whether a member reports that it has no quorum.
 pub(super) fn is_in_minority<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
     move |node_id| number_of(snapshot, view, node_id, MINORITY) == Some(1)
 }

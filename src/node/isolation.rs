@@ -1,10 +1,12 @@
-//! Long isolation: how long tombstones stay, and when a node drops its copies.
+//! Handles long absences: decides how long tombstones are kept, and when a returning host drops its copies.
 //!
-//! Members remember an absent member for a limited time, and keep tombstones for it. A host that has had no quorum for
-//! nearly that long is *isolated*: its keys may have been deleted without a trace. When it meets members, it stops
-//! serving and asks them. If one was connected all along, the host drops its copies. If none was, as after a suspend of
-//! the whole cluster, no delete was missed and all keep their copies. It need not ask its *companions*: members that
-//! were with it all along or have joined it since.
+//! Members keep tombstones for an absent member for a limited time. A host that had no quorum for nearly that long is
+//! *isolated*: it may hold deleted keys whose tombstones are gone. When it meets members again, it enters *quarantine*
+//! (no slots, no pulls from it) and asks whether they stayed connected. If one did, the host drops its copies. If none
+//! did, as after a whole cluster was suspended, no delete was missed and all keep their copies.
+//!
+//! *Companions* are members that stayed with the isolated host or newly joined it. It asks only the other members, the
+//! *strangers*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,28 +25,28 @@ use crate::wire::message::{Request, Response};
 /// How long a member may take to say whether it was away.
 const ASK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// See the module's description.
+/// Tracks the absence of this host and of other members.
 pub(super) struct Isolation {
     grace_short_ms: u64,
     grace_long_ms: u64,
-    /// A host without a quorum for this long is isolated.
+    /// After this long without a quorum, the host is isolated.
     away_max_ms: u64,
     /// When a member was last away (coarse monotonic milliseconds).
     member_away_ms: u64,
-    /// When this was last looked at (milliseconds since boot).
-    looked_ms: u64,
+    /// When [`Isolation::check`] last ran (milliseconds since boot).
+    checked_ms: u64,
     companions: BTreeSet<String>,
-    /// Members that could own slots when this host was last together with them, and the view they were in.
-    settled: BTreeSet<String>,
+    /// The eligible owners when this host last had a quorum, and the epoch of that view.
+    last_members: BTreeSet<String>,
     epoch: u64,
-    /// It has met others and asks them.
-    still: bool,
-    /// The shares that were kept over a reset still need confirmation.
+    /// The host has met strangers and is asking them.
+    quarantined: bool,
+    /// The shares that [`drop_copies`] kept still await [`confirm`].
     confirming: bool,
 }
 
 impl Isolation {
-    /// Of a node that starts now.
+    /// The state of a node that starts now.
     pub(super) fn new(client: bool, now_ms: u64, since_boot_ms: u64) -> Self {
         let grace_short_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS);
         let remember_ms = remember_ms();
@@ -53,16 +55,16 @@ impl Isolation {
             grace_long_ms: remember_ms.clamp(grace_short_ms, TOMBSTONE_GRACE_MS),
             away_max_ms: away_max_ms(client),
             member_away_ms: now_ms,
-            looked_ms: since_boot_ms,
+            checked_ms: since_boot_ms,
             companions: BTreeSet::new(),
-            settled: BTreeSet::new(),
+            last_members: BTreeSet::new(),
             epoch: 0,
-            still: false,
+            quarantined: false,
             confirming: false,
         }
     }
 
-    /// How long tombstones stay. A member that has just returned gets time to pull them.
+    /// How long to keep tombstones. The long period lasts a while after a member returns, so that it can receive them.
     pub(super) fn grace_ms(&mut self, anyone_away: bool, now_ms: u64) -> u64 {
         if anyone_away {
             self.member_away_ms = now_ms;
@@ -71,19 +73,19 @@ impl Isolation {
         if quiet_ms < self.grace_short_ms { self.grace_long_ms } else { self.grace_short_ms }
     }
 
-    /// Looks at the others: those to be asked whether they have been with the cluster all along, before anything is
-    /// exchanged with them.
-    pub(super) fn look(&mut self, table: &Table, view: &View, since_boot_ms: u64) -> Vec<String> {
-        let stood_still = since_boot_ms.saturating_sub(self.looked_ms) >= self.away_max_ms / 2;
-        self.looked_ms = since_boot_ms;
+    /// Marks the host as isolated if it was away too long. Returns the strangers, which it must ask before it exchanges
+    /// data with them.
+    pub(super) fn check(&mut self, table: &Table, view: &View, since_boot_ms: u64) -> Vec<String> {
+        let was_paused = since_boot_ms.saturating_sub(self.checked_ms) >= self.away_max_ms / 2;
+        self.checked_ms = since_boot_ms;
         let others = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
-        if is_away(table, self.away_max_ms, since_boot_ms) && table.set_isolated(true) && !stood_still {
+        if is_away(table, self.away_max_ms, since_boot_ms) && table.set_isolated(true) && !was_paused {
             self.companions = others().map(|member| member.info.node_id.clone()).collect();
         }
         if !table.is_isolated() {
             return Vec::new();
         }
-        if !self.still {
+        if !self.quarantined {
             let joining = others().filter(|member| member.phase == Phase::Joining);
             self.companions.extend(joining.map(|member| member.info.node_id.clone()));
         }
@@ -92,38 +94,38 @@ impl Isolation {
         strangers.map(|member| member.info.node_id.clone()).collect()
     }
 
-    /// No member is left to ask: the host has met only isolated members. If they are more than half of its last
-    /// cluster, no other side can have had a quorum.
-    fn go_on(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
-        let here = self.settled.iter().filter(|node_id| view.member(node_id).is_some()).count();
-        if here * 2 > self.settled.len() {
+    /// Ends the quarantine after all strangers reported that they were isolated too. If the view has more than half of
+    /// `last_members`, no other side can have kept a quorum, so the isolation ends as well.
+    fn end_quarantine(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
+        let here = self.last_members.iter().filter(|node_id| view.member(node_id).is_some()).count();
+        if here * 2 > self.last_members.len() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);
             table.set_isolated(false);
         }
-        self.still = false;
+        self.quarantined = false;
     }
 
-    /// Whether this node may not become ready yet.
-    pub(super) fn keeps_still(&self) -> bool {
-        self.still
+    /// Whether this node is in quarantine. It must not become ready then.
+    pub(super) fn is_quarantined(&self) -> bool {
+        self.quarantined
     }
 
     fn is_stranger(&self, member: &Member) -> bool {
-        (member.phase == Phase::Ready || self.still) && !self.companions.contains(&member.info.node_id)
+        (member.phase == Phase::Ready || self.quarantined) && !self.companions.contains(&member.info.node_id)
     }
 
-    /// This host holds the lease.
+    /// Records that this host hears a quorum, unless it is isolated.
     pub(super) fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         if !table.is_isolated() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
-                self.settled = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
+                self.last_members = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
             }
         }
     }
 
-    /// A new host becomes a member. It is isolated if all members that it joins are.
+    /// Marks a new host as isolated if all ready members that it joins are isolated.
     pub(super) fn joined(&mut self, table: &Table, view: &View, is_isolated: impl Fn(&str) -> bool) {
         let ready = || view.members.iter().filter(|m| !m.is_me && !m.info.client && m.phase == Phase::Ready);
         let fresh = table.connected_ms.load(Ordering::Acquire) == 0;
@@ -139,15 +141,15 @@ fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
     connected_ms != 0 && since_boot_ms.saturating_sub(connected_ms) >= away_max_ms
 }
 
-/// The time after which a host is isolated. No member keeps tombstones for clients. The margin covers clock drift and
-/// gossip delay.
+/// The time without a quorum after which a host is isolated. It is shorter than tombstones are kept, because other
+/// hosts' clocks and views differ. Members do not keep tombstones longer for an absent client.
 fn away_max_ms(client: bool) -> u64 {
     let grace_short_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS);
     let remember_ms = remember_ms();
     if client { grace_short_ms / 2 } else { remember_ms - remember_ms / 10 }
 }
 
-/// Whether this host was connected to its cluster all along.
+/// Serves [`Request::WasConnected`]: whether this host has stayed connected to its cluster.
 pub(super) fn was_connected(node: &Node) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
     let client = node.peers.view().me().info.client;
@@ -156,15 +158,15 @@ pub(super) fn was_connected(node: &Node) -> bool {
         && !is_away(table, away_max_ms(client), since_boot_ms)
 }
 
-/// An isolated host has met `strangers`. It asks them, and drops its copies if one of them was connected all along.
-pub(super) async fn ask_strangers(
+/// Quarantines this isolated host and asks the `strangers`. Drops its copies if one of them stayed connected.
+pub(super) async fn rejoin(
     node: &Arc<Node>,
     gossip: &dyn GossipHandle,
     isolation: &mut Isolation,
     strangers: Vec<String>,
 ) {
-    if !std::mem::replace(&mut isolation.still, true) {
-        stop_serving(node, gossip).await;
+    if !std::mem::replace(&mut isolation.quarantined, true) {
+        enter_quarantine(node, gossip).await;
     }
     let mut asked = tokio::task::JoinSet::new();
     for node_id in strangers {
@@ -188,13 +190,13 @@ pub(super) async fn ask_strangers(
     }
     if all_isolated {
         tracing::info!("all members were isolated for a long time: keeping the copies");
-        isolation.go_on(node.segment.table(), &node.peers.view(), node.store.clock().since_boot_ms());
+        isolation.end_quarantine(node.segment.table(), &node.peers.view(), node.store.clock().since_boot_ms());
         node.replicator.open();
     }
 }
 
-/// Becomes a joining node again, which owns nothing and serves no pulls.
-async fn stop_serving(node: &Arc<Node>, gossip: &dyn GossipHandle) {
+/// Makes this node a joining node again, which owns no slots and refuses pulls.
+async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     let table = node.segment.table();
     table.lease_until_ms.store(0, Ordering::Release);
     let view = {
@@ -208,7 +210,7 @@ async fn stop_serving(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     );
     let before = node.peers.view();
     node.replicator.close();
-    // Reads of others' keys are theirs to answer until everything has been pulled again.
+    // Reads must go to the owners until all copies have been pulled again.
     table.dropped_copy();
     node.ownership.set_view(&before, &view);
     for slot in 0..SLOTS as u16 {
@@ -219,7 +221,7 @@ async fn stop_serving(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     gossip.set_phase(Phase::Joining).await;
 }
 
-/// Drops the copies, whose keys may have been deleted, and catches up as a new node does.
+/// Drops the copies, which may include deleted keys, and pulls again as a new node does.
 async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
     tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
@@ -231,13 +233,13 @@ async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mu
     node.replicator.start_over();
     node.replicator.open();
     isolation.companions.clear();
-    (isolation.still, isolation.confirming) = (false, true);
+    (isolation.quarantined, isolation.confirming) = (false, true);
     table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
     table.set_isolated(false);
     gossip.set_number(ISOLATED, 0).await;
 }
 
-/// After a reset and before the node is ready: drops its shares of incarnations that have ended.
+/// Ends the shares that [`drop_copies`] kept if their incarnation has ended meanwhile. Runs before the node is ready.
 pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
     let mut page = std::mem::take(&mut isolation.confirming).then_some(0);
     while let Some(from) = page {
@@ -292,9 +294,9 @@ mod tests {
             self.membership.view(now)
         }
 
-        fn look(&mut self, others: &[(&str, Phase)], now: u64) -> Vec<String> {
+        fn check(&mut self, others: &[(&str, Phase)], now: u64) -> Vec<String> {
             let view = self.view(others, now);
-            self.isolation.look(self.segment.table(), &view, now)
+            self.isolation.check(self.segment.table(), &view, now)
         }
 
         fn note_connected(&mut self, others: &[(&str, Phase)], now: u64) {
@@ -311,7 +313,7 @@ mod tests {
     const C: (&str, Phase) = ("c", Phase::Ready);
 
     #[test]
-    fn tombstones_are_kept_while_somebody_is_away_and_until_it_has_taken_them() {
+    fn tombstones_are_kept_longer_during_and_just_after_an_absence() {
         let mut isolation = Isolation::new(false, 0, 0);
         assert_eq!(isolation.grace_ms(false, 0), TOMBSTONE_GRACE_MS, "others may be away that it has not met");
         assert_eq!(isolation.grace_ms(false, TOMBSTONE_GRACE_SHORT_MS), TOMBSTONE_GRACE_SHORT_MS);
@@ -321,47 +323,47 @@ mod tests {
     }
 
     #[test]
-    fn a_short_absence_and_one_that_never_was_together_ask_nobody() {
+    fn a_new_or_briefly_absent_host_is_not_isolated() {
         let mut host = Host::new();
-        assert!(host.look(&[A, C], AWAY).is_empty(), "it has just started");
+        assert!(host.check(&[A, C], AWAY).is_empty(), "it has just started");
         host.note_connected(&[A, C], AWAY);
-        assert!(host.look(&[A, C], 2 * AWAY - 1).is_empty());
+        assert!(host.check(&[A, C], 2 * AWAY - 1).is_empty());
         assert!(!host.is_isolated());
     }
 
     #[test]
-    fn one_that_stood_still_asks_all_that_it_sees() {
+    fn after_a_long_pause_a_host_asks_every_member() {
         let mut host = Host::new();
         host.note_connected(&[A, C], 1);
-        assert_eq!(host.look(&[A, C], 1 + AWAY), ["a", "c"]);
+        assert_eq!(host.check(&[A, C], 1 + AWAY), ["a", "c"]);
         assert!(host.is_isolated());
     }
 
     #[test]
-    fn one_on_a_smaller_side_asks_those_that_it_has_not_seen_all_along() {
+    fn after_a_long_partition_the_minority_asks_only_the_other_side() {
         let mut host = Host::new();
         host.note_connected(&[A, C], 1);
         for second in 0..AWAY / 1_000 + 2 {
-            assert!(host.look(&[C], second * 1_000).is_empty());
+            assert!(host.check(&[C], second * 1_000).is_empty());
         }
         assert!(host.is_isolated());
-        assert!(host.look(&[C, ("d", Phase::Joining)], AWAY + 5_000).is_empty(), "it joins them anew");
-        assert!(host.look(&[C, ("d", Phase::Ready)], AWAY + 6_000).is_empty());
-        assert_eq!(host.look(&[A, C], AWAY + 7_000), ["a"]);
+        assert!(host.check(&[C, ("d", Phase::Joining)], AWAY + 5_000).is_empty(), "a new host is a companion");
+        assert!(host.check(&[C, ("d", Phase::Ready)], AWAY + 6_000).is_empty());
+        assert_eq!(host.check(&[A, C], AWAY + 7_000), ["a"]);
     }
 
     #[test]
-    fn a_cluster_that_slept_goes_on_once_most_of_it_is_there() {
+    fn a_suspended_cluster_resumes_once_a_majority_is_back() {
         let mut host = Host::new();
         host.note_connected(&[A, C], 1);
-        assert_eq!(host.look(&[A], 1 + AWAY), ["a"]);
-        host.isolation.still = true;
-        // Those that keep still, too, have become joining ones.
-        assert_eq!(host.look(&[("a", Phase::Joining)], 2 + AWAY), ["a"]);
+        assert_eq!(host.check(&[A], 1 + AWAY), ["a"]);
+        host.isolation.quarantined = true;
+        // A member that is in quarantine too has the phase `Joining`.
+        assert_eq!(host.check(&[("a", Phase::Joining)], 2 + AWAY), ["a"]);
         host.isolation.companions.insert("a".to_string());
-        assert!(host.look(&[("a", Phase::Joining)], 3 + AWAY).is_empty());
+        assert!(host.check(&[("a", Phase::Joining)], 3 + AWAY).is_empty());
         let view = host.view(&[("a", Phase::Joining)], 3 + AWAY);
-        host.isolation.go_on(host.segment.table(), &view, 3 + AWAY);
-        assert!(!host.is_isolated() && !host.isolation.keeps_still(), "two of three");
+        host.isolation.end_quarantine(host.segment.table(), &view, 3 + AWAY);
+        assert!(!host.is_isolated() && !host.isolation.is_quarantined(), "two of three");
     }
 }

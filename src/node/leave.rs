@@ -1,4 +1,4 @@
-//! The graceful leave of a node: it hands over its slots and its shares first.
+//! The graceful leave: a node delivers its slots and shares to other members before it exits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,37 +11,37 @@ use crate::cluster::{GossipHandle, Phase};
 use crate::segment::table::NodeState;
 
 /// How long a node that has handed everything over waits for the last answers.
-const TELL_TIMEOUT: Duration = Duration::from_millis(200);
+const LAST_ACKS_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A script may count and end before its node has found the cluster. Waits for owners that can take its shares, unless
-/// the node has already searched for longer.
+/// Waits until this host's shares reach their owners, at most until `until`. A script can count and exit before its
+/// node has found the cluster.
 pub(super) async fn find_owners(node: &Arc<Node>, until: Instant) {
     while Instant::now() < until {
         let (foreign, _) = node.replicator.tick();
         node.handoff.take(foreign);
         let view = node.peers.view();
-        if node.handoff.all_delivered() || view.joined && has_no_successor(node, !view.quorum) {
+        if node.handoff.all_delivered() || view.joined && no_successor_expected(node, !view.quorum) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Whether another member can take this node's slots.
-fn has_heirs(node: &Node) -> bool {
+/// Whether another member is eligible to take this node's slots.
+fn has_successor(node: &Node) -> bool {
     node.peers.view().owners_eligible().iter().any(|member| !member.is_me)
 }
 
-/// Whether no member can take this node's data, now or soon. Without a quorum (`isolated`), remembered members may
-/// return at any moment.
-fn has_no_successor(node: &Node, isolated: bool) -> bool {
+/// Whether waiting for a successor is pointless. If this node has lost its quorum (`lost_quorum`), the missing voters
+/// may only be partitioned and may return soon.
+fn no_successor_expected(node: &Node, lost_quorum: bool) -> bool {
     let view = node.peers.view();
     let is_away = |node_id: &str| view.member(node_id).is_none();
-    !(has_heirs(node) || isolated && view.voters.any(is_away))
+    !(has_successor(node) || lost_quorum && view.voters.any(is_away))
 }
 
-/// Hands slots and shares over, announces the leave, and waits until the cluster knows. It publishes `Gone` only if the
-/// others have all its applied request ids. Then an id that they lack was not applied.
+/// Hands over slots and shares, then stays while the other members need this node's vote. Publishes [`Phase::Gone`]
+/// only if they know every request that this node applied. Then a request that they do not know was not applied.
 pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
     let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
     hand_over(node, gossip, deadline).await;
@@ -50,37 +50,37 @@ pub(super) async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline:
     }
 }
 
-/// Whether the members that stay have a quorum only with leavers, until they have removed these from the voters.
+/// Whether the remaining members lack a quorum until the leaving ones are removed from the voters.
 fn vote_is_needed(node: &Node) -> bool {
     let view = node.peers.view();
     let stays = |node_id: &str| view.member(node_id).is_some_and(|member| !member.phase.leaves());
-    view.quorum && view.voters.any(|voter| view.is_me(voter)) && has_heirs(node) && !view.voters.is_quorum(stays)
+    view.quorum && view.voters.any(|voter| view.is_me(voter)) && has_successor(node) && !view.voters.is_quorum(stays)
 }
 
 async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
     let table = node.segment.table();
     tracing::info!("leaving the cluster");
-    let mut isolated = false;
+    let mut lost_quorum = false;
     table.set_state(NodeState::Leaving, "");
     node.leaving.send_replace(true);
     node.membership.lock().set_phase(Phase::Leaving);
     gossip.set_phase(Phase::Leaving).await;
     loop {
-        // Resolve the unanswered calls. This host counts those that the owner did not apply.
+        // If an owner reports that it did not apply an unanswered call, this host must still count it.
         node.read_mail();
         let resolved = table.unresolved.load(Ordering::Relaxed) == 0;
         let (foreign, _) = node.replicator.tick();
         node.handoff.take(foreign);
-        // Also when it finds that out only now.
-        isolated |= !node.peers.view().quorum;
+        // The node may notice a partition only during the leave.
+        lost_quorum |= !node.peers.view().quorum;
         let nothing_held = !node.ownership.holds_any() && node.handoff.all_delivered() && resolved;
-        if nothing_held || has_no_successor(node, isolated) || Instant::now() >= deadline {
+        if nothing_held || no_successor_expected(node, lost_quorum) || Instant::now() >= deadline {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     table.lease_until_ms.store(0, Ordering::Release);
-    // Calls that have begun are decided; new ones of other processes are theirs to count.
+    // Finish the calls in progress. From now on, PHP processes count new calls locally.
     node.closing.store(true, Ordering::Relaxed);
     let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
     while !node.router.is_idle() && Instant::now() < calls_deadline {
@@ -88,21 +88,21 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     }
     node.router.give_up();
     node.ownership.close();
-    // Last changes that came in while slots moved.
+    // Flush the changes that arrived while the slots moved.
     for node_id in node.peers.up() {
         let left = deadline.saturating_duration_since(Instant::now());
         let (_, foreign) = node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
         node.handoff.take(foreign);
     }
-    // The last requests are still in flight, and a paused thread may count only now.
-    let told_by = Instant::now() + TELL_TIMEOUT;
+    // The last replies are still in flight, and a thread that was paused during a call may count only now.
+    let acks_deadline = Instant::now() + LAST_ACKS_TIMEOUT;
     loop {
-        isolated |= !node.peers.view().quorum;
-        let delivered = node.handoff.all_delivered() || has_no_successor(node, isolated);
-        if delivered && quorum_has_applied_ids(node) {
+        lost_quorum |= !node.peers.view().quorum;
+        let delivered = node.handoff.all_delivered() || no_successor_expected(node, lost_quorum);
+        if delivered && applied_ids_are_replicated(node) {
             break;
         }
-        if Instant::now() >= if delivered { told_by } else { told_by.max(deadline) } {
+        if Instant::now() >= if delivered { acks_deadline } else { acks_deadline.max(deadline) } {
             return;
         }
         let (foreign, _) = node.replicator.tick();
@@ -112,13 +112,13 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     gossip.set_phase(Phase::Gone).await;
 }
 
-/// Whether a quorum of the others has this node's applied request ids, and so do the members that are no voters yet. A
-/// node that resolves a call asks a quorum, so it will find them.
-fn quorum_has_applied_ids(node: &Node) -> bool {
-    let (view, told) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
+/// Whether a quorum of the other voters, and every member that is no voter yet, knows the requests that this node
+/// applied. A caller that asks a quorum about such a request then finds it.
+fn applied_ids_are_replicated(node: &Node) -> bool {
+    let (view, acked) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
     let others = view.voters.without(&view.me().info.node_id);
     let counts = |node_id: &str| others.any(|voter| voter == node_id);
     let mut newcomers =
         view.members.iter().filter(|member| !member.is_me && !member.info.client && !counts(&member.info.node_id));
-    (!others.any(|_| true) || others.is_quorum(told)) && newcomers.all(|member| told(&member.info.node_id))
+    (!others.any(|_| true) || others.is_quorum(acked)) && newcomers.all(|member| acked(&member.info.node_id))
 }

@@ -1,4 +1,4 @@
-//! Publishes the node's state, its reason and the lease to the PHP processes of the host.
+//! Publishes the node's state, the reason for it, and the lease to the PHP processes of its host.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use crate::wire::message::{Call, Request, Response};
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
 const MOVES_TIMEOUT_MS: u64 = 2_000;
 
-/// The same for its place among the voters. A dead voter is removed only after the takeover of its slots.
+/// How long it waits to become a voter, in milliseconds. A dead voter is removed only after the takeover of its slots.
 const VOTE_TIMEOUT_MS: u64 = 5_000;
 
 /// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
@@ -49,7 +49,7 @@ pub(super) fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
     view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.info.client)
 }
 
-/// The time up to which this node has all keys of the ready members; `None`: it lacks some.
+/// The time up to which this node has all keys of the ready members. `None`: it lacks some.
 pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     let view = node.peers.view();
     if awaited(node, &view).next().is_some() {
@@ -60,18 +60,19 @@ pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     Some(now.saturating_sub(longest.as_millis() as u64))
 }
 
-/// The reason for degraded answers if a live member has an incompatible protocol. That member may count the same keys.
-fn foreign(view: &View) -> Option<String> {
+/// The reason to report if a live member has an incompatible protocol. Answers are then degraded, because that member
+/// may own the same keys.
+fn incompatible(view: &View) -> Option<String> {
     let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
-    let mut foreign = others.filter(|member| !is_compatible(member.info.protocol));
-    foreign.next().map(|member| {
+    let mut incompatible = others.filter(|member| !is_compatible(member.info.protocol));
+    incompatible.next().map(|member| {
         let (node_id, theirs, ours) = (&member.info.node_id, member.info.protocol, protocol());
         format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
     })
 }
 
-/// The end of the lease: the time of a quorum's last reply plus the time that a successor waits. So a node that its
-/// peers do not hear loses the lease in time, even if it hears them.
+/// The end of the lease: [`LEASE_MS`] after a quorum last vouched for this node. Successors wait longer than that. So
+/// if the members cannot hear this node, it loses the lease before a takeover, even if it still hears them.
 pub(super) fn may_lease_until(node: &Node, now: u64) -> u64 {
     node.peers.quorum_answered_ago().map_or(0, |ago| now.saturating_sub(ago.as_millis() as u64) + LEASE_MS)
 }
@@ -81,7 +82,7 @@ pub(super) fn hears_quorum(node: &Node, view: &View, now: u64) -> bool {
     view.quorum && may_lease_until(node, now) > now
 }
 
-/// Publishes the state and renews the lease; whether this host is with its cluster.
+/// Publishes the state and renews the lease. Returns whether this node has joined, is ready and hears a quorum.
 pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, member_for_ms: u64) -> bool {
     let table = node.segment.table();
     let held = table.holds_lease(now);
@@ -93,19 +94,19 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     let heard = hears_quorum(node, view, now);
     let able = view.refused.is_none() && settled && view.joined && heard;
     let holds_lease = node.ownership.may_hold_lease(able, held);
-    // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs does not
-    // hold this up for long.
+    // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs
+    // does not hold this up for long.
     let votes = || view.me().info.client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
     let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
     let may_begin = || (in_place() || member_for_ms >= MOVES_TIMEOUT_MS) && (holds_lease && votes() || !view.quorum);
     let ready = settled && (was_ready || may_begin());
-    let foreign = foreign(view);
+    let incompatible = incompatible(view);
     let (state, reason) = match (&view.refused, ready) {
         (Some(why), _) => (NodeState::Alone, why.clone()),
         (None, false) if !view.joined => {
             (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())
         }
-        (None, false) if foreign.is_some() => (NodeState::Joining, foreign.clone().unwrap_or_default()),
+        (None, false) if incompatible.is_some() => (NodeState::Joining, incompatible.clone().unwrap_or_default()),
         (None, false) if !let_in => (
             NodeState::Joining,
             format!("less than half of the members can be seen: joining when more are back{}", missing(node)),
@@ -115,19 +116,19 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
             NodeState::Ready,
             format!("less than half of the members can be seen; answers are degraded{}", missing(node)),
         ),
-        (None, true) if foreign.is_some() => (NodeState::Ready, foreign.clone().unwrap_or_default()),
+        (None, true) if incompatible.is_some() => (NodeState::Ready, incompatible.clone().unwrap_or_default()),
         (None, true) if !holds_lease => (
             NodeState::Ready,
             "confirming slot ownership with the members; answers are degraded until then".to_string(),
         ),
         (None, true) => (NodeState::Ready, String::new()),
     };
-    let lease = if holds_lease && foreign.is_none() { lease_until } else { 0 };
+    let lease = if holds_lease && incompatible.is_none() { lease_until } else { 0 };
     if !held || awaited(node, view).next().is_some() {
         node.segment.annex().reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
     }
     table.lease_until_ms.store(lease, Ordering::Release);
-    // The table cuts a long reason, which would then look new each time.
+    // The table truncates a long reason. Compare the truncated text, or it would differ every time.
     let reason = table.reason.fitted(&reason);
     if table.state() != state || table.reason.get() != reason {
         match state {
@@ -144,7 +145,7 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     }
     table.set_lease_status_held(lease != 0);
     if lease != 0 && !held {
-        // Diverged writes are now adopted or replayed.
+        // With the lease back, diverged writes can be adopted or replayed.
         node.store.rescan_dirty();
     }
     able
@@ -161,18 +162,18 @@ pub(super) fn slots_are_owned(node: &Node) -> bool {
 fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
     let mut all = true;
     for member in ready_others(view) {
-        let life = (member.info.node_id.clone(), member.info.generation);
-        if node.answering.lock().contains(&life) && node.peers.is_reachable(&life.0) {
+        let owner = (member.info.node_id.clone(), member.info.generation);
+        if node.answering.lock().contains(&owner) && node.peers.is_reachable(&owner.0) {
             continue;
         }
         all = false;
-        let Some(key) = key_of(node, &life.0) else { continue };
+        let Some(key) = key_of(node, &owner.0) else { continue };
         let node = node.clone();
         tokio::spawn(async move {
             let read = Request::Call(Call { key, op: Op::Get { bytes: false } });
-            let answer = node.peers.ask(&life.0, read, node.call_timeout()).await;
+            let answer = node.peers.ask(&owner.0, read, node.call_timeout()).await;
             if matches!(answer, Ok(Response::Reply(reply)) if !reply.degraded) {
-                node.answering.lock().insert(life);
+                node.answering.lock().insert(owner);
             }
         });
     }
@@ -188,7 +189,7 @@ fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
     Some(KeyBuf::new(Key { namespace: b"", name: &name }))
 }
 
-/// The voters that this node misses, for the end of a reason.
+/// Lists the missing voters, as the suffix of a reason.
 fn missing(node: &Node) -> String {
     let missing = node.membership.lock().missing();
     if missing.is_empty() {

@@ -1,4 +1,4 @@
-//! The periodic tasks of the node.
+//! Runs the node's periodic tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-use super::gossip_numbers::{PublishedNumbers, hear_numbers, is_in_minority, is_isolated};
+use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, read_numbers};
 use super::isolation::{self, Isolation};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
@@ -23,32 +23,32 @@ use crate::placement;
 use crate::segment::table::NodeState;
 use crate::wire::message::Request;
 
-/// Deadline of the ping that confirms or refutes a death.
+/// Timeout of the ping that confirms or refutes a death.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A member that has answered nothing for this long is pinged.
 const SILENCE_TO_PING: Duration = Duration::from_millis(250);
 
-/// How long seeds may be silent before a line says so, in milliseconds.
+/// How long the seeds may be silent before the node logs a warning, in milliseconds.
 const SILENCE_TO_WARN_MS: u64 = 2_000;
 
-/// Time between two looks for members that were given up, in milliseconds.
-const LOOK_FOR_LOST_MS: u64 = 1_000;
+/// Time between two probes of dead members, in milliseconds.
+const PROBE_LOST_MS: u64 = 1_000;
 
-/// Entries visited by one step of the sweeper, at the least.
+/// Minimum number of entries that one step of the sweeper visits.
 const SWEEP_STEP_MIN: usize = 512;
 
 /// Steps of the sweeper a second.
 const SWEEPS_PER_SECOND: u64 = 10;
 
-/// Frequent tasks run at multiples of this many milliseconds, so that an idle node wakes once for all of them.
-const BEAT_MS: u64 = 20;
+/// Frequent timers use multiples of this period, in milliseconds, so that an idle node wakes once for all of them.
+const TICK_MS: u64 = 20;
 
-/// After so many looks without a change a host looks for changes half as often, until there is one.
-const LOOKS_TO_REST: u32 = 100;
+/// After this many ticks without a change, replication polls half as often until the next change.
+const IDLE_TICKS: u32 = 100;
 
-/// How often things happen.
-struct Tempo {
+/// The periods and waiting times that follow from the settings.
+struct Timing {
     replicate: Duration,
     membership: Duration,
     settle_ms: u64,
@@ -56,12 +56,12 @@ struct Tempo {
     sweep_interval_s: u64,
 }
 
-impl Tempo {
+impl Timing {
     fn of(config: &Config) -> Self {
         let gossip = config.gossip_interval_ms;
         Self {
             replicate: Duration::from_millis(config.replicate_ms),
-            membership: Duration::from_millis((gossip / 2).next_multiple_of(BEAT_MS).clamp(10, 100)),
+            membership: Duration::from_millis((gossip / 2).next_multiple_of(TICK_MS).clamp(10, 100)),
             settle_ms: 2 * gossip,
             founding_ms: 10 * gossip,
             sweep_interval_s: config.sweep_interval_s,
@@ -69,14 +69,14 @@ impl Tempo {
     }
 }
 
-/// All intervals start together and stay aligned after a delay, so that an idle node wakes once for all of them.
+/// An interval that skips missed ticks. Timers that start together then stay aligned and share their wakeups.
 fn every(period: Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     interval
 }
 
-/// Starts all of it.
+/// Spawns all periodic tasks.
 pub(super) fn start(
     node: &Arc<Node>,
     news: mpsc::UnboundedReceiver<(String, PeerEvent)>,
@@ -86,7 +86,7 @@ pub(super) fn start(
         tokio::spawn(follow_links(node.clone(), news)),
         tokio::spawn(follow_membership(node.clone(), gossip)),
         tokio::spawn(replicate(node.clone())),
-        tokio::spawn(keep_slots(node.clone())),
+        tokio::spawn(maintain_slots(node.clone())),
         tokio::spawn(serve_processes(node.clone())),
         tokio::spawn(housekeep(node.clone())),
         tokio::spawn(ping_members(node.clone())),
@@ -94,7 +94,7 @@ pub(super) fn start(
     ]
 }
 
-/// Dispatches the events of links.
+/// Passes link events to the node.
 async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String, PeerEvent)>) {
     while let Some((node_id, event)) = news.recv().await {
         let node = node.clone();
@@ -102,19 +102,19 @@ async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String
     }
 }
 
-/// Replicates changes every `replicate_ms`, and at once for a commit.
+/// Replicates changes every `replicate_ms`, and at once when a call waits for a quorum.
 async fn replicate(node: Arc<Node>) {
-    let period = Tempo::of(&node.config).replicate;
-    let (mut often, mut seldom, mut in_vain) = (every(period), every(2 * period), 0);
+    let period = Timing::of(&node.config).replicate;
+    let (mut often, mut seldom, mut idle_ticks) = (every(period), every(2 * period), 0);
     loop {
-        let tick = if in_vain < LOOKS_TO_REST { &mut often } else { &mut seldom };
+        let tick = if idle_ticks < IDLE_TICKS { &mut often } else { &mut seldom };
         tokio::select! {
             biased;
             _ = tick.tick() => {}
             () = node.replicator.commit_requested() => {}
         }
-        in_vain = if node.replicator.found_changes() { 0 } else { in_vain + 1 };
-        // Before the cluster is joined nothing has anywhere to go: it stays marked in the store.
+        idle_ticks = if node.replicator.found_changes() { 0 } else { idle_ticks + 1 };
+        // A joining node has nowhere to send changes. They stay marked in the store.
         if node.segment.table().state() == NodeState::Joining && node.peers.view().me().phase == Phase::Joining {
             continue;
         }
@@ -130,9 +130,9 @@ async fn replicate(node: Arc<Node>) {
     }
 }
 
-/// Runs claims and hinted handoff.
-async fn keep_slots(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(BEAT_MS));
+/// Drives slot claims and retries hinted handoff.
+async fn maintain_slots(node: Arc<Node>) {
+    let mut tick = every(Duration::from_millis(TICK_MS));
     loop {
         tokio::select! {
             biased;
@@ -146,9 +146,9 @@ async fn keep_slots(node: Arc<Node>) {
     }
 }
 
-/// Reads the mailbox, and frees the locks of processes that have ended. A takeover must not delay this.
+/// Reads the mail of PHP processes, and frees the locks of those that have ended. A takeover must not delay this.
 async fn serve_processes(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(BEAT_MS));
+    let mut tick = every(Duration::from_millis(TICK_MS));
     while !node.closing.load(Ordering::Relaxed) {
         node.read_mail();
         node.router.release_locks();
@@ -156,10 +156,10 @@ async fn serve_processes(node: Arc<Node>) {
     }
 }
 
-/// Sweeps the store, and finds changes that a killed process did not mark.
+/// Sweeps the store, cleans up after killed processes, and fetches missing large values.
 async fn housekeep(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
-    let steps = Tempo::of(&node.config).sweep_interval_s.max(1) * SWEEPS_PER_SECOND;
+    let steps = Timing::of(&node.config).sweep_interval_s.max(1) * SWEEPS_PER_SECOND;
     let mut round: u64 = 0;
     loop {
         tick.tick().await;
@@ -171,13 +171,13 @@ async fn housekeep(node: Arc<Node>) {
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
             rescan(&node);
             node.segment.calls().forget_dead();
-            node.ownership.fetch_missing_bytes();
+            node.ownership.fetch_missing_values();
         }
     }
 }
 
-/// Finds changes that a killed process did not mark, and shares that await hinted handoff. An isolated host owns most
-/// of its pending keys, and need not send them repeatedly.
+/// Finds changes that a killed process did not mark, and shares that await hinted handoff. An isolated host skips its
+/// own slots: their shares stay unacknowledged, and every scan would resend them.
 fn rescan(node: &Node) {
     let table = node.segment.table();
     if !table.is_isolated() {
@@ -188,11 +188,11 @@ fn rescan(node: &Node) {
     }
 }
 
-/// Pings members whose breaker is open, since an answer in time closes it, and those that have not answered anything for
-/// a while, since this node holds the lease only as long as a quorum answers.
+/// Pings members whose circuit breaker is open, because a timely reply closes it. Also pings members that have not
+/// replied for a while, because the lease needs recent replies from a quorum.
 async fn ping_members(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(BEAT_MS));
-    // One ping at a time to each.
+    let mut tick = every(Duration::from_millis(TICK_MS));
+    // Each member has at most one ping in flight.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
         tick.tick().await;
@@ -212,7 +212,7 @@ async fn ping_members(node: Arc<Node>) {
                         node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
                         && let Some(index) = node.peers.index_of(&node_id)
                     {
-                        // This ping may be the only request to the peer, and the peer's latest writes are missing here.
+                        // The ping may be the only request to it. Count the timeout: copies of its keys may be stale.
                         node.peers.timed_out(index);
                     }
                     asking.lock().remove(&node_id);
@@ -225,16 +225,16 @@ async fn ping_members(node: Arc<Node>) {
 /// Follows gossip, confirms deaths, publishes views, becomes ready, renews the lease.
 async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut snapshots = gossip.watch();
-    let tempo = Tempo::of(&node.config);
-    let mut tick = every(tempo.membership);
+    let timing = Timing::of(&node.config);
+    let mut tick = every(timing.membership);
     let mut before = node.peers.view();
     let started = node.now_ms();
     let mut settled_since = started;
     let mut warned = false;
     let mut member_since = started;
-    let mut look_for_lost_at = 0;
+    let mut probe_lost_at = 0;
     let mut isolation = Isolation::new(before.me().info.client, started, node.store.clock().since_boot_ms());
-    let mut told = PublishedNumbers::default();
+    let mut published = PublishedNumbers::default();
     // Suspects with a ping under way.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
@@ -253,7 +253,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             if node.config.two_host_failover
                 && node.config.join.len() <= 2
                 && !before.me().info.client
-                && now - started >= tempo.founding_ms
+                && now - started >= timing.founding_ms
             {
                 membership.start_alone();
             }
@@ -265,13 +265,13 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_any_peer_behind();
         table.tombstone_grace_ms.store(isolation.grace_ms(anyone_away, now), Ordering::Relaxed);
         let since_boot_ms = node.store.clock().since_boot_ms();
-        let strangers = isolation.look(table, &view, since_boot_ms);
-        if !*node.leaving.borrow() && (!strangers.is_empty() || isolation.keeps_still()) {
-            isolation::ask_strangers(&node, gossip.as_ref(), &mut isolation, strangers).await;
+        let strangers = isolation.check(table, &view, since_boot_ms);
+        if !*node.leaving.borrow() && (!strangers.is_empty() || isolation.is_quarantined()) {
+            isolation::rejoin(&node, gossip.as_ref(), &mut isolation, strangers).await;
             view = node.membership.lock().view(now);
             (before, settled_since) = (node.peers.view(), now);
         }
-        // A namesake is judged by gossip alone: it would refuse the connection of a node with its own id.
+        // Only gossip can judge a node with this node's id, because that node would refuse the connection.
         for suspect in suspects.into_iter().filter(|suspect| !view.is_me(&suspect.node_id)) {
             if !asking.lock().insert(suspect.node_id.clone()) {
                 continue;
@@ -283,9 +283,9 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
                 node.membership.lock().ping(&suspect.node_id, alive, node.now_ms());
             });
         }
-        if now >= look_for_lost_at {
-            look_for_lost_at = now + LOOK_FOR_LOST_MS;
-            look_for_lost(&node);
+        if now >= probe_lost_at {
+            probe_lost_at = now + PROBE_LOST_MS;
+            probe_lost(&node);
             node.replicator.remember(node.membership.lock().origins());
         }
         if view.epoch != before.epoch {
@@ -299,9 +299,9 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             before = view.clone();
             node.peers.changed.notify_waiters();
         }
-        told.tell_vote(gossip.as_ref(), vote);
+        published.publish_vote(gossip.as_ref(), vote);
         if *node.leaving.borrow() {
-            // A leaving node keeps its lease until its slots have moved. It does not acquire a new one.
+            // A leaving node renews its lease until its slots have moved, but it does not acquire one.
             if !node.closing.load(Ordering::Relaxed) && view.quorum && node.segment.table().holds_lease(now) {
                 node.segment.table().lease_until_ms.store(may_lease_until(&node, now), Ordering::Release);
             }
@@ -311,7 +311,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         if view.me().phase == Phase::Joining
             && view.refused.is_none()
             && let_in
-            && !isolation.keeps_still()
+            && !isolation.is_quarantined()
             && may_be_ready(&node, &view, &snapshot, now - settled_since)
         {
             isolation::confirm(&node, &mut isolation).await;
@@ -320,8 +320,8 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             gossip.set_phase(Phase::Ready).await;
         }
         let minority = view.me().phase == Phase::Ready && !hears_quorum(&node, &view, now);
-        told.tell(&node, gossip.as_ref(), &view, minority).await;
-        hear_numbers(&node, &view, &snapshot);
+        published.publish(&node, gossip.as_ref(), &view, minority).await;
+        read_numbers(&node, &view, &snapshot);
         if view.me().phase != Phase::Ready {
             member_since = now;
         }
@@ -337,42 +337,42 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     }
 }
 
-/// Members that gossip and ping gave up come back when they answer again, even if gossip cannot reach them.
-fn look_for_lost(node: &Arc<Node>) {
+/// Probes dead members over TCP. A member that answers returns to the view, even if gossip cannot reach it.
+fn probe_lost(node: &Arc<Node>) {
     let lost = node.membership.lock().lost();
     for suspect in lost.into_iter().filter(|suspect| !node.peers.view().is_me(&suspect.node_id)) {
         let node = node.clone();
         tokio::spawn(async move {
-            if node.peers.still_there(&suspect, PING_TIMEOUT).await {
+            if node.peers.probe(&suspect, PING_TIMEOUT).await {
                 node.membership.lock().ping(&suspect.node_id, true, node.now_ms());
             }
         });
     }
 }
 
-/// The members that may own slots. Clients come and go as scripts do, which must not keep a node from becoming ready.
+/// The node ids and generations of the members. Clients come and go with scripts, and must not delay readiness.
 fn names(view: &View) -> Vec<(&str, u64)> {
     let owners = view.members.iter().filter(|member| !member.info.client);
     owners.map(|member| (member.info.node_id.as_str(), member.info.generation)).collect()
 }
 
-/// A joining node is ready once it has met the cluster and has the keys of the ready members. A node that founds a
-/// cluster first waits for silent seeds, which may be founding another.
+/// Whether a joining node may become ready: it has met the cluster and has all keys of the ready members. A node that
+/// founds a cluster first waits for silent seeds, because they may be founding one too.
 fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u64) -> bool {
-    let tempo = Tempo::of(&node.config);
+    let timing = Timing::of(&node.config);
     let founding = !view.me().info.client && ready_others(view).next().is_none();
-    // Gossip takes some rounds to call a node live that has greeted this one.
+    // Gossip needs a few rounds to report a node live after its first message.
     let is_greeted = snapshot.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
     let settle_ms = match founding {
-        true if snapshot.seeds_silent || is_greeted => tempo.founding_ms,
-        true if snapshot.seeds_are_me => 2 * tempo.settle_ms,
-        _ => tempo.settle_ms,
+        true if snapshot.seeds_silent || is_greeted => timing.founding_ms,
+        true if snapshot.seeds_are_me => 2 * timing.settle_ms,
+        _ => timing.settle_ms,
     };
     view.joined && settled_for_ms >= settle_ms && awaited(node, view).next().is_none()
 }
 
-/// Whether one of those that are ready holds the lease, or there is none: a new host would make a majority of a
-/// smaller side, which the other side has not heard of. It counts there, as a joining node, and becomes ready afterwards.
+/// Whether this node may join: it is a client, no member is ready, or a ready member has a quorum. Otherwise it could
+/// turn the minority of a partition into a second majority. Until then it counts locally as a joining node.
 fn is_let_in(view: &View, is_in_minority: impl Fn(&str) -> bool) -> bool {
     view.me().info.client
         || ready_others(view).next().is_none()

@@ -1,4 +1,4 @@
-//! Sends and receives announcements of ownership, and resolves slots with two owners.
+//! Sends and receives announcements of slot ownership, and resolves conflicts between two owners of a slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{LOOK_AGAIN, Ownership};
+use super::{IDLE_SCAN_EVERY, Ownership};
 use crate::cluster::View;
 use crate::dataplane::Peer;
 use crate::record::{Body, KeyState};
@@ -14,17 +14,17 @@ use crate::replicator::{ranges_of, slots_of};
 use crate::segment::table::{Owner, SLOTS};
 use crate::wire::message::{Request, Response, SlotRange};
 
-/// Deadline of an announcement.
+/// Timeout of an announcement.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time between two reminders to a node that should claim slots of this node.
+/// Time between two reminders to a node that should claim slots from this one.
 const REMIND_EVERY: Duration = Duration::from_millis(200);
 
-/// How long a slot may have no owner before this node asks its intended owner. A takeover takes less.
-const LEADERLESS_MAX: Duration = Duration::from_millis(1_500);
+/// If a slot has no live owner for this long, this node asks the intended owner. A takeover takes less time.
+const OWNERLESS_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
-    /// Announces to `node_id` that this node owns `ranges` since `term`. After a failure it announces all slots later.
+    /// Announces to `node_id` that this node owns `ranges` in `term`. After a failure, all slots are announced later.
     pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: u64) {
         let request = Request::Announce { slots: ranges.to_vec(), term };
         let (ownership, node_id) = (self.clone(), node_id.to_string());
@@ -37,22 +37,22 @@ impl Ownership {
         });
     }
 
-    /// A connection to `node_id` stands: it may have missed announcements.
+    /// Announces all slots of this node to `node_id`, which may have missed announcements while it was disconnected.
     pub fn link_up(self: &Arc<Self>, node_id: &str) {
         for (term, slots) in self.owned_by_term() {
             self.announce(node_id, &ranges_of(&slots), term);
         }
     }
 
-    /// Announces all slots to a rival owner, throttled. Otherwise two rivals would answer each announcement with one
-    /// per term, for ever.
-    fn answer_rival(self: &Arc<Self>, node_id: &str) {
+    /// Like [`Self::link_up`], at most once in [`REMIND_EVERY`]. Without the limit, two owners of a slot would answer
+    /// each other for ever, each time with one announcement for each term.
+    fn announce_throttled(self: &Arc<Self>, node_id: &str) {
         {
             let mut inner = self.inner.lock();
-            if inner.rivals_answered.get(node_id).is_some_and(|at| at.elapsed() < REMIND_EVERY) {
+            if inner.announced_at.get(node_id).is_some_and(|at| at.elapsed() < REMIND_EVERY) {
                 return;
             }
-            inner.rivals_answered.insert(node_id.to_string(), Instant::now());
+            inner.announced_at.insert(node_id.to_string(), Instant::now());
         }
         self.link_up(node_id);
     }
@@ -68,7 +68,7 @@ impl Ownership {
         by_term
     }
 
-    /// A peer knows a higher term of these slots. This node claims them again if it should own them.
+    /// Records that a peer contests slots of this node. If this node should own them, it claims them again.
     fn contest(&self, ranges: &[SlotRange]) {
         if ranges.is_empty() {
             return;
@@ -78,15 +78,16 @@ impl Ownership {
         inner.stale = true;
     }
 
-    /// Whether this node may hold the lease. `able`: it has joined and has a quorum. `held`: the lease never ran out.
-    /// After a gap it asks every member first, because another node may have taken its slots over.
+    /// Whether this node may hold the lease. `able`: it has joined and a quorum replies. `held`: its lease has not run
+    /// out. After a gap, every member must first confirm its slots. Another node may have taken them over, and a key
+    /// must not have two authoritative owners.
     pub fn may_hold_lease(self: &Arc<Self>, able: bool, held: bool) -> bool {
         let mut inner = self.inner.lock();
         let lease = &mut inner.lease;
         if !able || lease.held && !held {
             lease.lose();
         }
-        // A node without slots has nothing to ask.
+        // A node without slots needs no confirmation.
         lease.confirmed = lease.confirmed || able && !lease.asking && !self.holds_any();
         if able && lease.confirmed {
             lease.held = true;
@@ -103,7 +104,7 @@ impl Ownership {
         lease.held
     }
 
-    /// Announces everything to every member; whether all of them have agreed.
+    /// Announces all slots of this node to every member. Returns whether all agreed.
     async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
@@ -124,13 +125,13 @@ impl Ownership {
                 _ => confirmed = false,
             }
         }
-        // A member that has come meanwhile has not been asked.
-        confirmed && self.confirm_provisional(&view).await && self.peers.view().epoch == view.epoch
+        // If the view has changed, a new member may not have been asked.
+        confirmed && self.sync_provisional(&view).await && self.peers.view().epoch == view.epoch
     }
 
-    /// Merges every member's copies of the provisional slots. A quorum may have confirmed writes in them that this node
-    /// lacks. The members have accepted its ownership by now.
-    async fn confirm_provisional(self: &Arc<Self>, view: &View) -> bool {
+    /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
+    /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
+    async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
         let by_term = {
             let mut inner = self.inner.lock();
             inner.provisional.retain(|slot| self.peers.table().owns(*slot));
@@ -146,17 +147,17 @@ impl Ownership {
             if asked.is_none_or(|asked| asked.len() < others.len()) {
                 return false;
             }
-            self.settle(&slots, term, true).await;
+            self.adopt_keys(&slots, term, true).await;
             let mut inner = self.inner.lock();
             slots.iter().for_each(|slot| _ = inner.provisional.remove(slot));
             drop(inner);
-            self.fetch_missing_bytes();
+            self.fetch_missing_values();
         }
         true
     }
 
-    /// Repeats the announcements that failed.
-    pub(super) fn repeat_announcements(self: &Arc<Self>) {
+    /// Announces all slots to the connected nodes that missed an announcement.
+    pub(super) fn retry_announcements(self: &Arc<Self>) {
         let reachable: BTreeSet<String> = {
             let mut inner = self.inner.lock();
             let unannounced = std::mem::take(&mut inner.unannounced);
@@ -167,22 +168,24 @@ impl Ownership {
         reachable.iter().for_each(|node_id| self.link_up(node_id));
     }
 
-    /// Announces slots to their intended owner, which may believe that it owns them already. If a slot has long had no
-    /// owner, or copies outrank its owner, asks the intended owner for an announcement. That node may never have seen
-    /// the higher term.
+    /// Reminds the intended owners of slots that are not in place.
+    ///
+    /// - If this node owns the slot, it announces that. The intended owner may believe that it is the only owner.
+    /// - If the slot stays outranked or without a live owner, this node asks the intended owner for an announcement.
+    ///   That member may never have heard of the dead owner and its higher term.
     pub(super) fn remind(self: &Arc<Self>) {
         let table = self.peers.table();
         let mut by_node: BTreeMap<(String, u64), Vec<u16>> = BTreeMap::new();
         let mut silent: BTreeSet<String> = BTreeSet::new();
         {
             let mut inner = self.inner.lock();
-            let every = if inner.in_place { LOOK_AGAIN } else { REMIND_EVERY };
+            let every = if inner.in_place { IDLE_SCAN_EVERY } else { REMIND_EVERY };
             if inner.reminded.elapsed() < every {
                 return;
             }
             inner.reminded = Instant::now();
             let outranked = self.peers.outranked_slots();
-            for slot in (0..SLOTS as u16).filter(|slot| !Self::is_for_me(&inner, *slot)) {
+            for slot in (0..SLOTS as u16).filter(|slot| !Self::should_own(&inner, *slot)) {
                 let Some(wanted) = Self::wanted(&inner, slot) else { continue };
                 if self.peers.table().owns(slot) {
                     by_node.entry((wanted.to_string(), table.term(slot))).or_default().push(slot);
@@ -191,13 +194,13 @@ impl Ownership {
                 }
             }
             inner.in_place = by_node.is_empty() && silent.is_empty();
-            let since = *inner.leaderless_since.get_or_insert_with(Instant::now);
+            let since = *inner.ownerless_since.get_or_insert_with(Instant::now);
             if silent.is_empty() {
-                inner.leaderless_since = None;
-            } else if since.elapsed() < LEADERLESS_MAX {
+                inner.ownerless_since = None;
+            } else if since.elapsed() < OWNERLESS_MAX {
                 silent.clear();
             } else {
-                inner.leaderless_since = Some(Instant::now());
+                inner.ownerless_since = Some(Instant::now());
             }
         }
         for ((node_id, term), slots) in by_node {
@@ -206,20 +209,20 @@ impl Ownership {
         silent.iter().for_each(|node_id| self.announce(node_id, &[], 0));
     }
 
-    /// `peer` owns the slots since `term`. With no slots it asks for this node's announcement.
+    /// Serves the announcement that `peer` owns `ranges` in `term`. Empty `ranges` ask this node to announce its slots.
     pub fn take_announcement(self: &Arc<Self>, peer: &Peer, ranges: &[SlotRange], term: u64) -> Response {
         let Some(index) = self.peers.index_of_generation(peer) else {
             return Response::Error("the sender is not in the view: retry later".to_string());
         };
         if ranges.is_empty() {
-            self.answer_rival(&peer.node_id);
+            self.announce_throttled(&peer.node_id);
         }
         let table = self.peers.table();
         let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
         for slot in ranges.iter().flat_map(slots_of) {
             let (mine, before) = (self.holds(slot), table.owner(slot));
-            if mine && Self::is_for_me(&self.inner.lock(), slot) {
-                // Both own it after a partition. This node should, so it claims it with a higher term.
+            if mine && Self::should_own(&self.inner.lock(), slot) {
+                // Both nodes own it after a partition. This node is the intended owner, so it claims a higher term.
                 self.inner.lock().contested.insert(slot);
                 contested.push(slot);
             } else if self.peers.learn_owner(slot, index, term) {
@@ -228,7 +231,7 @@ impl Ownership {
                     superseded.push(slot);
                 }
             } else if table.owner(slot) != Owner::Member(index) || term < self.peers.highest_term(slot) {
-                // By another's word, or by its own from before it was killed: copies of that term would outrank it.
+                // Another owner, or the peer before a restart, had a higher term. Its copies would outrank new writes.
                 contested.push(slot);
             }
         }
@@ -237,10 +240,10 @@ impl Ownership {
         }
         if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
             // The peer may not know that this node owns them.
-            self.answer_rival(&peer.node_id);
+            self.announce_throttled(&peer.node_id);
         }
         if !superseded.is_empty() {
-            // This node was replaced without knowing it. Its shares need hinted handoff.
+            // This node did not know that it was replaced. Hinted handoff delivers its shares to the new owner.
             tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
             let ownership = self.clone();
             tokio::spawn(async move {

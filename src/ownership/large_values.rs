@@ -1,4 +1,4 @@
-//! Fetches the bytes of large values for a new owner that has only their placeholders.
+//! Fetches the bytes of large values for which a new owner has only placeholders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use crate::placement;
 use crate::record::{KeyBuf, KeyState};
 use crate::store::Held;
 
-/// Time between two rounds of fetches: at first, and after the bytes are overdue.
+/// Time between two rounds of fetches: at first, and after [`GIVE_UP_AFTER`].
 const ASK_EVERY: Duration = Duration::from_millis(100);
 const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
 
-/// How long bytes are asked for that no member has: they may be on their way.
+/// How long to retry when no member has the bytes. They may be in flight.
 const GIVE_UP_AFTER: Duration = Duration::from_millis(2_000);
 
-/// How long bytes are asked for while some member does not answer, or is away: it may have been stopped only, or cut off.
+/// How long to retry while a member is silent or away. It may only be paused or partitioned.
 const GIVE_UP_ON_SILENCE_AFTER: Duration = Duration::from_secs(30);
 
 /// A value whose bytes this host lacks.
 struct Lacking {
     held: Held,
-    /// Since when they have been looked for.
+    /// When the search began.
     since: Instant,
-    /// The newest copy that came whole, or was replaced here, but is not the newest.
+    /// The fallback: the newest earlier version with bytes, either fetched or kept here when it was replaced.
     older: Option<KeyState>,
 }
 
@@ -40,11 +40,11 @@ impl Lacking {
     }
 }
 
-/// Such values, by key.
+/// The values without bytes, by key.
 type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
-    /// The placeholders in slots that `wanted` picks.
+    /// The placeholders in the slots that match `wanted`.
     fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> BTreeMap<KeyBuf, Held> {
         let (mut placeholders, mut cursor) = (BTreeMap::new(), Some(0));
         while let Some(from) = cursor {
@@ -62,8 +62,8 @@ impl Ownership {
         self.fetch_bytes(&|slot| slots.contains(&slot), Missing::new()).await;
     }
 
-    /// Gets the bytes of placeholders in these slots from whichever member has them. Those that none had, with the older copies
-    /// that were `known` of them, and whether every member answered, and none that may come back is away.
+    /// Asks the members for the bytes of the placeholders in the `wanted` slots. `known` is the previous round's
+    /// result. Returns the values that are still missing, and whether all members replied and none is away.
     async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
         let mut lacking = |held: Held| {
             let before = known.remove(&held.key).filter(|lacking| lacking.held == held);
@@ -84,18 +84,18 @@ impl Ownership {
         (missing, all_answered)
     }
 
-    /// The same from one member; whether it answered.
+    /// Asks one member for the `missing` values. Returns whether it replied.
     async fn fetch_from(&self, node_id: &str, missing: &mut Missing) -> bool {
         let mut keys: Vec<KeyBuf> = missing.keys().cloned().collect();
         while !keys.is_empty() {
             let Some(copies) = self.peers.fetch(node_id, &mut keys, true).await else { return false };
             for copy in copies {
                 let lacks = || self.store.held(copy.key.as_key()).is_some_and(|held| !held.whole);
-                // A key that has ended meanwhile must not come back.
+                // A key that has ended meanwhile must not be recreated.
                 if lacks() {
                     self.store.apply_copy(&copy, false);
                 }
-                // It may have been replaced meanwhile, or found no room.
+                // Check again: the value may have been replaced, or the copy may not have fitted.
                 if !lacks() {
                     missing.remove(&copy.key);
                 } else if let Some(lacking) = missing.get_mut(&copy.key) {
@@ -106,19 +106,20 @@ impl Ownership {
         true
     }
 
-    /// Fetches the missing bytes of this host's keys. If no reachable member has them, the value is lost. The host then
-    /// restores the newest whole copy, or deletes the key so that it can be used again.
-    pub fn fetch_missing_bytes(self: &Arc<Self>) {
-        if !self.bringing.swap(true, Ordering::AcqRel) {
+    /// Starts fetching the missing bytes of this node's keys. If no reachable member has the bytes, the value is lost,
+    /// and the key falls back to its newest version with bytes. If there is none, the key is deleted, so that it can be
+    /// used again and no host reports an unreadable value.
+    pub fn fetch_missing_values(self: &Arc<Self>) {
+        if !self.fetching.swap(true, Ordering::AcqRel) {
             let ownership = self.clone();
             tokio::spawn(async move {
-                ownership.bring_all().await;
-                ownership.bringing.store(false, Ordering::Release);
+                ownership.fetch_until_done().await;
+                ownership.fetching.store(false, Ordering::Release);
             });
         }
     }
 
-    async fn bring_all(&self) {
+    async fn fetch_until_done(&self) {
         let mut missing = Missing::new();
         loop {
             let all_answered;
@@ -131,13 +132,13 @@ impl Ownership {
             if missing.is_empty() {
                 return;
             }
-            // Each round transfers the older copies again.
+            // Slow down later, because a member with an older version sends it in every round.
             let soon = missing.values().any(|lacking| lacking.since.elapsed() < GIVE_UP_AFTER);
             tokio::time::sleep(if soon { ASK_EVERY } else { ASK_LATER_EVERY }).await;
         }
     }
 
-    /// Without the majority nothing is given up: the other side may have the bytes.
+    /// Declares values lost. Does nothing without quorum and lease: the other side of a partition may have the bytes.
     fn give_up(&self, missing: Missing) {
         let table = self.peers.table();
         if !self.peers.view().quorum || !table.holds_lease(self.store.clock().now_ms()) {

@@ -1,8 +1,8 @@
-//! Slot ownership. Placement names the intended owner, and claims make it the owner in a new term.
+//! Moves each slot to the member that placement chooses. See `docs/design/ownership.md`.
 //!
-//! A node claims its slots from every live member. In a handover the owner freezes them, sends its last changes and
-//! releases them. In a takeover the claimant waits until the dead owner's lease has run out, and merges the members'
-//! copies.
+//! A node claims its slots from every live member. In a handover, the owner freezes the slots, sends its last changes
+//! and releases them. In a takeover the owner is gone. The claimant then waits until that owner's lease has run out,
+//! and merges the other members' copies.
 
 mod announce;
 mod large_values;
@@ -26,18 +26,18 @@ use crate::segment::table::{MemberCell, Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::message::{Request, Response, SlotRange};
 
-/// How long inline operations of a node that is gone may still hold the lease, in milliseconds.
+/// Length of the lease, in milliseconds. PHP threads can give authoritative answers this long after their node is gone.
 pub const LEASE_MS: u64 = 1_000;
 
-/// When a node has left the view for this long it holds the lease no more. Until then it may: it finds out that
-/// it is alone about when others find out that it is gone, but not before, and its lease runs on from there.
+/// A node that left the view this long ago no longer holds the lease. The margin is needed because that node may notice
+/// the partition a little later than its peers do.
 const LEASE_OVER_MS: u64 = LEASE_MS + 250;
 
-/// A takeover skips so many terms. Owners that were cut off may have handed slots on while their leases ran out, and
-/// their writes in those terms must not outrank confirmed writes.
+/// A takeover skips this many terms. Partitioned owners may have handed slots over while their leases ran out. Their
+/// writes in those terms must not outrank writes that a quorum confirms.
 const TERMS_UNSEEN: u64 = 16;
 
-/// Deadline of one claim at one member.
+/// Timeout of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long an owner tries to send its last changes to a claimant.
@@ -46,9 +46,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a member that does not answer claims may hold a takeover up.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// Time between two looks at every slot when nothing has changed, and while all are where they should be.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Time between two scans of all slots when nothing has changed. The second applies while all slots are in place.
+const SCAN_EVERY: Duration = Duration::from_millis(200);
+const IDLE_SCAN_EVERY: Duration = Duration::from_secs(1);
 
 /// The ownership of slots on this node.
 pub struct Ownership {
@@ -57,52 +57,52 @@ pub struct Ownership {
     replicator: Arc<Replicator>,
     handoff: Arc<HintedHandoff>,
     claiming: AtomicBool,
-    /// The node is exiting. Slots that it could not hand over stay frozen.
+    /// The node is shutting down. Slots that it could not hand over stay frozen.
     closed: AtomicBool,
-    /// A task is fetching the missing bytes of this node's keys.
-    bringing: AtomicBool,
+    /// A task is fetching the missing bytes of large values.
+    fetching: AtomicBool,
     inner: Mutex<OwnershipState>,
 }
 
 struct OwnershipState {
-    /// The intended owner of each slot: computed from `eligible`.
+    /// The intended owner of each slot, computed from `eligible`.
     placement: Option<Placement>,
     eligible: Vec<String>,
-    /// This node's place in `eligible`.
-    me_at: Option<u16>,
+    /// This node's index in `eligible`.
+    self_index: Option<u16>,
     /// When nodes left the view, in coarse monotonic milliseconds.
     gone: BTreeMap<String, u64>,
-    /// Slots of this node that have a rival owner, or a higher term elsewhere.
+    /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
-    /// Something has changed since the slots were last looked at, and when that was.
+    /// Whether something has changed since the last scan of the slots, and the time of that scan.
     stale: bool,
-    looked: Instant,
+    scanned_at: Instant,
     /// Nodes that an announcement did not reach.
     unannounced: BTreeSet<String>,
-    /// Since when claims meet silence.
+    /// The time since which some member has not replied to claims.
     silent_since: Option<Instant>,
     reminded: Instant,
-    /// Every slot was where it should be then.
+    /// At `reminded`, no slot needed a reminder.
     in_place: bool,
-    /// Since when slots that should be others' have had no owner here.
-    leaderless_since: Option<Instant>,
-    /// When this node last answered each rival owner.
-    rivals_answered: BTreeMap<String, Instant>,
+    /// The time since which some slot intended for another member has been outranked or without a live owner.
+    ownerless_since: Option<Instant>,
+    /// By node id: when [`Ownership::announce_throttled`] last announced to that node.
+    announced_at: BTreeMap<String, Instant>,
     lease: LeaseState,
-    /// Slots that were taken over without a quorum that answered: others may have changed them with the cluster's word.
+    /// Slots taken over without a quorum. Other members may have authoritative writes to them that this node lacks.
     provisional: BTreeSet<u16>,
 }
 
-/// Whether this node may hold the lease for its slots.
+/// Tracks whether this node may hold the lease.
 #[derive(Default)]
 struct LeaseState {
-    /// It holds the lease, or did until the lease ran out.
+    /// The node held the lease at the last check.
     held: bool,
-    /// Every member has accepted its announcement.
+    /// Every member has confirmed this node's slots.
     confirmed: bool,
-    /// They are being asked.
+    /// A round of confirmation is in progress.
     asking: bool,
-    /// Answers to questions of an earlier round do not count any more.
+    /// Grows when the lease is lost, so that replies from an earlier round are ignored.
     round: u64,
 }
 
@@ -112,42 +112,42 @@ impl LeaseState {
     }
 }
 
-/// The members' replies to a claim.
+/// The members' combined replies to a claim.
 #[derive(Default)]
 struct Claims {
     /// Largest term that any of them knows.
     term: u64,
-    /// Slots that one of them owned and let go. Any others had no living owner.
+    /// Slots that their owner handed over with all their data. The other slots need a takeover.
     released: BTreeSet<u16>,
-    /// Those that own none of the slots now.
+    /// The nodes that agreed. They own none of the slots now.
     answered: Vec<String>,
-    /// A member keeps some of the slots, or names an owner that this node cannot ask.
+    /// A member refused, or a reply names an owner that has not agreed.
     kept: bool,
-    /// Members that own some by another's word.
+    /// The other owners that the replies name.
     others: BTreeSet<String>,
-    /// Those that did not answer, or of which this host does not have everything yet.
+    /// Members that did not reply, and those in `unsynced`.
     silent: Vec<String>,
-    /// The latter of them.
+    /// Members that were not asked, because this host does not have all their keys yet.
     unsynced: Vec<String>,
 }
 
 impl Ownership {
-    /// Over this host's store, its peers and the ways its state travels.
+    /// Starts without a placement; [`Ownership::set_view`] computes it.
     pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, handoff: Arc<HintedHandoff>) -> Self {
         let inner = OwnershipState {
             placement: None,
             eligible: Vec::new(),
-            me_at: None,
+            self_index: None,
             gone: BTreeMap::new(),
             contested: BTreeSet::new(),
             stale: true,
-            looked: Instant::now(),
+            scanned_at: Instant::now(),
             unannounced: BTreeSet::new(),
             silent_since: None,
             reminded: Instant::now(),
             in_place: false,
-            leaderless_since: None,
-            rivals_answered: BTreeMap::new(),
+            ownerless_since: None,
+            announced_at: BTreeMap::new(),
             lease: LeaseState::default(),
             provisional: BTreeSet::new(),
         };
@@ -158,52 +158,53 @@ impl Ownership {
             handoff,
             claiming: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            bringing: AtomicBool::new(false),
+            fetching: AtomicBool::new(false),
             inner: Mutex::new(inner),
         }
     }
 
-    /// Recomputes the placement if the eligible members have changed.
+    /// Applies a new view. Recomputes the placement if the eligible members have changed.
     pub fn set_view(&self, before: &View, view: &View) {
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
         for member in before.members.iter().filter(|member| view.member(&member.info.node_id).is_none()) {
             inner.gone.insert(member.info.node_id.clone(), now_ms);
         }
-        // One that is not listed may be claimed from: its lease has run out.
+        // Drop the nodes whose lease has run out, so that their slots can be claimed.
         inner.gone.retain(|node_id, gone_ms| view.member(node_id).is_none() && now_ms < *gone_ms + LEASE_OVER_MS);
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
-        inner.rivals_answered.retain(|node_id, _| view.member(node_id).is_some());
+        inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
             inner.placement = Some(Placement::compute(&eligible));
-            inner.me_at = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
+            inner.self_index = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
             inner.eligible = eligible;
         }
     }
 
     /// Whether this node should own `slot`.
-    fn is_for_me(inner: &OwnershipState, slot: u16) -> bool {
-        inner.me_at.is_some() && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.me_at)
+    fn should_own(inner: &OwnershipState, slot: u16) -> bool {
+        inner.self_index.is_some()
+            && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.self_index)
     }
 
-    /// The intended owner of `slot`.
+    /// The node id of the member that should own `slot`.
     fn wanted(inner: &OwnershipState, slot: u16) -> Option<&str> {
         inner.placement.as_ref()?.owner_id(slot)
     }
 
-    /// Whether this node has slots, some of which it may just be handing over.
+    /// Whether this node owns any slot, or is handing one over.
     pub fn holds_any(&self) -> bool {
         (0..SLOTS as u16).any(|slot| self.holds(slot))
     }
 
-    /// Whether `slot` is this node's, or is just being handed over: only this node freezes slots of its table.
+    /// Whether this node owns `slot` or is handing it over. Only this node freezes slots in its table.
     fn holds(&self, slot: u16) -> bool {
         self.peers.table().owns(slot) || self.peers.table().owner(slot) == Owner::Frozen
     }
 
-    /// Freezes the remaining slots of this node. Later writes would be lost with its segment.
+    /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         let table = self.peers.table();
@@ -224,29 +225,29 @@ impl Ownership {
         })
     }
 
-    /// Claims the slots that this node should own, and reminds others to claim theirs.
+    /// Claims the slots that this node should own, and reminds other members of the slots that they should claim.
     pub async fn tick(self: &Arc<Self>) {
-        // Looking at every slot is for when something has changed, and now and then.
+        // Scan all slots only after a change, and periodically.
         let due = {
             let inner = self.inner.lock();
-            let every = if inner.in_place { LOOK_AGAIN } else { LOOK_EVERY };
-            inner.stale || inner.looked.elapsed() >= every
+            let every = if inner.in_place { IDLE_SCAN_EVERY } else { SCAN_EVERY };
+            inner.stale || inner.scanned_at.elapsed() >= every
         };
         if due && !self.claiming.swap(true, Ordering::AcqRel) {
             {
                 let mut inner = self.inner.lock();
                 inner.in_place &= !inner.stale;
-                (inner.stale, inner.looked) = (false, Instant::now());
+                (inner.stale, inner.scanned_at) = (false, Instant::now());
             }
             let settled = self.acquire().await;
             self.inner.lock().stale |= !settled;
             self.claiming.store(false, Ordering::Release);
         }
         self.remind();
-        self.repeat_announcements();
+        self.retry_announcements();
     }
 
-    /// `false`: there is more to do, or one of those asked has to be asked again.
+    /// Runs one round of claims. Returns `false` if another round is needed.
     async fn acquire(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
         let slots = self.to_claim();
@@ -258,9 +259,9 @@ impl Ownership {
             return inner.gone.is_empty();
         }
         let ranges = ranges_of(&slots);
-        // Until this node has the bytes, too, calls are better off with the owner that has them.
-        let in_order: BTreeSet<u16> = slots.iter().copied().filter(|slot| self.has_owner(*slot)).collect();
-        self.prefetch_bytes(&in_order).await;
+        // Fetch large values before a handover, while the old owner can still serve them.
+        let handovers: BTreeSet<u16> = slots.iter().copied().filter(|slot| self.has_owner(*slot)).collect();
+        self.prefetch_bytes(&handovers).await;
         let owners: BTreeMap<u16, (Owner, u64)> =
             slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
         let asked_at = Instant::now();
@@ -276,18 +277,18 @@ impl Ownership {
             let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
             let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
             let Some(asked) = self.collect_copies(&members, &ranges).await else { return false };
-            // Every quorum has a member with each confirmed write. A member counts only if it answered the claim before
-            // the pull: from then on it confirms nothing for an owner that this node cannot see.
+            // Every quorum has a member with each confirmed write. A member counts only if it agreed to the claim
+            // before the pull. Otherwise it could still confirm writes of an owner that this node cannot see.
             let agrees =
                 |node_id: &str| asked.contains(node_id) && claims.answered.iter().any(|other| other == node_id);
             sure = view.voters.is_quorum(|node_id| view.is_me(node_id) || agrees(node_id));
-            // Nor for longer than they remember it.
+            // The members keep that promise only for `TAKEOVER_MAX`.
             sure &= asked_at.elapsed() < TAKEOVER_MAX / 2;
         }
         let table = self.peers.table();
         let Some(index) = table.self_index() else { return false };
-        // The view may have changed meanwhile. Another node may have claimed a slot, or its owner may be back with a
-        // lease.
+        // The view may have changed meanwhile. A slot may now be intended for another node, or its owner may have
+        // returned and hold the lease.
         let is_back = |slot: u16| match table.owner(slot) {
             Owner::Member(owner) if owner != index => {
                 let cell = table.member(owner);
@@ -295,9 +296,10 @@ impl Ownership {
             }
             _ => false,
         };
-        // Or one may have announced itself.
-        let is_news = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
-        let may_take = |slot: &u16| Self::is_for_me(&self.inner.lock(), *slot) && !is_back(*slot) && !is_news(*slot);
+        // Another node may also have announced the slot.
+        let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
+        let may_take =
+            |slot: &u16| Self::should_own(&self.inner.lock(), *slot) && !is_back(*slot) && !has_changed(*slot);
         let slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
         if slots.is_empty() {
             return false;
@@ -306,9 +308,9 @@ impl Ownership {
         let known = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
         let unseen = if orphans && sure && claims.term.max(known) != 0 { TERMS_UNSEEN << 32 } else { 0 };
         let term = term_after(claims.term.max(known) + unseen, self.store.segment().origin());
-        // Include members that have joined meanwhile. They got no announcement when they connected.
+        // Include members that joined meanwhile: when they connected, these slots were not announced yet.
         let view = self.peers.view();
-        // If this node was paused, others may have taken these slots long ago.
+        // If this node was paused during the claim, another node may have taken the slots long ago.
         let answered = self.peers.quorum_answered_ago().is_some_and(|ago| ago < Duration::from_millis(LEASE_MS));
         sure &= view.quorum && answered;
         self.note_taken(&slots, sure);
@@ -319,15 +321,15 @@ impl Ownership {
         for member in view.members.iter().filter(|member| !member.is_me) {
             self.announce(&member.info.node_id, &ranges, term);
         }
-        // A host that pulled while the slots moved may lack keys, so every host gets all of them.
+        // A host may have missed keys while the slots moved, so `adopt_keys` resends every key to all hosts.
         self.peers.changed.notify_waiters();
-        self.settle(&slots, term, sure).await;
-        self.fetch_missing_bytes();
+        self.adopt_keys(&slots, term, sure).await;
+        self.fetch_missing_values();
         false
     }
 
-    /// Records that this node owns the slots. Unless it is `sure` to have their newest state, they are provisional and
-    /// it loses the lease.
+    /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
+    /// and the node gives up the lease.
     fn note_taken(&self, slots: &[u16], sure: bool) {
         let mut inner = self.inner.lock();
         inner.silent_since = None;
@@ -337,7 +339,7 @@ impl Ownership {
         }
         if !sure {
             inner.lease.lose();
-            // For the host's processes from now on, not only when the lease is looked at next.
+            // PHP threads must see this now, not at the next renewal.
             self.peers.table().lease_until_ms.store(0, Ordering::Release);
         }
     }
@@ -349,11 +351,11 @@ impl Ownership {
             if !table.owns(slot) && table.member(index).is_present())
     }
 
-    /// Adopts the entries of new slots: this host's shares are delivered, and every host gets all entries. Unless the
-    /// host is `sure` to have the newest state, they keep their terms.
-    async fn settle(&self, slots: &[u16], term: u64, sure: bool) {
+    /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and every key is
+    /// replicated again. The keys get `term` only if this host is `sure` that it has their newest state.
+    async fn adopt_keys(&self, slots: &[u16], term: u64, sure: bool) {
         self.visit(slots, |copy| {
-            // This marks it as changed, too.
+            // This also marks the key for replication.
             self.store.adopt_as_owner(copy.key.as_key(), term, sure);
         })
         .await;
@@ -368,7 +370,7 @@ impl Ownership {
         inner.contested.retain(|slot| self.peers.table().owns(*slot));
         let mut slots = Vec::new();
         for slot in 0..SLOTS as u16 {
-            if !Self::is_for_me(&inner, slot) {
+            if !Self::should_own(&inner, slot) {
                 continue;
             }
             match table.owner(slot) {
@@ -390,10 +392,10 @@ impl Ownership {
         slots
     }
 
-    /// Asks every member to let go of the slots.
+    /// Asks every member to release the slots.
     async fn claim_from_all(&self, view: &View, ranges: &[SlotRange]) -> Claims {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
-        // A client owns nothing, but may be the only one that remembers an owner that was killed, and its term.
+        // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
         for member in view.members.iter().filter(|member| !member.is_me && (contested || !member.info.client)) {
             let synced_to = || self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
@@ -431,15 +433,14 @@ impl Ownership {
                 Err(_) => claims.silent.push(node_id),
             }
         }
-        // An owner that another member names must answer itself. A member that only this node cannot reach may still
-        // hold the lease.
+        // An owner that a reply names must agree too. If only this node cannot reach it, it may still hold the lease.
         claims.kept |= claims.others.iter().any(|owner| !claims.answered.contains(owner) && !view.is_me(owner));
         claims
     }
 
-    /// The slots that this node may take after these replies. Released slots are always free; the others only if no
-    /// member keeps any. After a member's long silence, its slots and the contested ones are left out, since the table
-    /// does not name a rival owner.
+    /// The slots that these replies allow this node to take. A released slot is always granted, the others only if no
+    /// member keeps any. A silent member blocks them for [`SILENCE_TIMEOUT`]. After that it blocks only its own slots
+    /// and the contested ones, because the table does not name their second owner.
     fn granted(&self, slots: Vec<u16>, claims: &Claims) -> Vec<u16> {
         let (waits, contested) = {
             let mut inner = self.inner.lock();
@@ -461,13 +462,13 @@ impl Ownership {
         slots.into_iter().filter(free).collect()
     }
 
-    /// Takes the copies that `members` hold of the slots; those that had all of them taken. `None`: one that can be reached
-    /// did not get through; try again.
+    /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
+    /// connected member was interrupted, and the caller must retry.
     async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
         let mut asked = BTreeSet::new();
         for node_id in members {
             match self.replicator.pull(node_id, ranges.to_vec()).await {
-                // Copies that do not fit are lost to this owner; refusing to own the slots would lose all.
+                // Copies that do not fit are lost to this owner. Refusing the slots would lose all of them.
                 Pulled::All | Pulled::NoRoom => _ = asked.insert(node_id.clone()),
                 Pulled::Interrupted if self.peers.is_up(node_id) => return None,
                 Pulled::Interrupted => {}
@@ -486,14 +487,14 @@ impl Ownership {
                 .scan_up_to(from, 256 * 1024, &|key| wanted.contains(&crate::placement::slot(key.name)).then_some(0));
             copies.iter().for_each(&mut visit);
             cursor = next;
-            // Everything else of the node runs on this thread, too.
+            // The node's other tasks run on this thread too.
             tokio::task::yield_now().await;
         }
     }
 
-    /// The members other than this node and the `claimant` that own some of the slots: those that are in this node's
-    /// view or have left it so lately that they may still hold the lease, and the others.
-    fn owners_but(&self, claimant: &str, slots: &[u16]) -> (Vec<String>, Vec<String>) {
+    /// The owners of `slots` other than this node and `claimant`, in two lists. Those in the first may hold the lease,
+    /// because they are in the view or have only just left it. Those in the second are gone.
+    fn other_owners(&self, claimant: &str, slots: &[u16]) -> (Vec<String>, Vec<String>) {
         let table = self.peers.table();
         let owners: BTreeSet<u16> = slots
             .iter()
@@ -512,8 +513,7 @@ impl Ownership {
         node_ids.filter(|node_id| node_id != claimant).partition(may_hold_lease)
     }
 
-    /// Answers a claim. If `peer` should own this node's slots, freezes them, flushes their changes to it and releases
-    /// them.
+    /// Serves a claim. If `peer` should own the slots, freezes this node's part of them, flushes it and releases it.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
         let table = self.peers.table();
         let me = self.peers.view().me().info.node_id.clone();
@@ -525,16 +525,17 @@ impl Ownership {
         let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
         {
             let inner = self.inner.lock();
-            // This node may be claiming one of them right now. Two crossing claims must not both succeed.
-            let ours = slots.iter().any(|slot| Self::is_for_me(&inner, *slot));
+            // If this node should own one of the slots, it may be claiming it right now. Two concurrent claims must not
+            // both succeed.
+            let ours = slots.iter().any(|slot| Self::should_own(&inner, *slot));
             let others = mine.iter().any(|slot| Self::wanted(&inner, *slot) != Some(peer.node_id.as_str()));
             if ours || others {
                 return Response::NotOwner { owner: Some(me), term };
             }
         }
-        let (owners, gone) = self.owners_but(&peer.node_id, &slots);
-        // Should one of them be there again before the claimant has taken over, nothing more is agreed on with it.
-        gone.iter().for_each(|node_id| self.peers.pass_over(node_id, &peer.node_id));
+        let (owners, gone) = self.other_owners(&peer.node_id, &slots);
+        // If one of these owners returns during the takeover, this node must not vouch for it.
+        gone.iter().for_each(|node_id| self.peers.fence(node_id, &peer.node_id));
         if mine.is_empty() {
             return Response::Claimed { term, released: Vec::new(), owners };
         }
@@ -543,10 +544,10 @@ impl Ownership {
         }
         let (flushed, foreign) = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
         self.handoff.take(foreign);
-        let heir = if flushed { self.peers.index_of(&peer.node_id) } else { None };
-        let next = match heir.or_else(|| table.self_index()) {
+        let successor = if flushed { self.peers.index_of(&peer.node_id) } else { None };
+        let next = match successor.or_else(|| table.self_index()) {
             None => Owner::Nobody,
-            Some(_) if heir.is_none() && self.closed.load(Ordering::Acquire) => Owner::Frozen,
+            Some(_) if successor.is_none() && self.closed.load(Ordering::Acquire) => Owner::Frozen,
             Some(index) => Owner::Member(index),
         };
         // An announcement may have given some to another owner meanwhile.
@@ -554,8 +555,8 @@ impl Ownership {
         for slot in &released {
             table.set_owner(*slot, next, table.term(*slot));
         }
-        // Other members may have newer states of slots that this node owned without a quorum. The claimant must ask
-        // them.
+        // Other members may have newer copies of a slot that was provisional, contested or without the lease. The reply
+        // does not list it as released, so the claimant pulls from all members.
         let stale = !table.holds_lease(self.store.clock().now_ms());
         let doubtful =
             |inner: &OwnershipState, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
@@ -563,13 +564,13 @@ impl Ownership {
             let mut inner = self.inner.lock();
             let (unsure, sure): (Vec<u16>, Vec<u16>) =
                 released.into_iter().partition(|slot| stale || doubtful(&inner, slot));
-            if heir.is_some() {
+            if successor.is_some() {
                 unsure.iter().for_each(|slot| _ = inner.provisional.remove(slot));
             }
             (unsure.len(), sure)
         };
         self.peers.changed.notify_waiters();
-        if heir.is_some() {
+        if successor.is_some() {
             tracing::info!(peer = %peer.node_id, slots = released.len() + unsure, "handed slots over");
             Response::Claimed { term, released: ranges_of(&released), owners }
         } else {

@@ -9,7 +9,7 @@ use ext_php_rs::zend::FunctionEntry;
 
 use super::handler::FunctionHandler;
 
-/// A type, as the set of its members.
+/// A PHP union type as a bit mask.
 type Mask = u32;
 
 pub const NULL: Mask = 1 << IS_NULL;
@@ -31,10 +31,10 @@ pub struct Function {
     pub returns: Mask,
 }
 
-/// Argument info of one function: itself and its return type first, then each parameter.
+/// Argument info of one function: a header with the return type, then each parameter.
 pub type ArgInfos = Box<[ArgInfo]>;
 
-/// All functions with the argument info that their entries point into, and an end mark.
+/// Returns the function entries, with a terminator, and the argument info that they point into.
 pub fn build<'a>(functions: impl Iterator<Item = &'a Function>) -> (Box<[FunctionEntry]>, Box<[ArgInfos]>) {
     let (mut entries, mut infos) = (Vec::new(), Vec::new());
     for function in functions {

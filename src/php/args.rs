@@ -1,7 +1,7 @@
-//! Arguments by PHP's own rules, weak and strict.
+//! Parses arguments by PHP's rules for weak and strict typing.
 //!
-//! Arguments that have exactly the declared type are read in place. Everything else goes through
-//! `zend_parse_parameters`, which converts or throws as it does for PHP's own functions.
+//! Arguments that have exactly the declared type are read in place. All others go through `zend_parse_parameters`,
+//! which converts or throws as it does for PHP's own functions.
 
 use std::ffi::{CStr, c_int};
 use std::ptr;
@@ -12,11 +12,11 @@ use ext_php_rs::zend::ExecuteData;
 
 use super::ffi;
 use super::ffi::bytes_of;
-use super::ttl::{self, Number, Wrong};
+use super::ttl::{self, ArgError, Number};
 use crate::ratelimit::{LIMIT_MAX, Policy, Rule};
 use crate::record::{KEY_LEN_MAX, Key};
 
-/// An argument was wrong and an exception is on its way: return to PHP.
+/// A PHP exception is pending, so the handler must return to PHP.
 pub struct Thrown;
 
 /// The result of parsing arguments.
@@ -294,7 +294,7 @@ impl<'a> Args<'a> {
         })
     }
 
-    /// Key and rule, with the policy as the last argument.
+    /// Parses key and rule with `parse`. The policy must be the last argument.
     fn key_and_rule_by(
         &self,
         parse: impl FnOnce(u32, *mut *mut zend_string, *mut ffi::Long, *mut *mut Zval, *mut *mut zend_string) -> c_int,
@@ -341,14 +341,14 @@ impl<'a> Args<'a> {
     }
 }
 
-/// A rule of these arguments of `ephpm_ratelimit`. Errors: the number of the one that is wrong, and its message.
+/// Builds a rule from the arguments of `ephpm_ratelimit`. Errors: the position of the invalid one, and the message.
 #[inline]
-pub fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rule, (u32, Wrong)> {
+pub fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rule, (u32, ArgError)> {
     let limit = u64::try_from(limit).ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
-    let limit = limit.ok_or((2, Wrong(c"must be between 1 and 4294967295")))?;
+    let limit = limit.ok_or((2, ArgError(c"must be between 1 and 4294967295")))?;
     let window_ms = ttl::milliseconds_positive(window).map_err(|wrong| (3, wrong))?;
     let policy = policy.map_or(Some(Policy::Fixed), Policy::of);
-    let policy = policy.ok_or((5, Wrong(c"must be \"fixed\", \"sliding\" or \"gcra\"")))?;
+    let policy = policy.ok_or((5, ArgError(c"must be \"fixed\", \"sliding\" or \"gcra\"")))?;
     Ok(Rule { limit, window_ms, policy })
 }
 
@@ -364,18 +364,18 @@ unsafe fn number_of(value: *const Zval) -> Number {
     }
 }
 
-/// The error message for an invalid key.
-pub fn key_fault(key: &[u8]) -> Option<Wrong> {
+/// Returns the error message if `key` is invalid.
+pub fn key_error(key: &[u8]) -> Option<ArgError> {
     match key.len() {
-        0 => Some(Wrong(c"must not be empty")),
+        0 => Some(ArgError(c"must not be empty")),
         1..=KEY_LEN_MAX => None,
-        _ => Some(Wrong(c"must be at most 1024 bytes long")),
+        _ => Some(ArgError(c"must be at most 1024 bytes long")),
     }
 }
 
 #[inline]
 fn check_key(key: &[u8]) -> Parsed<&[u8]> {
-    match key_fault(key) {
+    match key_error(key) {
         None => Ok(key),
         Some(wrong) => Err(value_error(1, wrong)),
     }
@@ -393,7 +393,7 @@ fn check_value(argument: u32, value: &[u8]) -> Parsed<()> {
 }
 
 #[cold]
-fn value_error(argument: u32, Wrong(message): Wrong) -> Thrown {
+fn value_error(argument: u32, ArgError(message): ArgError) -> Thrown {
     // SAFETY: called from within a function call; the format has no conversions.
     unsafe { ffi::zend_argument_value_error(argument, message.as_ptr()) };
     Thrown

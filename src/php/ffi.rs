@@ -1,4 +1,4 @@
-//! The parts of the Zend API that ext-php-rs does not bind, as of PHP 8.2 to 8.4.
+//! Declares the parts of the Zend API that ext-php-rs does not bind, as they are in PHP 8.2 to 8.4.
 
 use std::ffi::{c_char, c_int, c_void};
 
@@ -20,20 +20,20 @@ pub const INI_DISPLAY_ORIG: c_int = 1;
 pub const SUCCESS: c_int = 0;
 /// `FAILURE`
 pub const FAILURE: c_int = -1;
-/// `GC_IMMUTABLE`: of a string, that it is interned.
+/// `GC_IMMUTABLE`: on a string, the flag means that it is interned.
 pub const GC_IMMUTABLE: u32 = 1 << 6;
 /// `HASH_KEY_IS_STRING`
 pub const HASH_KEY_IS_STRING: c_int = 1;
 /// `HASH_KEY_IS_LONG`
 pub const HASH_KEY_IS_LONG: c_int = 2;
 
-/// Compiles a file: its handle, and how it is included. The script belongs to the caller.
+/// Compiles a file, given its handle and the kind of include. The caller owns the result.
 pub type Compiler = unsafe extern "C" fn(*mut c_void, c_int) -> *mut zend_op_array;
 
 unsafe extern "C" {
-    /// PHP's compiler hook; extensions wrap it.
+    /// The hook that compiles files; extensions wrap it.
     pub static mut zend_compile_file: Compiler;
-    /// Writes a line to PHP's error log, at a level of syslog's.
+    /// Writes a line to PHP's error log, with a syslog severity.
     pub fn php_log_err_with_severity(text: *const c_char, severity: c_int);
     /// Parses the arguments of the running function by PHP's rules; throws and returns FAILURE where they are wrong.
     pub fn zend_parse_parameters(num_args: u32, type_spec: *const c_char, ...) -> c_int;
@@ -47,9 +47,9 @@ unsafe extern "C" {
     pub fn zend_zval_type_name(value: *const zval) -> *const c_char;
     /// Initialises a table; `persistent`: it outlives requests.
     pub fn _zend_hash_init(table: *mut HashTable, size: u32, destructor: dtor_func_t, persistent: bool);
-    /// Allocates room for `size` elements in a fresh table; says how it is laid out.
+    /// Allocates the storage of a new table as a hash, not as a packed array.
     pub fn zend_hash_real_init_mixed(table: *mut HashTable);
-    /// The key at `position`: which kind, and the key itself in one of the two places.
+    /// Returns the kind of the key at `position`, and writes the key to `string` or `number`.
     pub fn zend_hash_get_current_key_ex(
         table: *const HashTable,
         string: *mut *mut zend_string,
@@ -58,15 +58,15 @@ unsafe extern "C" {
     ) -> c_int;
     /// Text of an ini entry, NULL when it has none.
     pub fn zend_ini_string_ex(name: *const c_char, len: usize, orig: c_int, exists: *mut bool) -> *mut c_char;
-    /// A number that an ini entry holds now.
+    /// The current value of an ini entry as an integer.
     pub fn zend_ini_long(name: *const c_char, len: usize, orig: c_int) -> zend_long;
-    /// The values of php.ini and the command line, by name: `get_cfg_var` reads it.
+    /// The raw values from php.ini and the command line. `get_cfg_var` reads this table.
     pub fn php_ini_get_configuration_hash() -> *mut HashTable;
     /// The value under a name; NULL: none.
     pub fn zend_hash_str_find(table: *const HashTable, name: *const c_char, len: usize) -> *mut zval;
     /// Removes the element with this name.
     pub fn zend_hash_str_del(table: *mut HashTable, name: *const c_char, len: usize) -> c_int;
-    /// Whether PHP itself is still starting: a request that begins now is opcache's, which preloads.
+    /// Whether PHP is still starting. A request during that time is OPcache's preloading.
     pub fn php_during_module_startup() -> bool;
     /// Removes a module's ini entries.
     pub fn zend_unregister_ini_entries_ex(module_number: c_int, module_type: c_int);

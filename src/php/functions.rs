@@ -9,7 +9,7 @@ use ext_php_rs::zend::ExecuteData;
 
 use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter, STRING};
 use super::args::{Parsed, Thrown, in_namespace};
-use super::handler::{emit, run, warn, warn_all};
+use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
 use super::{ffi, host, info, ini, limit, multi};
@@ -30,7 +30,7 @@ const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
 const RULES: Parameter = Parameter(c"rules", ARRAY, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
-const INCARNATION: Parameter = Parameter(c"window", INT | FLOAT, None);
+const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
 const COST: Parameter = Parameter(c"cost", INT, Some(c"1"));
 const POLICY: Parameter = Parameter(c"policy", STRING, Some(c"\"fixed\""));
 
@@ -64,8 +64,8 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_info", info_array, [], ARRAY;
     c"ephpm_kv_metrics", metrics, [], STRING;
     c"ephpm_kv_forget", forget, [NODE_IDS], BOOL;
-    c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, INCARNATION, COST, POLICY], ARRAY;
-    c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, INCARNATION, POLICY], ARRAY;
+    c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, WINDOW, COST, POLICY], ARRAY;
+    c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;
     c"ephpm_ratelimit_reset", limit::reset, [KEY], BOOL;
 };
@@ -220,7 +220,7 @@ functions! {
             Ok(everywhere) => result.set_bool(everywhere),
             Err(refusal) => {
                 result.set_bool(false);
-                warn_all(refusal);
+                warn_without_key(refusal);
             }
         }
     }
@@ -273,8 +273,8 @@ functions! {
 
 #[cfg(feature = "testing")]
 functions! {
-    /// `ephpm_kv_test_incarnation(): array`, only in test builds: stamp and origin of the incarnation that this thread's last
-    /// increment counted in, as strings since they are unsigned.
+    /// `ephpm_kv_test_incarnation(): array`, only in test builds: stamp and origin of the incarnation that this
+    /// thread's last increment counted in, as strings since they are unsigned.
     fn test_incarnation(args, result) {
         args.none()?;
         let (stamp, origin) = host().last_incarnation();
@@ -315,7 +315,7 @@ fn node_ids(table: *mut HashTable) -> Parsed<Vec<String>> {
     Err(Thrown)
 }
 
-/// Returns the result of a conditional operation. Without an owner it is `false`, with no warning.
+/// Returns the result of a conditional write to PHP. An unreachable owner gives `false` without a warning.
 fn decide(result: &mut Zval, key: &[u8], decided: Result<bool, Refusal>) {
     match decided {
         Ok(done) => result.set_bool(done),
@@ -350,15 +350,15 @@ enum Got {
 }
 
 thread_local! {
-    /// Where a value waits between the store, which lends it, and PHP, whose allocation may `longjmp` away: the buffer
-    /// belongs to the thread, so nothing is lost then and no lock is held.
+    /// Holds a value between the store's read and PHP's allocation, which may `longjmp`. The thread owns the buffer, so
+    /// a `longjmp` leaks nothing and leaves no lock held.
     static SCRATCH: UnsafeCell<Vec<u8>> = const { UnsafeCell::new(Vec::new()) };
 
     /// As `SCRATCH`, for whole Rust values.
     static PARKED: UnsafeCell<Option<Box<dyn std::any::Any>>> = const { UnsafeCell::new(None) };
 }
 
-/// A scratch buffer larger than this is given back after use.
+/// A larger scratch buffer is freed after use.
 const SCRATCH_KEPT: usize = 64 << 10;
 
 /// Bytes in the thread's scratch buffer.
@@ -396,8 +396,8 @@ fn release_scratch() {
     });
 }
 
-/// Lends `value` to `body`, which may allocate in Zend but runs no script. A `longjmp` out of it leaves the value with
-/// the thread, which frees it at the next use.
+/// Lends `value` to `body`, which may allocate in Zend but must run no script. After a `longjmp` the thread still owns
+/// the value, and frees it at the next use.
 fn parked<T: 'static>(value: T, body: impl FnOnce(&T)) {
     let boxed: Box<T> = Box::new(value);
     let lent: *const T = &raw const *boxed;

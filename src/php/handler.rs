@@ -1,4 +1,4 @@
-//! Shared code of all function handlers: catching panics, and warnings.
+//! Catches panics and emits warnings for all function handlers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -10,28 +10,28 @@ use super::args::{Args, Parsed};
 use super::text::{Shown, StackText};
 use crate::error::Refusal;
 
-/// How PHP calls a function.
+/// The C signature of a PHP function.
 pub type FunctionHandler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);
 
-/// Runs the body of a function. The result is null until the body says otherwise; a panic becomes a PHP `Error`.
+/// Runs the body of a function. The result is null unless the body sets it. A panic becomes a PHP `Error`.
 #[inline]
 pub fn run(frame: *mut ExecuteData, result: *mut Zval, body: impl FnOnce(Args<'_>, &mut Zval) -> Parsed<()>) {
-    // SAFETY: PHP passes a live frame and a place for the result, and no other code touches them during the call.
+    // SAFETY: PHP passes a live frame and result zval, and nothing else accesses them during the call.
     let (frame, result) = unsafe { (&mut *frame, &mut *result) };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        // Thrown has nothing to say: the exception is already in place.
+        // `Thrown` needs no handling: the exception is already pending.
         let _ = body(Args::of(frame), result);
     }));
     if outcome.is_err() {
-        // Gone before the call into Zend.
+        // Frees the panic's payload first, because Zend may `longjmp`.
         drop(outcome);
         // SAFETY: called from within a function call; a null class is Error; the format has no conversions.
         unsafe { zend_throw_error(std::ptr::null_mut(), c"ephpm_kv: internal error".as_ptr()) };
     }
 }
 
-/// Warns that an operation on `key` was refused. A disabled extension says so once, at the start, and then keeps
-/// quiet: a page must not break where an operator has switched it off.
+/// Warns that an operation on `key` was refused. Calls to a disabled extension do not warn: switching it off must not
+/// break pages, and a failed set-up has already warned at startup.
 #[cold]
 pub fn warn(key: &[u8], refusal: Refusal) {
     if refusal != Refusal::Disabled {
@@ -39,15 +39,15 @@ pub fn warn(key: &[u8], refusal: Refusal) {
     }
 }
 
-/// The same for an operation without a key.
+/// Like [`warn`], for an operation without a key.
 #[cold]
-pub fn warn_all(refusal: Refusal) {
+pub fn warn_without_key(refusal: Refusal) {
     if refusal != Refusal::Disabled {
         emit(&StackText::<512>::new(format_args!("{refusal}")));
     }
 }
 
-/// May run a script's error handler.
+/// Raises an `E_WARNING`. This may run a script's error handler.
 pub fn emit(text: &StackText<512>) {
     // SAFETY: called from within a function call; the format takes one C string.
     unsafe { php_error_docref(std::ptr::null(), E_WARNING as i32, c"%s".as_ptr(), text.as_ptr()) };

@@ -1,4 +1,4 @@
-//! The output of `ephpm_kv_info()` and phpinfo.
+//! Builds the output of `ephpm_kv_info()` and phpinfo.
 
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::convert::IntoZval;

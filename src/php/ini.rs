@@ -1,4 +1,4 @@
-//! Registers the entries of php.ini, validates their values, and reads them once.
+//! Registers the php.ini entries, validates their values and reads them once.
 
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::ptr;
@@ -21,19 +21,19 @@ use crate::log_throttle::LogThrottle;
 use crate::record::LIMIT_PREFIX;
 use crate::request_limits::settings::{self as limits, RequestLimitSettings};
 
-/// The entry of `ephpm_kv.` that may be set per fpm pool; all of `ephpm_ratelimit.` may be.
+/// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
 const NAMESPACE: &str = "ephpm_kv.namespace";
 
 /// The entry whose value PHP does not keep.
 const SECRET: &CStr = c"ephpm_kv.secret";
 
-/// The value of that entry, between its registration and its reading.
+/// Holds the text of the secret from registration until the settings are read.
 static WRITTEN_SECRET: Mutex<Option<String>> = Mutex::new(None);
 
-/// Whether it said anything.
+/// Whether `ephpm_kv.secret` was set.
 static HAS_SECRET: AtomicBool = AtomicBool::new(false);
 
-/// Entries by their index in their table, with an end mark. Never changed once made.
+/// The ini entry definitions, with a terminator. Each holds its index in its settings table. Immutable.
 struct Definitions(Vec<IniEntryDef>);
 
 // SAFETY: the pointers inside lead to text that is never freed and to nothing that changes.
@@ -41,8 +41,8 @@ unsafe impl Send for Definitions {}
 // SAFETY: as above.
 unsafe impl Sync for Definitions {}
 
-/// Registers all entries and reads them. A value that is not allowed has been warned about when this returns. The keys of
-/// the secrets come with the settings; PHP knows the secrets no more.
+/// Registers and reads all entries, and warns about invalid values. Returns the settings and the keys of the secrets.
+/// Afterwards PHP no longer has the secrets.
 pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     static DEFINITIONS: OnceLock<Definitions> = OnceLock::new();
     LIMITS.store(ptr::null_mut(), Ordering::Release);
@@ -56,11 +56,11 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     (config, keyring)
 }
 
-/// Removes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`.
+/// Wipes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`.
 fn forget_secret() {
     let (name, len) = (SECRET.as_ptr(), SECRET.count_bytes());
-    // SAFETY: PHP is starting this module, on its only thread; the table exists since php.ini was read. A string that
-    // is not interned is this table's, and has no other reader: the entry has not taken it (see `on_modify`).
+    // SAFETY: PHP is starting this module on its only thread, and the table exists since php.ini was read. Only the
+    // table refers to a string that is not interned, because `on_modify` has rejected the value.
     unsafe {
         let table = ffi::php_ini_get_configuration_hash();
         let Some(value) = ffi::zend_hash_str_find(table, name, len).as_ref() else { return };
@@ -72,8 +72,8 @@ fn forget_secret() {
     }
 }
 
-/// Whether PHP is being given the entries. A thread-safe PHP checks their values once more for each thread that it
-/// starts, when all has been said.
+/// Whether the entries are being registered. A thread-safe PHP validates them again for each new thread, and the
+/// warnings must not repeat then.
 static REGISTERING: AtomicBool = AtomicBool::new(false);
 
 static VALUE_MAX: AtomicUsize = AtomicUsize::new(0);
@@ -95,14 +95,14 @@ fn define() -> Definitions {
 }
 
 fn entry<D>(setting: &Setting<D>, index: usize, on_modify: OnModify) -> IniEntryDef {
-    let mut entry = IniEntryDef::new(forever(setting.name), forever(setting.default), IniEntryPermission::System);
+    let mut entry = IniEntryDef::new(leak_c_str(setting.name), leak_c_str(setting.default), IniEntryPermission::System);
     entry.on_modify = Some(on_modify);
     entry.mh_arg1 = ptr::without_provenance_mut(index);
     entry
 }
 
 /// PHP keeps pointers to names and defaults for the life of the process.
-fn forever(text: &str) -> &'static CStr {
+fn leak_c_str(text: &str) -> &'static CStr {
     let owned = CString::new(text).expect("names and defaults of settings hold no NUL");
     Box::leak(owned.into_boxed_c_str())
 }
@@ -112,8 +112,7 @@ fn text_of(name: &str) -> Option<String> {
         return WRITTEN_SECRET.lock().take();
     }
     let name = CString::new(name).ok()?;
-    // SAFETY: the name is a C string of the given length; the result is NULL or text that PHP owns and this function
-    // copies.
+    // SAFETY: the name is a C string of the given length; the result is NULL or text that PHP owns and we copy.
     unsafe {
         let text = ffi::zend_ini_string_ex(name.as_ptr(), name.count_bytes(), 0, ptr::null_mut());
         (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
@@ -146,7 +145,7 @@ unsafe extern "C" fn on_modify(
             set_namespace(value);
             ffi::SUCCESS
         }
-        // Everything else was read once, when the module started: a later change would only look as if it worked.
+        // All other settings are read once at module startup, so a later change would have no effect.
         _ => ffi::FAILURE,
     }
 }
@@ -168,7 +167,7 @@ fn check_at_startup(setting: &Setting, value: &[u8]) -> c_int {
         return ffi::SUCCESS;
     }
     complain(setting, &text);
-    // A bad path stays in place, so that reading it refuses the cluster instead of starting it unsealed.
+    // Keeps an invalid path, so that the cluster refuses to start instead of starting unencrypted.
     if setting.hidden { ffi::SUCCESS } else { ffi::FAILURE }
 }
 
@@ -178,7 +177,7 @@ fn complain<D: Default>(setting: &Setting<D>, value: &str) {
     }
 }
 
-/// The same for the settings of `ephpm_ratelimit.`, which take effect at once.
+/// Like [`on_modify`], for the `ephpm_ratelimit.` settings, which take effect at once.
 unsafe extern "C" fn on_modify_limits(
     _entry: *mut zend_ini_entry,
     value: *mut zend_string,
@@ -195,8 +194,11 @@ unsafe extern "C" fn on_modify_limits(
         ffi::INI_STAGE_STARTUP => {}
         ffi::INI_STAGE_ACTIVATE if !in_request() => {}
         _ => {
-            static TOLD: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-            super::log_rarely(&TOLD, format_args!("{}: no request can change it, see EPHPM_RATELIMIT", setting.name));
+            static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+            super::log_throttled(
+                &THROTTLE,
+                format_args!("{}: no request can change it, see EPHPM_RATELIMIT", setting.name),
+            );
             return ffi::FAILURE;
         }
     }
@@ -217,19 +219,19 @@ unsafe extern "C" fn on_modify_limits(
 
 static LIMITS: AtomicPtr<RequestLimitSettings> = AtomicPtr::new(ptr::null_mut());
 
-/// The settings of the request limiter.
+/// The current `ephpm_ratelimit.` settings.
 pub fn request_limits() -> &'static RequestLimitSettings {
     static NONE: LazyLock<RequestLimitSettings> = LazyLock::new(RequestLimitSettings::default);
-    // SAFETY: the stored value is never freed or changed: settings change a few times when a process starts.
+    // SAFETY: the pointee is never freed or changed. It is replaced only a few times, when a process starts.
     unsafe { LIMITS.load(Ordering::Acquire).as_ref() }.unwrap_or_else(|| &NONE)
 }
 
-/// Whether a request is being served. fpm applies a pool's settings before the first one, and the settings of a FastCGI
-/// request (PHP_VALUE, PHP_ADMIN_VALUE) through the very same calls, but with the request in hand.
+/// Whether a request is being served. fpm applies a pool's settings and a request's (PHP_VALUE, PHP_ADMIN_VALUE)
+/// through the same calls. Only the pool's are applied outside a request.
 pub fn in_request() -> bool {
-    // SAFETY: PHP's globals of this thread exist while PHP calls the extension.
+    // SAFETY: PHP's globals of this thread exist while PHP calls us.
     let context = unsafe { (*ext_php_rs_sapi_globals()).server_context };
-    // Some SAPIs put 1 there for "no request, but do not complain".
+    // Some SAPIs store 1 as a dummy context outside a request.
     context.addr() > 1
 }
 
@@ -241,14 +243,14 @@ pub fn namespace() -> &'static [u8] {
     &limit_namespace()[1..]
 }
 
-/// The same for rate limits: it begins with their mark.
+/// The prefix of this process's rate limit keys: [`LIMIT_PREFIX`], then the namespace.
 #[inline]
 pub fn limit_namespace() -> &'static [u8] {
     let current = CURRENT_NAMESPACE.load(Ordering::Acquire);
     if current.is_null() {
         return &[LIMIT_PREFIX];
     }
-    // SAFETY: the stored value is never freed or changed.
+    // SAFETY: the pointee is never freed or changed.
     unsafe { &*current }
 }
 

@@ -1,4 +1,4 @@
-//! `ephpm_ratelimit` and its related functions.
+//! Handlers of the `ephpm_ratelimit` functions.
 
 use std::cmp::Reverse;
 use std::ffi::c_int;
@@ -10,11 +10,11 @@ use ext_php_rs::ffi::{HashTable, IS_FALSE, IS_TRUE, zend_array_dup, zend_hash_ad
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 
-use super::args::{Args, Parsed, Thrown, checked_rule, key_fault};
+use super::args::{Args, Parsed, Thrown, checked_rule, key_error};
 use super::handler::{run, warn};
 use super::multi::{ArrayElement, each, new_table};
 use super::text::{Shown, StackText};
-use super::ttl::{Number, Wrong};
+use super::ttl::{ArgError, Number};
 use super::{ffi, host, ini};
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::{Key, KeyBuf, Limited};
@@ -48,7 +48,7 @@ pub unsafe extern "C" fn peek(frame: *mut ExecuteData, result: *mut Zval) {
 pub unsafe extern "C" fn reset(frame: *mut ExecuteData, result: *mut Zval) {
     run(frame, result, |args: Args<'_>, result| {
         let key = args.key()?;
-        match host().reset_limit(of_limits(key)) {
+        match host().reset_limit(limit_key(key)) {
             Ok(was_there) => result.set_bool(was_there),
             Err(refusal) => {
                 result.set_bool(false);
@@ -68,7 +68,7 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
         let rules = args.table()?;
         let mut calls = Vec::new();
         each(rules, |item| {
-            calls.push(limited(&item)?);
+            calls.push(parse_rule(&item)?);
             Ok(())
         })?;
         if calls.is_empty() || calls.len() > RULES_MAX {
@@ -80,27 +80,27 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
         let refusal = decided.as_ref().err().copied();
         let (decisions, degraded) =
             decided.unwrap_or_else(|_| (calls.iter().map(|call| undecided(&call.rule)).collect(), true));
-        // The rule that says no for the longest, or the one that has the least room.
+        // Picks the denying rule with the longest retry time, or else the rule with the fewest remaining hits.
         let strictest = (0..decisions.len()).min_by_key(|index| {
             let Decision { allowed, remaining, retry_ms, .. } = decisions[*index];
             (allowed, Reverse(retry_ms), remaining)
         });
         let index = strictest.unwrap_or(0);
-        let mut said = as_array(&calls[index].rule, &decisions[index], degraded);
-        let each_said = new_table(rules);
+        let mut summary = as_array(&calls[index].rule, &decisions[index], degraded);
+        let per_rule = new_table(rules);
         let mut number = 0;
         each(rules, |item| {
             let mut value = Zval::new();
             value.set_hashtable(as_array(&calls[number].rule, &decisions[number], degraded));
-            item.store(each_said, &mut value);
-            // The table has it now.
+            item.store(per_rule, &mut value);
+            // The table owns the value now.
             std::mem::forget(value);
             number += 1;
             Ok(())
         })?;
-        // SAFETY: a fresh table with no other reference.
-        let _ = said.insert("rules", unsafe { ZBox::from_raw(each_said) });
-        result.set_hashtable(said);
+        // SAFETY: the table is new and has no other reference.
+        let _ = summary.insert("rules", unsafe { ZBox::from_raw(per_rule) });
+        result.set_hashtable(summary);
         if let Some(refusal) = refusal {
             warn(calls[0].key.as_key().name, refusal);
         }
@@ -111,8 +111,8 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
 /// Most rules in one call.
 const RULES_MAX: usize = 64;
 
-/// A rule of the array: the arguments of `ephpm_ratelimit`, in order or by name.
-fn limited(item: &ArrayElement<'_>) -> Parsed<Limited> {
+/// Parses one element of `$rules`: the arguments of `ephpm_ratelimit`, by position or by name.
+fn parse_rule(item: &ArrayElement<'_>) -> Parsed<Limited> {
     let wrong = |what: &str| {
         let text = item
             .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {what}", Shown(name))));
@@ -130,27 +130,27 @@ fn limited(item: &ArrayElement<'_>) -> Parsed<Limited> {
     let cost = field(3, "cost").map_or(Some(1), Zval::long).ok_or_else(|| wrong("has no int as its cost"))?;
     let policy = field(4, "policy").map_or(Some(&b"fixed"[..]), |policy| policy.zend_str().map(|text| text.as_bytes()));
     let policy = policy.ok_or_else(|| wrong("has no string as its policy"))?;
-    let fault = |argument: &str, Wrong(text): Wrong| wrong(&format!("{argument} {}", text.to_string_lossy()));
-    if let Some(of_key) = key_fault(key) {
+    let fault = |argument: &str, ArgError(text): ArgError| wrong(&format!("{argument} {}", text.to_string_lossy()));
+    if let Some(of_key) = key_error(key) {
         return Err(fault("key", of_key));
     }
     let rule = checked_rule(limit, window, Some(policy))
         .map_err(|(index, text)| fault(["key", "limit", "window", "cost", "policy"][index as usize - 1], text))?;
-    Ok(Limited { key: KeyBuf::new(of_limits(key)), rule, hit: Hit { cost, counts: true } })
+    Ok(Limited { key: KeyBuf::new(limit_key(key)), rule, hit: Hit { cost, counts: true } })
 }
 
-/// `key` among the rate limits of this pool.
-pub fn of_limits(key: &[u8]) -> Key<'_> {
+/// `key` in this pool's namespace for rate limits.
+pub fn limit_key(key: &[u8]) -> Key<'_> {
     Key { namespace: ini::limit_namespace(), name: key }
 }
 
-/// A hit that cannot be decided is allowed.
+/// The decision after an error: the hit is allowed.
 pub fn undecided(rule: &Rule) -> Decision {
     Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }
 }
 
 fn decide(result: &mut Zval, key: &[u8], rule: &Rule, hit: Hit) -> Parsed<()> {
-    let decided = host().limit(of_limits(key), rule, hit);
+    let decided = host().limit(limit_key(key), rule, hit);
     let open = undecided(rule);
     let degraded = decided.is_err() || host().degraded();
     result.set_hashtable(as_array(rule, decided.as_ref().unwrap_or(&open), degraded));
@@ -160,16 +160,15 @@ fn decide(result: &mut Zval, key: &[u8], rule: &Rule, hit: Hit) -> Parsed<()> {
     Ok(())
 }
 
-/// A template of the result. Copying it costs half as much as filling a new array, which would cost more than the
+/// A template of the result array. Copying it costs half as much as building an array, which would cost more than the
 /// decision.
-static MODEL: AtomicPtr<HashTable> = AtomicPtr::new(ptr::null_mut());
+static RESULT_TEMPLATE: AtomicPtr<HashTable> = AtomicPtr::new(ptr::null_mut());
 
-/// To be called whenever the module starts.
-pub fn make_model() {
-    // SAFETY: all zero is a table before its initialisation, which follows.
+/// Builds the result template. Call it at every module startup.
+pub fn init_result_template() {
+    // SAFETY: all-zero is a valid uninitialised table, and it is initialised below.
     let table: *mut HashTable = Box::into_raw(Box::new(unsafe { std::mem::zeroed() }));
-    // SAFETY: the table is initialised once, as one that outlives requests; the keys are interned, so that they are not
-    // freed before the module ends.
+    // SAFETY: the table is initialised once, as persistent. The keys are interned, so they live until the module ends.
     unsafe {
         ffi::_zend_hash_init(table, 8, None, true);
         ffi::zend_hash_real_init_mixed(table);
@@ -185,17 +184,18 @@ pub fn make_model() {
         add("retry_after", |value| value.set_double(0.0));
         add("degraded", |value| value.set_bool(false));
     }
-    // The one of an earlier start stays where it is: a thread may still copy it.
-    MODEL.store(table, Ordering::Release);
+    // Leaks the template of an earlier startup, because a thread may still be copying it.
+    RESULT_TEMPLATE.store(table, Ordering::Release);
 }
 
 fn as_array(rule: &Rule, decision: &Decision, degraded: bool) -> ZBox<ZendHashTable> {
     let flag = |flag: bool| if flag { IS_TRUE } else { IS_FALSE };
     let seconds = |ms: u64| ms as f64 / 1_000.0;
-    // SAFETY: the model was made when the module started. The copy has no other reference, and has its elements in the
-    // model's order and of its types; a flag is a type. The word behind value and type links the elements.
+    // SAFETY: the template was built at module startup. The copy has no other reference, and has the template's element
+    // order and types. A bool is stored as its type. Only value and type are written, because the rest of the zval
+    // links the hash chain.
     unsafe {
-        let table = zend_array_dup(MODEL.load(Ordering::Acquire));
+        let table = zend_array_dup(RESULT_TEMPLATE.load(Ordering::Acquire));
         let elements = std::slice::from_raw_parts_mut((*table).__bindgen_anon_1.arData, 6);
         elements[0].val.u1.type_info = flag(decision.allowed);
         elements[1].val.value.lval = rule.limit as i64;

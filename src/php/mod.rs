@@ -1,7 +1,9 @@
-//! The PHP surface: functions, settings, information, and the hooks of the module's lifecycle.
+//! The interface to PHP: functions, settings, information and the module's lifecycle hooks.
 //!
-//! The layers behind [`Host`] do the counting. This layer keeps two rules: it holds no Rust lock, guard or allocation
-//! over a call into Zend, which may `longjmp`, and no panic crosses a C frame.
+//! The logic is in the layers behind [`Host`]. This layer must keep two rules:
+//!
+//! - Hold no Rust lock, guard or allocation across a call into Zend, which may `longjmp`.
+//! - Let no panic unwind through a C frame.
 
 mod arg_info;
 mod args;
@@ -36,18 +38,18 @@ use crate::log_throttle::LogThrottle;
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
 static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
 
-/// The host of this process; one that refuses everything before MINIT.
+/// The host of this process. Before MINIT it is a disabled host.
 #[inline]
 fn host() -> &'static Host {
     static NONE: OnceLock<Host> = OnceLock::new();
-    // SAFETY: the stored host is never freed: a thread of the server may still be in a call when it is replaced.
+    // SAFETY: the pointee is never freed, because a server thread may still use it when it is replaced.
     match unsafe { HOST.load(Ordering::Acquire).as_ref() } {
         Some(host) => host,
         None => NONE.get_or_init(|| Host::disabled("the module has not started".into())),
     }
 }
 
-/// The symbol that PHP looks up when it loads the module.
+/// The entry point that PHP looks up when it loads the module.
 #[unsafe(no_mangle)]
 pub extern "C" fn get_module() -> *mut ModuleEntry {
     static MODULE: StaticModuleEntry = StaticModuleEntry::new();
@@ -59,7 +61,7 @@ pub extern "C" fn get_module() -> *mut ModuleEntry {
             .request_shutdown_function(request_shutdown)
             .info_function(module_info);
         let (mut entry, _, mut owned) = builder.try_into().expect("a module without functions always builds");
-        // The builder knows no union types, so the functions come from `functions::FUNCTIONS`.
+        // The builder knows no union types, so the functions come from a table of our own.
         (owned.functions, owned.arg_info) = arg_info::build(functions::FUNCTIONS.iter().chain(functions::TESTING));
         entry.functions = owned.functions.as_ptr();
         entry.deps = session::dependencies();
@@ -67,16 +69,16 @@ pub extern "C" fn get_module() -> *mut ModuleEntry {
     })
 }
 
-/// A hook's body; a panic ends the hook, not the process.
+/// Runs the body of a hook. A panic ends the hook, not the process.
 fn guarded(body: impl FnOnce()) -> c_int {
-    // The panic's message has been printed by its hook, and PHP goes on without the extension.
+    // The panic hook has already printed the message, and PHP continues.
     let _ = catch_unwind(AssertUnwindSafe(body));
     ffi::SUCCESS
 }
 
 unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
     guarded(|| {
-        limit::make_model();
+        limit::init_result_template();
         request_limits::start();
         session::register();
         let (config, keyring) = ini::register_and_read(module_number);
@@ -110,9 +112,9 @@ unsafe extern "C" fn shutdown(module_type: c_int, module_number: c_int) -> c_int
 unsafe extern "C" fn request_startup(_type: c_int, _module_number: c_int) -> c_int {
     // SAFETY: only reads a flag.
     let preloads = unsafe { ffi::php_during_module_startup() };
-    // `php-fpm -i` prints its information in a request that no client has made.
-    let is_asked = sapi_name() == "fpm-fcgi" && !ini::in_request();
-    let is_real = !preloads && !is_asked;
+    // `php-fpm -i` prints its information in a request without a client.
+    let is_info_request = sapi_name() == "fpm-fcgi" && !ini::in_request();
+    let is_real = !preloads && !is_info_request;
     guarded(|| {
         host().request_start(is_real);
         request_limits::begin(is_real && sapi_name() != "cli");
@@ -131,23 +133,23 @@ unsafe extern "C" fn module_info(module: *mut ModuleEntry) {
     guarded(|| info::print(&host().info(), module));
 }
 
-/// An `E_WARNING` of "PHP Startup".
+/// Raises an `E_WARNING` during module startup.
 fn warn_at_startup(text: &str) {
     let Ok(text) = CString::new(text.replace('\0', "\\0")) else { return };
     // SAFETY: PHP is starting this module; the format takes one C string.
     unsafe { php_error_docref(ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
 }
 
-/// A line in PHP's error log, at a level of syslog's.
+/// Writes a line to PHP's error log, with a syslog severity.
 fn log(level: c_int, text: std::fmt::Arguments<'_>) {
     let text = StackText::<512>::new(format_args!("ephpm_kv: {text}"));
     // SAFETY: PHP copies the text.
     unsafe { ffi::php_log_err_with_severity(text.as_ptr(), level) };
 }
 
-/// Logs a warning that a request has caused, at most once a minute.
-fn log_rarely(told: &Mutex<LogThrottle>, text: std::fmt::Arguments<'_>) {
-    if told.lock().due() {
+/// Logs a warning at most once a minute. Use it for warnings that requests can trigger.
+fn log_throttled(throttle: &Mutex<LogThrottle>, text: std::fmt::Arguments<'_>) {
+    if throttle.lock().due() {
         log(libc::LOG_WARNING, text);
     }
 }

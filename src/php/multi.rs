@@ -10,7 +10,7 @@ use ext_php_rs::ffi::{
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
 
-use super::args::{Parsed, Thrown, in_namespace, key_fault};
+use super::args::{Parsed, Thrown, in_namespace, key_error};
 use super::ffi::bytes_of;
 use super::text::{Shown, StackText};
 use super::{ffi, handler, host};
@@ -22,10 +22,10 @@ use super::{ffi, handler, host};
 pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) {
     handler::run(frame, result, |args, result| {
         let (deltas, ttl_ms) = args.table_and_optional_ttl()?;
-        // Everything is looked at before anything changes.
+        // Validates all elements before the first increment.
         each(deltas, |item| item.check().map(|_| ()))?;
         let counts = new_table(deltas);
-        // SAFETY: a fresh table with no other reference; from here on the result owns it.
+        // SAFETY: the table is new and has no other reference. From here on the result owns it.
         result.set_hashtable(unsafe { ZBox::from_raw(counts) });
         each(deltas, |item| {
             // Checked again: an element may be a reference, and a warning below may have run a script's handler.
@@ -46,14 +46,14 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
 
 /// One element of an array.
 pub(super) struct ArrayElement<'a> {
-    /// The key, or null where it is the number.
+    /// The string key; null if the key is `number`.
     string: *mut zend_string,
     number: u64,
     pub(super) value: &'a Zval,
 }
 
 impl ArrayElement<'_> {
-    /// Lends the key as bytes; a number in decimal.
+    /// Calls `body` with the key as bytes. An integer key is formatted in decimal.
     pub(super) fn with_name<R>(&self, body: impl FnOnce(&[u8]) -> R) -> R {
         if self.string.is_null() {
             return body(StackText::<24>::new(format_args!("{}", self.number as i64)).as_bytes());
@@ -62,9 +62,9 @@ impl ArrayElement<'_> {
         body(unsafe { bytes_of(self.string) })
     }
 
-    /// The delta, where key and delta are fit for use.
+    /// Returns the delta. Throws if the key or the delta is invalid.
     fn check(&self) -> Parsed<i64> {
-        if let Some(fault) = self.with_name(key_fault) {
+        if let Some(fault) = self.with_name(key_error) {
             // SAFETY: called from within a function call; the format takes one C string.
             unsafe { ffi::zend_argument_value_error(1, c"keys %s".as_ptr(), fault.0.as_ptr()) };
             return Err(Thrown);
@@ -101,8 +101,8 @@ pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(ArrayElement<'_>)
     loop {
         let mut string = ptr::null_mut();
         let mut number = 0;
-        // SAFETY: the table is the argument, which the call's frame keeps alive and no script can change; `position` is
-        // only moved by Zend.
+        // SAFETY: the table is an argument, so the call's frame keeps it alive and it cannot change. Only Zend moves
+        // `position`.
         let element = unsafe {
             let kind = ffi::zend_hash_get_current_key_ex(table, &mut string, &mut number, &position);
             if kind != ffi::HASH_KEY_IS_STRING && kind != ffi::HASH_KEY_IS_LONG {
@@ -131,6 +131,6 @@ pub(super) fn new_table(model: *mut HashTable) -> *mut HashTable {
 }
 
 fn exception_pending() -> bool {
-    // SAFETY: the globals of this thread exist while PHP calls the extension.
+    // SAFETY: the globals of this thread exist while PHP calls us.
     unsafe { !(*ext_php_rs_executor_globals()).exception.is_null() }
 }

@@ -1,8 +1,8 @@
-//! The limiter that needs no code: a request over its limit is answered before its script runs.
+//! Applies the configured request limits: a request over its limit is answered before its script runs.
 //!
-//! PHP has no hook for that: refusing a request in RINIT ends the worker. But every script has to be compiled, so the
-//! compiler is wrapped, outside of OPcache. A request is decided when its first file is due (which may be a prepended
-//! one, or a router); one that is refused gets an empty script for every file until it ends.
+//! PHP has no hook for this, and a failure in RINIT ends the worker. So this module wraps the compiler, outside
+//! OPcache's wrapper. It decides when PHP compiles the request's first file, which may be a prepended file or a router.
+//! A refused request gets an empty script for every file.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
@@ -20,9 +20,9 @@ use ext_php_rs::ffi::{
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use parking_lot::Mutex;
 
-use super::limit::{of_limits, undecided};
+use super::limit::{limit_key, undecided};
 use super::text::{Shown, StackText};
-use super::{ffi, host, ini, log_rarely};
+use super::{ffi, host, ini, log_throttled};
 use crate::error::Refusal;
 use crate::log_throttle::LogThrottle;
 use crate::request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
@@ -33,35 +33,35 @@ use crate::request_limits::settings::{Degraded, Part};
 enum Stage {
     /// Nothing has been compiled.
     New,
-    /// Its scripts run, or there is no request.
+    /// The request may run its scripts, or there is no request.
     Allowed,
-    /// It has been answered.
+    /// The request has been answered with a refusal.
     Refused,
 }
 
 thread_local! {
-    /// This thread's request.
+    /// The stage of this thread's request.
     static STAGE: Cell<Stage> = const { Cell::new(Stage::Allowed) };
 }
 
-/// Whether the compiler of this start of the module is wrapped.
+/// Whether the compiler has been wrapped since the last module startup.
 static WRAPPED: AtomicBool = AtomicBool::new(false);
 
-/// The wrapped compiler: an [`ffi::Compiler`].
+/// The wrapped [`ffi::Compiler`].
 static COMPILER: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
-/// To be called whenever the module starts: PHP has its own compiler again.
+/// Call it at every module startup, when PHP has reset its compiler hook.
 pub fn start() {
     WRAPPED.store(false, Ordering::Release);
 }
 
-/// A request begins; `asked`: a client has made it.
-pub fn begin(asked: bool) {
-    STAGE.set(if asked { Stage::New } else { Stage::Allowed });
-    // Not at module start: OPcache installs its hook later, and does not call the one below it for cached scripts.
-    if asked && !WRAPPED.swap(true, Ordering::AcqRel) {
-        // SAFETY: the variable is a pointer, which a thread that compiles meanwhile reads whole: the old one or the new one.
-        // The old one is kept before the new one can be called.
+/// Starts a request. Only a request `from_client` is limited.
+pub fn begin(from_client: bool) {
+    STAGE.set(if from_client { Stage::New } else { Stage::Allowed });
+    // Module startup is too early: OPcache installs its hook later, and would skip this one for cached scripts.
+    if from_client && !WRAPPED.swap(true, Ordering::AcqRel) {
+        // SAFETY: the variable is one pointer, so a concurrent thread reads either the old or the new value. The old
+        // one is saved before the new one can be called.
         unsafe {
             COMPILER.store(ffi::zend_compile_file as *mut c_void, Ordering::Release);
             ffi::zend_compile_file = compile_file;
@@ -81,13 +81,13 @@ unsafe extern "C" fn compile_file(file: *mut c_void, kind: c_int) -> *mut zend_o
             if answer.refused.is_some() {
                 STAGE.set(Stage::Refused);
             }
-            answer.give();
+            answer.send();
         }
     }
     if STAGE.get() == Stage::Refused {
         return empty_script();
     }
-    // SAFETY: kept by `begin`, which has put this function in its place; the arguments are PHP's.
+    // SAFETY: `begin` saved the compiler before it installed this function. The arguments come from PHP.
     unsafe {
         let compiler: ffi::Compiler = std::mem::transmute(COMPILER.load(Ordering::Acquire));
         compiler(file, kind)
@@ -104,14 +104,14 @@ fn empty_script() -> *mut zend_op_array {
     }
 }
 
-/// The response to a client. It lies on the stack, because PHP may `longjmp` while it is sent.
+/// The status and headers for the client. They are on the stack, because PHP may `longjmp` while it sends them.
 struct HttpAnswer {
     /// The status of a refusal.
     refused: Option<u16>,
     fields: [StackText<160>; 3],
 }
 
-/// Decides this request; `None`: the response gets no fields.
+/// Applies the limit to this request. `None`: the response stays unchanged.
 fn decide() -> Option<HttpAnswer> {
     let settings = ini::request_limits();
     let location = location();
@@ -120,13 +120,13 @@ fn decide() -> Option<HttpAnswer> {
     }
     let server = server_variables(settings.key.iter().any(|part| *part != Part::Ip));
     let limited = settings.limited(location, &|name| variable(server, name))?;
-    let decided = host().limit_request(of_limits(&limited.key), &limited.rule);
+    let decided = host().limit_request(limit_key(&limited.key), &limited.rule);
     if let Err(refusal) = decided {
         if refusal == Refusal::Disabled {
             return None;
         }
-        static TOLD: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-        log_rarely(&TOLD, format_args!("requests are not limited: {refusal}"));
+        static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+        log_throttled(&THROTTLE, format_args!("requests are not limited: {refusal}"));
     }
     let (mut decision, degraded) = decided.unwrap_or_else(|_| (undecided(&limited.rule), true));
     match settings.degraded {
@@ -151,37 +151,36 @@ fn decide() -> Option<HttpAnswer> {
     Some(HttpAnswer { refused: (!allowed).then_some(settings.status), fields })
 }
 
-/// The web server's rule for this request's location. Clients cannot set it, since their variables start with `HTTP_`.
+/// Reads the limit that the web server sets for this location. A client cannot set it: its headers start with `HTTP_`.
 fn location() -> Option<Location> {
     let [name, _] = Location::VARIABLES;
     let text = Location::VARIABLES.into_iter().find_map(sapi_variable).filter(|text| !text.is_empty())?;
     let location = std::str::from_utf8(&text).ok().and_then(Location::parse);
     if location.is_none() {
-        static TOLD: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-        log_rarely(&TOLD, format_args!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED));
+        static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+        log_throttled(&THROTTLE, format_args!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED));
     }
     location
 }
 
-/// A variable of the request, where the server can be asked for a single one.
+/// Reads one request variable, if the SAPI has `getenv`.
 fn sapi_variable(name: &str) -> Option<Vec<u8>> {
     let name = StackText::<128>::new(format_args!("{name}"));
-    // SAFETY: the server's module exists as long as the process; it is given a C string and its length, and its result
-    // is NULL or a C string that lives as long as the request.
+    // SAFETY: the SAPI module lives as long as the process. `getenv` takes a C string and its length. It returns NULL
+    // or a C string that lives as long as the request.
     unsafe {
         let value = ((*ext_php_rs_sapi_module()).getenv?)(name.as_ptr(), name.as_bytes().len());
         (!value.is_null()).then(|| CStr::from_ptr(value).to_bytes().to_vec())
     }
 }
 
-/// `$_SERVER`, if `all` variables are needed (PHP makes some of them), or where single ones cannot be asked for.
+/// Returns `$_SERVER` if `all` variables are needed (PHP computes some), or if the SAPI cannot supply single ones.
 fn server_variables(all: bool) -> Option<&'static ZendHashTable> {
     if !all && sapi_variable("REMOTE_ADDR").is_some() {
         return None;
     }
     let mut name = ZendStr::new("_SERVER", false);
-    // SAFETY: PHP fills the variable when it is first asked for, and keeps it until the request ends; it is not read
-    // later than that.
+    // SAFETY: PHP fills the variable on first use and keeps it until the request ends. No caller keeps it longer.
     unsafe {
         zend_is_auto_global(name.as_mut_ptr());
         (*ext_php_rs_process_globals()).http_globals[TRACK_VARS_SERVER as usize].array()
@@ -196,16 +195,16 @@ fn variable(server: Option<&ZendHashTable>, name: &str) -> Option<Vec<u8>> {
 }
 
 impl HttpAnswer {
-    fn give(&self) {
+    fn send(&self) {
         let header = |line: &[u8]| {
-            // SAFETY: all zero is a valid value; the fields after these two differ between versions of PHP.
+            // SAFETY: all-zero is a valid value. The fields after these two differ between PHP versions.
             let mut field: sapi_header_line = unsafe { std::mem::zeroed() };
             (field.line, field.line_len) = (line.as_ptr().cast(), line.len());
             // SAFETY: PHP copies the line.
             unsafe { sapi_header_op(REPLACE, (&raw mut field).cast()) };
         };
-        // Something may have been printed before: a warning about the request itself.
-        // SAFETY: PHP's globals of this thread exist while PHP calls the extension.
+        // A warning about the request itself may have sent the headers already.
+        // SAFETY: PHP's globals of this thread exist while PHP calls us.
         if unsafe { (*ext_php_rs_sapi_globals()).headers_sent } == 0 {
             self.set_headers(header);
         }

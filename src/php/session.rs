@@ -1,4 +1,4 @@
-//! `session.save_handler = ephpm_kv`: PHP's sessions, on all hosts.
+//! Implements `session.save_handler = ephpm_kv` on top of [`crate::session`].
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -19,7 +19,7 @@ use crate::bridge::Host;
 use crate::error::SessionRefusal;
 use crate::session::{Opening, Session};
 
-/// The handler's state from open to close: a `Box<OpenSession>`, or NULL.
+/// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL.
 type Data = *mut *mut c_void;
 
 /// `ps_module` of ext/session/php_session.h.
@@ -43,9 +43,9 @@ static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 thread_local! {
     /// The hash of the last id that this request has made and not used yet.
     static NEW_ID: Cell<Option<u128>> = const { Cell::new(None) };
-    /// The last session that this request has read had data.
+    /// Whether the last session that this request read had data.
     static HAD_DATA: Cell<bool> = const { Cell::new(false) };
-    /// The open session is that one under a new id.
+    /// Whether the open session continues a session with data under a new id.
     static REGENERATED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -54,8 +54,8 @@ thread_local! {
 struct OpenSession(Option<Session>);
 
 impl OpenSession {
-    /// The session of this id. Another one that was open is closed: a handler that wraps this one may read a client's id
-    /// before it makes one of its own.
+    /// Returns the session with this id, and closes any other open one. A handler that wraps this one may read the
+    /// client's id before it creates its own.
     fn of(&mut self, host: &Host, id: &[u8]) -> Result<&mut Session, SessionRefusal> {
         let session = match self.0.take() {
             Some(session) if session.has_id(id) => session,
@@ -75,11 +75,11 @@ pub fn dependencies() -> *const Dependency {
     Box::leak(Box::new([Dependency { name: c"session".as_ptr(), type_: OPTIONAL, ..end }, end])).as_ptr()
 }
 
-/// Tells PHP's session extension of this handler, if there is one: it is looked up, so that the module loads without it.
-/// It forgets its handlers when modules end.
+/// Registers the handler if PHP has the session extension. Uses `dlsym`, so that the module also loads without it. Call
+/// it at every module startup: the extension forgets its handlers at shutdown.
 pub fn register() {
-    // SAFETY: these symbols have the types that ext/session/php_session.h gives them. The handler is never freed, and
-    // PHP does not change it.
+    // SAFETY: these symbols have the types declared in ext/session/php_session.h. The handler is never freed, and PHP
+    // does not change it.
     unsafe {
         let find = |name: &CStr| libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr());
         let (register, create_id) = (find(c"php_session_register_module"), find(c"php_session_create_id"));
@@ -95,7 +95,7 @@ pub fn register() {
     }
 }
 
-/// At the end of a request: tells the operator of sessions that were evicted.
+/// Resets the per-request state and logs session evictions.
 pub fn request_end() {
     HAD_DATA.set(false);
     NEW_ID.set(None);
@@ -111,7 +111,7 @@ pub fn request_end() {
 /// `session.use_strict_mode`
 fn is_strict() -> bool {
     const NAME: &CStr = c"session.use_strict_mode";
-    // SAFETY: the setting is the session extension's, whose call this is; its text is NULL or lives through the call.
+    // SAFETY: the session extension is the caller, so its setting exists. The text is NULL or outlives the call.
     let text = unsafe {
         let text = ffi::zend_ini_string_ex(NAME.as_ptr(), NAME.count_bytes(), 0, &mut false);
         (!text.is_null()).then(|| CStr::from_ptr(text))
@@ -119,11 +119,11 @@ fn is_strict() -> bool {
     text.and_then(|text| crate::config::parse::switch(text.to_str().ok()?)) == Some(true)
 }
 
-/// Whether the running `session_start()` has the option `read_and_close`. PHP does not tell the handler. A handler of the
-/// script that wraps this one has its frames in between.
+/// Whether the running `session_start()` has the option `read_and_close`. PHP does not tell the handler, so this
+/// searches the call stack, past the frames of any wrapping handler.
 fn reads_and_closes() -> bool {
-    // SAFETY: PHP is in a call of this thread: its frames, their functions and the arguments of an internal function are live.
-    // The first argument follows its frame. Nothing here runs a script.
+    // SAFETY: PHP is in a call of this thread: its frames, their functions and the arguments of an internal function
+    // are live. The first argument follows its frame. Nothing here runs a script.
     unsafe {
         let first = (*ext_php_rs_executor_globals()).current_execute_data.as_ref();
         let mut frames = std::iter::successors(first, |frame| frame.prev_execute_data.as_ref());
@@ -143,7 +143,7 @@ fn reads_and_closes() -> bool {
     }
 }
 
-/// Runs the body of a handler; a refusal is a warning, and PHP reports the failed step.
+/// Runs the body of a callback. A refusal raises a warning with the reason; PHP then reports which step failed.
 fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     let text = match catch_unwind(AssertUnwindSafe(|| body(host()))) {
         Ok(Ok(done)) => return if done { ffi::SUCCESS } else { ffi::FAILURE },
@@ -155,11 +155,10 @@ fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     ffi::FAILURE
 }
 
-/// The state that `open` has stored.
+/// Returns the data that `open` has stored.
 ///
 /// # Safety
-/// `data` is the handler's own, and no other code uses it during the call: PHP closes a session before it opens
-/// another.
+/// `data` belongs to this handler and has no other user during the call: PHP closes a session before it opens another.
 unsafe fn opened<'a>(data: Data) -> &'a mut OpenSession {
     // SAFETY: as above.
     unsafe { &mut *(*data).cast() }
@@ -171,8 +170,8 @@ fn lifetime(seconds: ffi::Long) -> u64 {
 }
 
 unsafe extern "C" fn open(data: Data, _path: *const c_char, _name: *const c_char) -> c_int {
-    // SAFETY: PHP passes a place for a pointer that is NULL or this handler's: session_reset() opens without closing,
-    // and keeps its lock.
+    // SAFETY: `data` points to NULL or to this handler's pointer. The latter happens in session_reset(), which opens
+    // without closing and keeps its lock.
     unsafe {
         if (*data).is_null() {
             *data = Box::into_raw(Box::<OpenSession>::default()).cast();
@@ -210,7 +209,7 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
     if status == ffi::SUCCESS {
         let text = opened.0.as_ref().map(Session::data).unwrap_or_default();
         HAD_DATA.set(!text.is_empty());
-        // SAFETY: PHP passes a place for a string of its own.
+        // SAFETY: PHP passes a valid out pointer and takes ownership of the string.
         unsafe { *value = ZendStr::new(text, false).into_raw() };
     }
     status
@@ -225,7 +224,7 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
         host.run_session(async |calls| {
             session.write(calls, value, lifetime(ttl)).await?;
             if REGENERATED.take() {
-                // A second look marks it as in use, as it was under its old id.
+                // A second access marks the session as in use for eviction, as it was under its old id.
                 session.exists(calls, lifetime(ttl)).await?;
             }
             Ok(true)
@@ -262,9 +261,9 @@ unsafe extern "C" fn destroy(_data: Data, id: *mut zend_string) -> c_int {
     })
 }
 
-/// Sessions end by themselves.
+/// Does nothing, because sessions expire.
 unsafe extern "C" fn gc(_data: Data, _ttl: ffi::Long, deleted: *mut ffi::Long) -> ffi::Long {
-    // SAFETY: PHP passes a place for a number.
+    // SAFETY: PHP passes a valid out pointer.
     unsafe { *deleted = 0 };
     0
 }
@@ -280,11 +279,11 @@ unsafe extern "C" fn create_sid(data: Data) -> *mut zend_string {
     }
 }
 
-/// Whether an id that a client sent names a session (`session.use_strict_mode`). Only the owner can say no: a visitor
-/// whose session cannot be looked up now keeps its id. PHP asks this of a new id, too, and wants a no.
+/// Whether a session with this id exists (`session.use_strict_mode`). If the lookup fails or is inconclusive, the
+/// visitor keeps the id. PHP also checks a new id for collisions here, and then expects a failure.
 unsafe extern "C" fn validate_sid(_data: Data, id: *mut zend_string) -> c_int {
     const LIFETIME: &CStr = c"session.gc_maxlifetime";
-    // SAFETY: as in `read`; the setting is the session extension's, whose call this is.
+    // SAFETY: as in `read`. The session extension is the caller, so its setting exists.
     let (id, ttl) = unsafe { (bytes_of(id), ffi::zend_ini_long(LIFETIME.as_ptr(), LIFETIME.count_bytes(), 0)) };
     handle(|host| {
         let Ok(session) = Session::new(ini::namespace(), id) else { return Ok(false) };

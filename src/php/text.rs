@@ -1,9 +1,9 @@
-//! Text for PHP on the stack. A call into Zend may `longjmp` away and would leak a `String`.
+//! Formats text for PHP on the stack. A call into Zend may `longjmp`, which would leak a `String`.
 
 use std::ffi::c_char;
 use std::fmt::{self, Write};
 
-/// NUL-terminated text of at most `N - 1` bytes; the rest is cut.
+/// NUL-terminated text, truncated to `N - 1` bytes.
 pub struct StackText<const N: usize> {
     bytes: [u8; N],
     len: usize,
@@ -13,7 +13,7 @@ impl<const N: usize> StackText<N> {
     /// The formatted text.
     pub fn new(arguments: fmt::Arguments<'_>) -> Self {
         let mut text = Self { bytes: [0; N], len: 0 };
-        // It fails where the text no longer fits, and then ends there.
+        // An error only means that the text was truncated.
         let _ = text.write_fmt(arguments);
         text
     }

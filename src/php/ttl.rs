@@ -1,4 +1,4 @@
-//! TTLs as scripts give them: seconds, whole or with a fraction.
+//! Converts a script's TTL, in whole or fractional seconds, to milliseconds.
 
 use std::ffi::CStr;
 
@@ -14,28 +14,28 @@ pub enum Number {
     Float(f64),
 }
 
-/// The error message for an invalid TTL.
+/// The error message for an invalid argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wrong(pub &'static CStr);
+pub struct ArgError(pub &'static CStr);
 
-/// Milliseconds of a TTL for which 0 has a meaning of its own (`None`). A positive TTL is at least 1 ms.
-pub fn milliseconds_or_none(ttl: Number) -> Result<Option<u64>, Wrong> {
-    milliseconds(ttl, Wrong(c"must be greater than or equal to 0"))
+/// Converts a TTL to milliseconds, and 0 to `None`. A positive TTL is at least 1 ms.
+pub fn milliseconds_or_none(ttl: Number) -> Result<Option<u64>, ArgError> {
+    milliseconds(ttl, ArgError(c"must be greater than or equal to 0"))
 }
 
 /// Milliseconds of a TTL that must be positive. At least 1.
-pub fn milliseconds_positive(ttl: Number) -> Result<u64, Wrong> {
-    let wrong = Wrong(c"must be greater than 0");
+pub fn milliseconds_positive(ttl: Number) -> Result<u64, ArgError> {
+    let wrong = ArgError(c"must be greater than 0");
     milliseconds(ttl, wrong)?.ok_or(wrong)
 }
 
-fn milliseconds(ttl: Number, negative: Wrong) -> Result<Option<u64>, Wrong> {
-    const TOO_LONG: Wrong = Wrong(c"must be at most 315576000 seconds");
+fn milliseconds(ttl: Number, negative: ArgError) -> Result<Option<u64>, ArgError> {
+    const TOO_LONG: ArgError = ArgError(c"must be at most 315576000 seconds");
     match ttl {
         Number::Int(seconds) if seconds < 0 => Err(negative),
         Number::Int(seconds) if seconds > SECONDS_MAX => Err(TOO_LONG),
         Number::Int(seconds) => Ok(Some(seconds as u64 * 1000).filter(|ms| *ms > 0)),
-        Number::Float(seconds) if !seconds.is_finite() => Err(Wrong(c"must be finite")),
+        Number::Float(seconds) if !seconds.is_finite() => Err(ArgError(c"must be finite")),
         Number::Float(seconds) if seconds < 0.0 => Err(negative),
         Number::Float(seconds) if seconds > SECONDS_MAX as f64 => Err(TOO_LONG),
         Number::Float(0.0) => Ok(None),

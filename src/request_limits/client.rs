@@ -1,10 +1,10 @@
-//! The client of a request: the address of the connection, or the one that trusted proxies forward.
+//! Identifies the client of a request: by the connection's address, or the one that trusted proxies forward.
 
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::{IpNet, Ipv6Net};
 
-/// Addresses, networks and, optionally, clients on a Unix socket.
+/// A set of addresses and networks, optionally including Unix socket peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
     networks: Vec<IpNet>,
@@ -12,7 +12,7 @@ pub struct Networks {
 }
 
 impl Networks {
-    /// Addresses and networks, comma separated; `unix` for clients on a Unix socket, where that is allowed.
+    /// Parses comma-separated addresses and networks. If `unix_allowed`, the word `unix` matches Unix socket peers.
     pub fn parse(text: &str, unix_allowed: bool) -> Option<Self> {
         let mut parsed = Self::default();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -33,13 +33,13 @@ impl Networks {
 /// The client of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// By its address; one of IPv4 that is written as one of IPv6 is an IPv4 address.
+    /// An IP address. An IPv4-mapped IPv6 address is stored as IPv4.
     Address(IpAddr),
-    /// The server's name for it: `unix:` for nginx's Unix sockets.
+    /// Any other `REMOTE_ADDR`, such as `unix:` for nginx's Unix sockets.
     Other(String),
 }
 
-/// An address, or one with a port.
+/// Parses an address with an optional port.
 fn address(text: &str) -> Option<IpAddr> {
     let text = text.trim();
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
@@ -48,8 +48,8 @@ fn address(text: &str) -> Option<IpAddr> {
 }
 
 impl Client {
-    /// The client behind the connection from `remote`. Reads `X-Forwarded-For` from right to left, and takes the first
-    /// address that is no `trusted` proxy. If a proxy has passed on an invalid address, that proxy is the client.
+    /// Finds the client behind `remote`. If `remote` is a `trusted` proxy, reads `X-Forwarded-For` from right to left
+    /// and returns the first untrusted address. If a proxy forwarded an invalid address, that proxy is the client.
     pub fn of(remote: &[u8], forwarded: impl FnOnce() -> Option<Vec<u8>>, trusted: &Networks) -> Self {
         let remote = String::from_utf8_lossy(remote);
         let mut client = address(&remote).map_or_else(|| Self::Other(remote.into_owned()), Self::Address);
@@ -82,7 +82,8 @@ impl Client {
         }
     }
 
-    /// Its name in a key: for IPv6 the network of so many bits, since one client has all of its addresses.
+    /// The client's identity in a key. For IPv6 it is the network of `ipv6_prefix` bits, since one client has all of
+    /// it.
     pub fn network(&self, ipv6_prefix: u8) -> String {
         match self {
             Self::Address(IpAddr::V6(address)) if ipv6_prefix < 128 => {

@@ -1,16 +1,16 @@
-//! The response fields: draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
+//! Formats the response headers of draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
 
 use std::fmt::{self, Display};
 
 use super::RequestLimit;
 use crate::ratelimit::Decision;
 
-/// Whole seconds, rounded up, so that a client never retries too early.
+/// Rounds up to whole seconds, so that a client does not retry too early.
 fn seconds(ms: u64) -> u64 {
     ms.div_ceil(1_000)
 }
 
-/// How much is allowed: so many requests (`q`) in so many seconds (`w`).
+/// The `RateLimit-Policy` header: `q` requests in `w` seconds.
 pub struct RateLimitPolicy<'a>(pub &'a RequestLimit);
 
 impl Display for RateLimitPolicy<'_> {
@@ -20,7 +20,7 @@ impl Display for RateLimitPolicy<'_> {
     }
 }
 
-/// How much is left: so many requests (`r`), and in so many seconds (`t`) all of them again.
+/// The `RateLimit` header: `r` requests remain, and the full limit is available in `t` seconds.
 pub struct RateLimit<'a>(pub &'a RequestLimit, pub &'a Decision);
 
 impl Display for RateLimit<'_> {
@@ -29,7 +29,7 @@ impl Display for RateLimit<'_> {
     }
 }
 
-/// When to come again: in at least one second.
+/// The `Retry-After` header: at least one second.
 pub struct RetryAfter<'a>(pub &'a Decision);
 
 impl Display for RetryAfter<'_> {

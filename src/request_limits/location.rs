@@ -1,4 +1,4 @@
-//! A web server's rule for one location: `EPHPM_RATELIMIT "100/60"`.
+//! Parses the limit that a web server sets for one location: `EPHPM_RATELIMIT "100/60"`.
 
 use super::settings::{limit, seconds};
 use crate::config::parse;
@@ -9,27 +9,27 @@ use crate::ratelimit::Policy;
 pub enum Location {
     /// `off`
     Unlimited,
-    /// `LIMIT/SECONDS`, and after blanks a policy and `name=NAME`, in any order.
+    /// `LIMIT/SECONDS`, then optionally a policy and `name=NAME` in any order, separated by blanks.
     RequestLimit {
-        /// Locations with one rule count together, unless they have different names.
+        /// Locations with the same rule share a count, unless their names differ.
         name: Option<String>,
         /// Requests in a window.
         limit: u64,
         /// Length of the window in milliseconds.
         window_ms: u64,
-        /// `None`: the one of php.ini.
+        /// `None`: the policy from php.ini.
         policy: Option<Policy>,
     },
 }
 
 impl Location {
-    /// The name of the variable, and its name after a rewrite by Apache.
+    /// The name of the variable, and its name after a rewrite in Apache.
     pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"];
 
-    /// The syntax that [`parse`](Self::parse) accepts.
+    /// Describes the syntax of [`parse`](Self::parse), for warnings.
     pub const ALLOWED: &str = "off, or LIMIT/SECONDS with an optional policy and name=NAME after it";
 
-    /// `None`: not understood.
+    /// Returns `None` if `text` is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_ascii_whitespace();
         let rule = words.next()?;
@@ -40,11 +40,11 @@ impl Location {
         let (limit, window_ms) = (limit(count).filter(|limit| *limit > 0)?, seconds(window)?);
         let (mut name, mut policy) = (None, None);
         for word in words {
-            let said_twice = match word.strip_prefix("name=") {
+            let is_duplicate = match word.strip_prefix("name=") {
                 Some(text) => name.replace(parse::id(text).filter(|id| !id.contains(['"', '\\', ':']))?).is_some(),
                 None => policy.replace(Policy::of(word.as_bytes())?).is_some(),
             };
-            if said_twice {
+            if is_duplicate {
                 return None;
             }
         }

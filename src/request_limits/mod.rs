@@ -1,8 +1,8 @@
-//! Decides which requests are limited before their script runs, and under which key. It is pure: a callback gives the
-//! request's variables.
+//! Chooses the rate limit and key for an HTTP request. The module is pure: it reads request variables through a
+//! callback.
 //!
-//! [`settings`] are those of `ephpm_ratelimit.` in php.ini, [`location`] is a web server's rule for one location,
-//! [`client`] identifies the client, and [`fields`] are the fields of the answer.
+//! [`settings`] has the `ephpm_ratelimit.` entries of php.ini, [`location`] parses the web server's per-location limit,
+//! [`client`] identifies the client, and [`fields`] formats the response headers.
 
 pub mod client;
 pub mod fields;
@@ -16,24 +16,24 @@ use client::Client;
 use location::Location;
 use settings::{Part, RequestLimitSettings};
 
-/// The limit that a request counts against.
+/// The limit that applies to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestLimit {
-    /// The name of the limit, in the response: the one it was given, or the rule as it is written.
+    /// The name in the response headers: the configured name, or else the rule as text.
     pub name: String,
-    /// How much is allowed.
+    /// Limit, window and policy.
     pub rule: Rule,
-    /// The key of `ephpm_ratelimit()` under which the request counts: `request:RULE:CLIENT`, or `request:RULE
-    /// NAME:CLIENT`. Each rule has its own key, because two rules would corrupt one state.
+    /// The `ephpm_ratelimit()` key of the request: `request:RULE:CLIENT` or `request:RULE NAME:CLIENT`. It includes the
+    /// rule, because two rules on one key would corrupt each other's state.
     pub key: Vec<u8>,
 }
 
-/// Longest client name in a key. A client controls that text, and can vary it.
+/// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
 const CLIENT_MAX: usize = 64;
 
 impl RequestLimitSettings {
-    /// The limit that a request counts against, if any. `location` is the web server's rule for it, and `variable`
-    /// reads `$_SERVER`.
+    /// Returns the limit for a request; `None`: unlimited. `location` is the web server's override. `variable` looks up
+    /// a name in `$_SERVER`.
     pub fn limited(
         &self,
         location: Option<Location>,
@@ -47,7 +47,7 @@ impl RequestLimitSettings {
             None => (None, self.rule()?),
         };
         let given = |name: &str| variable(name).filter(|value| !value.is_empty());
-        // Without a client it is no request, but for example a worker's own script.
+        // A script without a client, such as a worker's own script, is not limited.
         let client = Client::of(&given("REMOTE_ADDR")?, || variable("HTTP_X_FORWARDED_FOR"), &self.trusted_proxies);
         if client.address().is_some_and(|address| self.exclude.contains(address)) {
             return None;
@@ -55,24 +55,24 @@ impl RequestLimitSettings {
         let network = || client.network(self.ipv6_prefix).into_bytes();
         let values = self.key.iter().map(|part| match part {
             Part::Ip => network(),
-            // Clients without the variable must not share one limit.
+            // Falls back to the address, so that clients without the variable do not share one limit.
             Part::Variable(name) => given(name).map_or_else(network, |value| escape(&value)),
         });
-        let mut who = values.collect::<Vec<_>>().join(&b'|');
-        if who.len() > CLIENT_MAX {
-            who = Sha256::digest(&who).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect();
+        let mut identity = values.collect::<Vec<_>>().join(&b'|');
+        if identity.len() > CLIENT_MAX {
+            identity = Sha256::digest(&identity).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect();
         }
         let mut written = format!("{}/{}", rule.limit, rule.window_ms as f64 / 1_000.0);
         if rule.policy != Policy::Fixed {
             written = format!("{written} {}", rule.policy.name());
         }
         let suffix = name.as_ref().map_or(String::new(), |name| format!(" {name}"));
-        let key = [format!("request:{written}{suffix}:").as_bytes(), &who].concat();
+        let key = [format!("request:{written}{suffix}:").as_bytes(), &identity].concat();
         Some(RequestLimit { name: name.unwrap_or(written), rule, key })
     }
 }
 
-/// So that no client's value can look like two parts.
+/// Escapes the separator, so that a client's value cannot look like two parts.
 fn escape(value: &[u8]) -> Vec<u8> {
     let escaped = value.iter().flat_map(|byte| match byte {
         b'|' => b"%7C",
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_limited_unless_it_is_said() {
+    fn only_configured_limits_apply() {
         let from = [("REMOTE_ADDR", "192.0.2.1")];
         assert_eq!(key(&RequestLimitSettings::default(), None, &from), None);
         let limited = settings(&[("limit", "10"), ("policy", "sliding")]);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_what_the_key_says() {
+    fn the_key_setting_identifies_the_client() {
         let both = settings(&[("limit", "10"), ("key", "ip, header:X-Api-Key,server:PHP_AUTH_USER")]);
         let request = [("REMOTE_ADDR", "192.0.2.1"), ("HTTP_X_API_KEY", "a|b%"), ("PHP_AUTH_USER", "eve")];
         assert_eq!(key(&both, None, &request).unwrap(), "request:10/60:192.0.2.1|a%7Cb%25|eve");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_excluded_does_not_count() {
+    fn excluded_clients_are_not_limited() {
         let entries = [("limit", "10"), ("exclude", "10.0.0.0/8, 2001:db8::1"), ("trusted_proxies", "10.0.0.1")];
         let settings = settings(&entries);
         assert_eq!(key(&settings, None, &[("REMOTE_ADDR", "10.1.2.3")]), None);

@@ -6,27 +6,27 @@ use crate::ratelimit::{LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 
 use super::client::Networks;
 
-/// A part of a client's identity.
+/// One part of a client's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// Its address.
     Ip,
-    /// The value of this name in `$_SERVER`.
+    /// The `$_SERVER` variable with this name.
     Variable(String),
 }
 
-/// The handling of requests whose key's owner cannot be reached.
+/// How to treat a request if its key's owner is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Degraded {
     /// The host decides alone.
     Local,
     /// All are allowed.
     Open,
-    /// None is.
+    /// All are refused.
     Closed,
 }
 
-/// The settings of the request limiter.
+/// The values of the `ephpm_ratelimit.` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestLimitSettings {
     /// Requests in a window; 0: no limit.
@@ -35,19 +35,19 @@ pub struct RequestLimitSettings {
     pub window_ms: u64,
     /// How they are counted.
     pub policy: Policy,
-    /// The parts of a client's identity.
+    /// The parts that identify a client.
     pub key: Vec<Part>,
-    /// Whose `X-Forwarded-For` is believed.
+    /// Proxies whose `X-Forwarded-For` is trusted.
     pub trusted_proxies: Networks,
-    /// So many bits of an IPv6 address are a client.
+    /// Length in bits of the IPv6 prefix that identifies a client.
     pub ipv6_prefix: u8,
-    /// The clients that are not limited.
+    /// Clients without a limit.
     pub exclude: Networks,
-    /// HTTP status of a denied request.
+    /// HTTP status of a refused request.
     pub status: u16,
     /// Whether a request over the limit is refused, or only counted as such.
     pub enforce: bool,
-    /// Without the owner.
+    /// The behaviour while the owner is unreachable.
     pub degraded: Degraded,
     /// Whether allowed requests get the `RateLimit` fields.
     pub headers: bool,
@@ -72,19 +72,19 @@ impl Default for RequestLimitSettings {
 }
 
 impl RequestLimitSettings {
-    /// The limit of every request; `None`: there is none.
+    /// The rule for requests without a per-location limit; `None`: unlimited.
     pub fn rule(&self) -> Option<Rule> {
         let Self { limit, window_ms, policy, .. } = *self;
         (limit > 0).then_some(Rule { limit, window_ms, policy })
     }
 }
 
-/// A number of requests.
+/// Parses a number of requests.
 pub(super) fn limit(text: &str) -> Option<u64> {
     parse::integer(text, 0..=LIMIT_MAX)
 }
 
-/// Milliseconds of so many seconds, whole or with up to three decimals.
+/// Parses seconds with up to three decimals. Returns milliseconds.
 pub(super) fn seconds(text: &str) -> Option<u64> {
     let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
     let whole = parse::integer(whole, 0..=WINDOW_MS_MAX / 1_000)?;
@@ -132,7 +132,7 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
             |settings, value| put(&mut settings.window_ms, seconds(value));
         "policy", "fixed", "how requests are counted", "fixed, sliding or gcra",
             |settings, value| put(&mut settings.policy, Policy::of(value.as_bytes()));
-        "key", "ip", "what a client is told from others by", "ip, header:NAME and server:NAME, comma separated",
+        "key", "ip", "what identifies a client", "ip, header:NAME and server:NAME, comma separated",
             |settings, value| put(&mut settings.key, parts(value));
         "trusted_proxies", "", "whose X-Forwarded-For is believed",
             "addresses, networks and unix, comma separated, or empty",

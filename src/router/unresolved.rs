@@ -153,7 +153,7 @@ impl Router {
             return;
         }
         if ttl_ms.is_some_and(|ttl_ms| since.asked_at.elapsed() >= Duration::from_millis(ttl_ms)) {
-            return self.lose(call, Lost::WindowEnded);
+            return self.lose(call, Lost::IncarnationEnded);
         }
         for delta in deltas {
             if self.store.incr_late(call.key.as_key(), *delta, *ttl_ms, since.told).is_err() {

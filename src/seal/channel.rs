@@ -1,19 +1,21 @@
-//! The sealed connection: Noise (NNpsk0 over X25519, ChaCha20-Poly1305 and BLAKE2s; noiseprotocol.org, revision 34)
-//! with the key of the secret as the pre-shared one. Both sides make keys of their own for each connection, so recorded
-//! traffic cannot be replayed, or read with a secret that leaks later.
+//! Encrypts a connection with Noise: NNpsk0 over X25519, ChaCha20-Poly1305 and BLAKE2s (noiseprotocol.org, revision
+//! 34).
 //!
-//! The caller sends an opening, the other side an answer, both of fixed length; then records follow, `length u16 |
-//! ciphertext`, which hold the bytes of the connection wherever they happen to be cut.
+//! The pre-shared key is derived from the secret. Both sides create ephemeral keys for each connection. So recorded
+//! traffic cannot be replayed, and cannot be decrypted if the secret leaks later.
+//!
+//! The initiator sends an opening and the responder an answer, both of fixed length. Records follow:
+//! `length u16 | ciphertext`. Record boundaries are independent of frame boundaries.
 
 use bytes::{BufMut, BytesMut};
 use snow::{Builder, HandshakeState, TransportState};
 
-use super::Unopened;
+use super::DecryptError;
 use crate::config::secret::SecretKey;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
-/// Begins a handshake; a frame cannot begin like this. The last byte is the version of this format.
+/// Prefix of an opening; no plain hello starts with it. The last byte is the format version.
 pub const MAGIC: [u8; 4] = *b"EPS\x01";
 
 /// Length of a Noise message of either direction: an ephemeral key and a tag.
@@ -30,17 +32,17 @@ const TAG_LEN: usize = 16;
 /// Longest ciphertext that Noise allows.
 const CIPHERTEXT_MAX: usize = 65_535;
 
-/// Most bytes in one record.
+/// Most plaintext bytes in one record.
 pub const RECORD_MAX: usize = CIPHERTEXT_MAX - TAG_LEN;
 
 /// A direction gets a new key after so many records.
 const REKEY_AFTER: u64 = 1 << 16;
 
-/// The calling side, until its answer is there.
+/// The initiator's state while it waits for the answer.
 pub struct Handshake(HandshakeState);
 
 impl Handshake {
-    /// Begins a connection; the bytes are to be sent.
+    /// Starts a handshake. The caller sends the returned opening.
     pub fn new(key: &SecretKey) -> (Self, [u8; OPENING_LEN]) {
         let mut noise = builder(key).build_initiator().expect("a pattern that this crate knows");
         let mut opening = [0; OPENING_LEN];
@@ -50,25 +52,25 @@ impl Handshake {
         (Self(noise), opening)
     }
 
-    /// Completes the handshake with the peer's answer.
-    pub fn finish(mut self, answer: &[u8; ANSWER_LEN]) -> Result<Cipher, Unopened> {
-        self.0.read_message(answer, &mut []).map_err(|_| Unopened)?;
+    /// Completes the handshake with the responder's answer.
+    pub fn finish(mut self, answer: &[u8; ANSWER_LEN]) -> Result<Cipher, DecryptError> {
+        self.0.read_message(answer, &mut []).map_err(|_| DecryptError)?;
         Ok(Cipher::new(self.0))
     }
 }
 
-/// The called side: finds the key that an opening was made with, and answers.
-pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Cipher, [u8; ANSWER_LEN]), Unopened> {
-    let message = opening.strip_prefix(&MAGIC).ok_or(Unopened)?;
+/// The responder's side: finds the key that authenticates `opening`, and returns the cipher and the answer to send.
+pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Cipher, [u8; ANSWER_LEN]), DecryptError> {
+    let message = opening.strip_prefix(&MAGIC).ok_or(DecryptError)?;
     let mut noise = keys
         .iter()
         .find_map(|key| {
             let mut noise = builder(key).build_responder().expect("a pattern that this crate knows");
             noise.read_message(message, &mut []).is_ok().then_some(noise)
         })
-        .ok_or(Unopened)?;
+        .ok_or(DecryptError)?;
     let mut answer = [0; ANSWER_LEN];
-    noise.write_message(&[], &mut answer).map_err(|_| Unopened)?;
+    noise.write_message(&[], &mut answer).map_err(|_| DecryptError)?;
     Ok((Cipher::new(noise), answer))
 }
 
@@ -78,7 +80,7 @@ fn builder(key: &SecretKey) -> Builder<'_> {
     with_prologue.and_then(|builder| builder.psk(0, &key.0)).expect("one prologue, one key")
 }
 
-/// One sealed connection.
+/// Encrypts and decrypts the records of one connection.
 pub struct Cipher {
     noise: TransportState,
     sealed: u64,
@@ -90,7 +92,7 @@ impl Cipher {
         Self { noise: noise.into_transport_mode().expect("both messages have been exchanged"), sealed: 0, opened: 0 }
     }
 
-    /// Appends a record with the first [`RECORD_MAX`] bytes of `plain` to `out`; how many these were.
+    /// Encrypts up to [`RECORD_MAX`] bytes of `plain` and appends the record to `out`. Returns the bytes consumed.
     pub fn seal(&mut self, plain: &[u8], out: &mut BytesMut) -> usize {
         let plain = &plain[..plain.len().min(RECORD_MAX)];
         let len = plain.len() + TAG_LEN;
@@ -105,11 +107,11 @@ impl Cipher {
         plain.len()
     }
 
-    /// Takes every complete record off the front of `sealed` and appends its content to `plain`.
-    pub fn open(&mut self, sealed: &mut BytesMut, plain: &mut BytesMut) -> Result<(), Unopened> {
+    /// Removes every complete record from the front of `sealed` and appends its plaintext to `plain`.
+    pub fn open(&mut self, sealed: &mut BytesMut, plain: &mut BytesMut) -> Result<(), DecryptError> {
         while let Some(len) = sealed.first_chunk().map(|len| usize::from(u16::from_le_bytes(*len))) {
             if len <= TAG_LEN {
-                return Err(Unopened);
+                return Err(DecryptError);
             }
             if sealed.len() < 2 + len {
                 break;
@@ -119,7 +121,7 @@ impl Cipher {
             plain.resize(start + len - TAG_LEN, 0);
             if self.noise.read_message(&record[2..], &mut plain[start..]).is_err() {
                 plain.truncate(start);
-                return Err(Unopened);
+                return Err(DecryptError);
             }
             self.opened += 1;
             if self.opened.is_multiple_of(REKEY_AFTER) {
@@ -135,13 +137,13 @@ mod tests {
     use super::*;
     use crate::config::secret::keys;
 
-    fn pair(caller: &str, called: &str) -> Result<(Cipher, Cipher), Unopened> {
+    fn pair(caller: &str, called: &str) -> Result<(Cipher, Cipher), DecryptError> {
         let (opening, sent) = Handshake::new(&keys(caller).unwrap()[0]);
-        let (session, answered) = answer(&keys(called).unwrap(), &sent)?;
-        Ok((opening.finish(&answered)?, session))
+        let (cipher, answered) = answer(&keys(called).unwrap(), &sent)?;
+        Ok((opening.finish(&answered)?, cipher))
     }
 
-    fn carried(from: &mut Cipher, to: &mut Cipher, text: &[u8]) -> Result<BytesMut, Unopened> {
+    fn carried(from: &mut Cipher, to: &mut Cipher, text: &[u8]) -> Result<BytesMut, DecryptError> {
         let (mut sealed, mut plain, mut rest) = (BytesMut::new(), BytesMut::new(), text);
         while !rest.is_empty() {
             rest = &rest[from.seal(rest, &mut sealed)..];
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_on_one_side_opens_on_the_other() {
+    fn records_round_trip_in_both_directions() {
         let (mut a, mut b) = pair("hush", "hush").unwrap();
         let long = vec![7; 200_000];
         assert_eq!(carried(&mut a, &mut b, &long).unwrap(), long);
@@ -180,7 +182,7 @@ mod tests {
         for bit in 0..OPENING_LEN * 8 {
             let mut sent = sent;
             sent[bit / 8] ^= 1 << (bit % 8);
-            // The highest bit of an X25519 key means nothing, but the tag covers it.
+            // X25519 ignores the highest bit of a key, but the tag covers it.
             assert!(answer(&keys, &sent).is_err(), "bit {bit} of the opening");
         }
         for bit in 0..ANSWER_LEN * 8 {
@@ -194,7 +196,7 @@ mod tests {
             let (mut sealed, mut plain) = (BytesMut::new(), BytesMut::new());
             a.seal(b"count", &mut sealed);
             sealed[bit / 8] ^= 1 << (bit % 8);
-            // A longer length waits for more, which does not come, or does not fit.
+            // If the flip increased the length, `open` would wait for more bytes. The padding supplies them.
             sealed.resize(2 + CIPHERTEXT_MAX, 0);
             assert!(b.open(&mut sealed, &mut plain).is_err(), "bit {bit} of a record");
         }

@@ -1,12 +1,13 @@
-//! The sealed datagram: XChaCha20-Poly1305 under a key of the secret, and a protection against datagrams that are played
-//! again which needs no clock and no connection.
+//! Encrypts gossip datagrams with XChaCha20-Poly1305, and rejects replayed ones without a clock or a connection.
 //!
-//! Each node has a random *token*. A message names its receiver's token, so it is younger than that token. It also has
-//! a number, which the receiver accepts once per sender. A sender with a missing or old token gets the current one in a
-//! *greeting*, which names the rejected message. Then it sends that message again.
+//! Each side picks a random *token* when it starts. A message contains the receiver's token, which proves that it was
+//! made after that start. It also has a sequence number, which the receiver accepts once per sender. If the token is
+//! missing or outdated, the receiver returns a *greeting* with its current token and the message's number. The sender
+//! then resends the message.
 //!
-//! `nonce 24 | sealed (kind u8 | sender's token u64 | number u64 | receiver's token, or the number that is answered u64 |
-//! message) | tag 16`
+//! - Datagram: `nonce 24 | ciphertext | tag 16`.
+//! - Plaintext: `kind u8 | sender's token u64 | number u64 | about u64 | message`.
+//! - `about` is the receiver's token, or in a greeting the number of the message that it answers.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,10 +16,10 @@ use std::sync::Arc;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 
-use super::{Seals, Unopened};
+use super::{DecryptError, Seals};
 use crate::config::secret::SecretKey;
 
-/// Bytes that a datagram has more than its message.
+/// Bytes that a datagram adds to its message.
 pub const OVERHEAD: usize = NONCE_LEN + HEAD_LEN + TAG_LEN;
 
 const NONCE_LEN: usize = 24;
@@ -28,34 +29,33 @@ const HEAD_LEN: usize = 1 + 3 * 8;
 const MESSAGE: u8 = 1;
 const GREETING: u8 = 2;
 
-/// Addresses whose token is remembered. Beyond that all are greeted again.
+/// Most addresses with a cached token. On overflow the cache is cleared, and the tokens are learned again.
 const PEERS_MAX: usize = 1_024;
 
-/// Senders whose numbers are remembered. Beyond that this side takes a new token, after which nothing that was ever sent
-/// to it is taken any more.
+/// Most senders with a replay filter. On overflow this side picks a new token, which invalidates all earlier messages.
 const SENDERS_MAX: usize = 4_096;
 
-/// Datagrams may overtake each other by so many numbers of one sender.
-const INCARNATION: u64 = u128::BITS as u64;
+/// A reordered datagram is accepted if its number is at most this far below its sender's highest.
+const REPLAY_WINDOW: u64 = u128::BITS as u64;
 
-/// Longer messages are not sent once more; the next one will do.
+/// Longer messages are not kept for resending; the next message replaces them.
 const HELD_MAX: usize = 8 << 10;
 
-/// Numbers of the latest messages to an address, of which a greeting may name one.
+/// How many recent message numbers are kept per address. A greeting must answer one of them.
 const RECENT: usize = 8;
 
-/// The state of one peer address.
+/// The sending state for one address.
 #[derive(Default)]
 struct PeerTokens {
-    /// The token that is there; 0: unknown.
+    /// The peer's token; 0: unknown.
     token: u64,
     recent: [u64; RECENT],
-    /// The latest message, for the case that it has to be sent once more, and the token that it named.
+    /// The latest message, kept for resending. `held_for` is the receiver's token that it contained.
     held: Vec<u8>,
     held_for: u64,
 }
 
-/// The numbers of one sender that have been taken: the highest, and which of those before it.
+/// The accepted numbers of one sender: the highest, and a bitmap of those below it.
 #[derive(Default)]
 struct ReplayFilter {
     highest: u64,
@@ -63,17 +63,17 @@ struct ReplayFilter {
 }
 
 impl ReplayFilter {
-    /// Takes a number; `false`: it was taken before, or may have been.
+    /// Accepts a number. Returns `false` if it is a duplicate, or too old to tell.
     fn take(&mut self, number: u64) -> bool {
         if number > self.highest {
             let ahead = number - self.highest;
             let marked = self.before << 1 | 1;
-            self.before = if ahead > INCARNATION { 0 } else { marked.checked_shl(ahead as u32 - 1).unwrap_or(0) };
+            self.before = if ahead > REPLAY_WINDOW { 0 } else { marked.checked_shl(ahead as u32 - 1).unwrap_or(0) };
             self.highest = number;
             return true;
         }
         let back = self.highest - number;
-        if back == 0 || back > INCARNATION {
+        if back == 0 || back > REPLAY_WINDOW {
             return false;
         }
         let bit = 1 << (back - 1);
@@ -83,47 +83,48 @@ impl ReplayFilter {
     }
 }
 
-/// The content of a decrypted datagram.
+/// The result of receiving an authentic datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Opened {
-    /// A message that was made for this side, and comes for the first time.
+    /// A new message for this side.
     Message(Vec<u8>),
-    /// A datagram is to be sent there.
+    /// The caller must send this datagram to this address.
     Answer(SocketAddr, Vec<u8>),
-    /// Nothing: it came before, or answers nothing that was asked.
+    /// The datagram is ignored, for example a duplicate or an unsolicited greeting.
     Nothing,
 }
 
-/// One side of the exchange with all others.
+/// One node's encryption and replay state for all its gossip peers.
 pub struct Exchange {
     seals: Arc<Seals>,
     random: fn(&mut [u8]),
     token: u64,
-    /// Number of the last datagram.
+    /// Number of the last datagram sent.
     number: u64,
     peers: HashMap<SocketAddr, PeerTokens>,
     senders: HashMap<u64, ReplayFilter>,
 }
 
 impl Exchange {
-    /// Creates an exchange with a new token. `random` must give unpredictable bytes.
+    /// Starts with a new token. `random` must be cryptographically secure.
     pub fn new(seals: Arc<Seals>, random: fn(&mut [u8])) -> Self {
         let (peers, senders) = (HashMap::new(), HashMap::new());
         let mut exchange = Self { seals, random, token: 0, number: 0, peers, senders };
-        exchange.take_token();
+        exchange.renew_token();
         exchange
     }
 
-    /// Takes a new token, so that withheld datagrams for the old one are rejected. Costs a greeting for each peer.
-    pub fn take_token(&mut self) {
+    /// Picks a new token. This invalidates all messages for the old one, including any that an attacker has held back.
+    /// Costs one greeting per peer.
+    pub fn renew_token(&mut self) {
         let mut bytes = [0; 8];
         (self.random)(&mut bytes);
-        // 0 stands for an unknown one.
+        // 0 means an unknown token.
         self.token = u64::from_le_bytes(bytes) | 1;
         self.senders.clear();
     }
 
-    /// A datagram that brings `message` to `to`.
+    /// Encrypts `message` into a datagram for `to`.
     pub fn seal(&mut self, to: SocketAddr, message: &[u8]) -> Vec<u8> {
         let number = self.number + 1;
         let peer = self.peer(to);
@@ -165,16 +166,16 @@ impl Exchange {
         datagram
     }
 
-    /// Opens a datagram from `from`. Error: it was not sealed with a secret of this cluster.
-    pub fn open(&mut self, from: SocketAddr, datagram: &[u8]) -> Result<Opened, Unopened> {
-        let (nonce, sealed) = datagram.split_first_chunk::<NONCE_LEN>().ok_or(Unopened)?;
+    /// Decrypts a datagram from `from`. Errors: no secret of this cluster authenticates it.
+    pub fn open(&mut self, from: SocketAddr, datagram: &[u8]) -> Result<Opened, DecryptError> {
+        let (nonce, sealed) = datagram.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError)?;
         let (head, message) = self.unsealed(&XNonce::from(*nonce), sealed)?;
         let [theirs, number, about] = [1, 9, 17].map(|at| {
             let word = head[at..at + 8].try_into().expect("8 bytes");
             u64::from_le_bytes(word)
         });
         match head[0] {
-            // One of this side's own, sent back.
+            // This side's own datagram, reflected.
             _ if theirs == self.token => Ok(Opened::Nothing),
             MESSAGE if about != self.token => {
                 Ok(Opened::Answer(from, self.sealed(GREETING, number, &theirs.to_le_bytes())))
@@ -188,28 +189,28 @@ impl Exchange {
         }
     }
 
-    fn unsealed(&self, nonce: &XNonce, sealed: &[u8]) -> Result<([u8; HEAD_LEN], Vec<u8>), Unopened> {
+    fn unsealed(&self, nonce: &XNonce, sealed: &[u8]) -> Result<([u8; HEAD_LEN], Vec<u8>), DecryptError> {
         let mut plain = sealed.to_vec();
         let purposes = self.seals.now();
         let opens = |key: &SecretKey| cipher(key).decrypt_in_place(nonce, &[], &mut plain).is_ok();
         if !purposes.datagram.iter().any(opens) {
-            return Err(Unopened);
+            return Err(DecryptError);
         }
-        let head = *plain.first_chunk::<HEAD_LEN>().ok_or(Unopened)?;
+        let head = *plain.first_chunk::<HEAD_LEN>().ok_or(DecryptError)?;
         plain.drain(..HEAD_LEN);
         Ok((head, plain))
     }
 
     fn take(&mut self, sender: u64, number: u64) -> bool {
         if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(&sender) {
-            self.take_token();
+            self.renew_token();
             return false;
         }
         self.senders.entry(sender).or_default().take(number)
     }
 
-    /// `answered` is the number of the message that the greeting is for. It says which address that went to: the answer may
-    /// come from another one (of several, or the same in IPv6's words).
+    /// Handles a greeting. Finds the peer by `answered`, the number of the message that caused the greeting. The source
+    /// address may differ: a host can have several, or use the IPv4-mapped form.
     fn greeted(&mut self, theirs: u64, number: u64, answered: u64) -> Opened {
         let asked = |peer: &PeerTokens| answered != 0 && peer.recent.contains(&answered);
         let Some(to) = self.peers.iter().find(|(_, peer)| asked(peer)).map(|(to, _)| *to) else {
@@ -220,13 +221,13 @@ impl Exchange {
         }
         let peer = self.peer(to);
         peer.token = theirs;
-        // One that named this very token has arrived, or is lost as any datagram may be.
+        // A message that already had this token is not resent: it has arrived, or is lost like any datagram.
         let held = std::mem::take(&mut peer.held);
         if held.is_empty() || peer.held_for == theirs {
             return Opened::Nothing;
         }
         let again = self.seal(to, &held);
-        // Several messages may have been greeted: the latest is sent again once.
+        // Several greetings may arrive. The latest message is resent only once.
         self.peer(to).held.clear();
         Opened::Answer(to, again)
     }
@@ -253,7 +254,8 @@ mod tests {
         ([10, 0, 0, 1], port).into()
     }
 
-    /// `a` at port 1 sends to `b` at port 2, with all replies. Returns every datagram and the delivered message.
+    /// Sends from `a` (port 1) to `b` (port 2) and relays all answers. Returns all datagrams and the delivered
+    /// messages.
     fn carry(a: &mut Exchange, b: &mut Exchange, message: &[u8]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
         let (mut wire, mut arrived) = (vec![a.seal(at(2), message)], Vec::new());
         let mut to_b = true;
@@ -281,16 +283,20 @@ mod tests {
         assert_eq!((wire.len(), arrived), (1, vec![b"two".to_vec()]));
         assert_eq!(wire[0].len(), b"two".len() + OVERHEAD);
         let back = b.seal(at(1), b"three");
-        assert_eq!(a.open(at(2), &back), Ok(Opened::Message(b"three".to_vec())), "whoever was heard is known");
+        assert_eq!(
+            a.open(at(2), &back),
+            Ok(Opened::Message(b"three".to_vec())),
+            "a received message supplies the token"
+        );
     }
 
     #[test]
-    fn nothing_recorded_is_taken_again() {
+    fn replayed_datagrams_are_rejected() {
         let (mut a, mut b) = (exchange("hush"), exchange("hush"));
         let mut recorded = carry(&mut a, &mut b, b"one").0;
         recorded.extend(carry(&mut a, &mut b, b"two").0);
-        // To those that are there, to a node that was started since, and from elsewhere.
-        for (name, mut receiver) in [("a", a), ("b", b), ("anew", exchange("hush"))] {
+        // Replays to both original sides and to a restarted node, from several addresses.
+        for (name, mut receiver) in [("a", a), ("b", b), ("restarted", exchange("hush"))] {
             for from in [at(1), at(2), at(3)] {
                 for datagram in &recorded {
                     match receiver.open(from, datagram).unwrap() {
@@ -316,22 +322,22 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_that_comes_back_or_was_kept_back() {
+    fn reflected_and_withheld_datagrams_are_rejected() {
         let (mut a, mut b) = (exchange("hush"), exchange("hush"));
         carry(&mut a, &mut b, b"one");
         let kept = a.seal(at(2), b"two");
         assert_eq!(a.open(at(2), &kept), Ok(Opened::Nothing), "its own");
-        b.take_token();
+        b.renew_token();
         assert!(!matches!(b.open(at(1), &kept), Ok(Opened::Message(_))));
         assert_eq!(carry(&mut a, &mut b, b"three").1, [b"three".to_vec()]);
     }
 
     #[test]
-    fn a_side_that_was_started_again_is_met_again_at_once() {
+    fn a_peer_restart_costs_one_greeting() {
         let (mut a, mut b) = (exchange("hush"), exchange("hush"));
         carry(&mut a, &mut b, b"one");
-        let mut anew = exchange("hush");
-        let (wire, arrived) = carry(&mut a, &mut anew, b"two");
+        let mut restarted = exchange("hush");
+        let (wire, arrived) = carry(&mut a, &mut restarted, b"two");
         assert_eq!((wire.len(), arrived), (3, vec![b"two".to_vec()]));
     }
 
@@ -342,7 +348,7 @@ mod tests {
             assert_eq!(carry(&mut exchange(other), &mut exchange(one), b"one").1.len(), 1);
         }
         let stranger = exchange("guess").seal(at(1), b"one");
-        assert_eq!(exchange("hush").open(at(2), &stranger), Err(Unopened));
+        assert_eq!(exchange("hush").open(at(2), &stranger), Err(DecryptError));
     }
 
     #[test]
@@ -353,10 +359,10 @@ mod tests {
         for bit in 0..datagram.len() * 8 {
             let mut changed = datagram.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(b.open(at(1), &changed), Err(Unopened), "bit {bit}");
+            assert_eq!(b.open(at(1), &changed), Err(DecryptError), "bit {bit}");
         }
         for len in 0..datagram.len() {
-            assert_eq!(b.open(at(1), &datagram[..len]), Err(Unopened), "{len} bytes");
+            assert_eq!(b.open(at(1), &datagram[..len]), Err(DecryptError), "{len} bytes");
         }
         assert_eq!(b.open(at(1), &datagram), Ok(Opened::Message(b"two".to_vec())));
     }
@@ -371,7 +377,7 @@ mod tests {
             let leap = if step % 997 == 0 { 500 } else { 0 };
             number = (number + leap + step * step % 201).saturating_sub(100).max(1);
             let highest = seen.last().copied().unwrap_or(0);
-            let due = !seen.contains(&number) && number + INCARNATION >= highest;
+            let due = !seen.contains(&number) && number + REPLAY_WINDOW >= highest;
             assert_eq!(taken.take(number), due, "{number} after {highest}");
             seen.insert(number);
         }
@@ -382,7 +388,7 @@ mod tests {
         let mut b = exchange("hush");
         for _ in 0..SENDERS_MAX + 10 {
             let mut a = exchange("hush");
-            // The one that is one too many is greeted by its next message.
+            // The sender that overflows the table succeeds with its second message.
             assert!((0..2).any(|_| !carry(&mut a, &mut b, b"one").1.is_empty()));
         }
         assert!(b.senders.len() <= SENDERS_MAX && b.peers.len() <= PEERS_MAX);

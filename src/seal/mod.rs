@@ -1,5 +1,7 @@
-//! Seals (encrypts and authenticates) the traffic between hosts, with keys that only hosts with the same secret can
-//! make: [`channel`] for the connections of the data plane, [`datagram`] for the gossip. Neither does any I/O.
+//! Encrypts traffic between hosts with keys derived from the shared secret.
+//!
+//! To *seal* is to encrypt and authenticate; to *open* is to verify and decrypt. [`channel`] serves the data plane and
+//! [`datagram`] serves gossip. Neither does I/O. See `docs/design/encryption.md`.
 
 pub mod channel;
 pub mod datagram;
@@ -10,14 +12,14 @@ use parking_lot::Mutex;
 
 use crate::config::secret::{Keyring, SecretKey};
 
-/// The keys in use, by purpose. The first of each seals, all of them open; so a secret can be changed host by host. They
-/// may change while connections stand.
+/// The current keys, by purpose. The first key encrypts and any key decrypts, so a secret can be rotated host by host.
+/// The keys may change while connections are open.
 #[derive(Debug)]
-pub struct Seals(Mutex<Arc<Purposes>>);
+pub struct Seals(Mutex<Arc<DerivedKeys>>);
 
-/// One key of each secret.
+/// The derived keys: one per secret and purpose.
 #[derive(Debug, Default)]
-pub struct Purposes {
+pub struct DerivedKeys {
     /// For connections.
     pub channel: Keyring,
     /// For gossip.
@@ -25,7 +27,7 @@ pub struct Purposes {
 }
 
 impl Seals {
-    /// Of these secrets. Panics without any.
+    /// Derives the keys from `secrets`. Panics if there are none.
     pub fn new(secrets: &[SecretKey]) -> Self {
         assert!(!secrets.is_empty(), "sealing takes a secret");
         let seals = Self(Mutex::default());
@@ -33,23 +35,23 @@ impl Seals {
         seals
     }
 
-    /// Replaces the secrets. Open connections keep their keys. An empty list changes nothing, because the node still
-    /// has to leave its cluster.
+    /// Replaces the keys; open connections keep theirs. If `secrets` is empty, the old keys stay: a node that is
+    /// replaced by an unencrypted one needs them for its graceful leave.
     pub fn renew(&self, secrets: &[SecretKey]) {
         if secrets.is_empty() {
             return;
         }
         let derive = |purpose| secrets.iter().map(|secret| secret.for_purpose(purpose)).collect();
-        *self.0.lock() = Arc::new(Purposes { channel: derive("data plane"), datagram: derive("gossip") });
+        *self.0.lock() = Arc::new(DerivedKeys { channel: derive("data plane"), datagram: derive("gossip") });
     }
 
-    /// The keys of this moment.
-    pub fn now(&self) -> Arc<Purposes> {
+    /// The current keys.
+    pub fn now(&self) -> Arc<DerivedKeys> {
         self.0.lock().clone()
     }
 }
 
-/// The data cannot be decrypted: it was sealed with another secret, or changed in transit. It had no effect.
+/// Decryption failed: the sender has a different secret, or the data was modified in transit. The data is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it was sealed with another ephpm_kv.secret, or changed on its way")]
-pub struct Unopened;
+pub struct DecryptError;

@@ -1,4 +1,5 @@
-//! The lock of a session. Its value names its holder, and only that holder or a successor of a dead one ends it.
+//! Takes, checks and releases the lock of a session. The lock's value identifies its holder. A request removes only its
+//! own lock, or takes over the lock of a holder that is gone.
 
 use std::sync::atomic::Ordering;
 
@@ -12,38 +13,38 @@ use crate::segment::holder::Holder;
 use crate::store::Op;
 use crate::wire::message::{Call, Request};
 
-/// Pauses between two attempts, in milliseconds: from the first, twice as long each time, up to the second.
+/// First and longest pause between attempts, in milliseconds. The pause doubles each time.
 const PAUSE_MS: (u64, u64) = (2, 25);
 
-/// How long a host's requests wait for a silent owner, in milliseconds from the first that has missed one. A short pause
-/// costs no lock, and a long fault does not block every worker.
+/// How long a host's requests wait for an unreachable owner, in milliseconds from the first failure on the host. So
+/// requests still get their locks after a short pause, and a long fault does not block every worker.
 const OWNER_WAIT_MS: u64 = 400;
 
-/// When no request has missed an owner for so many milliseconds, the next miss is another fault.
+/// After this many milliseconds without a failure to reach an owner, the next failure starts a new wait.
 const FAULT_OVER_MS: u64 = 2_000;
 
-/// No host takes a lock from a living holder within so many milliseconds, unless the holder's node has died.
+/// A live holder keeps its lock for at least this many milliseconds, unless the holder's node dies.
 const SAFE_MS: u64 = 200;
 
-/// How long a request that only reads waits for one that writes, in milliseconds. A page often writes its session after it
-/// has sent its response.
+/// How long a request that only reads waits for one that writes, in milliseconds. A page often writes its session after
+/// it has sent its response.
 const READER_WAIT_MS: u64 = 100;
 
 #[derive(Debug)]
 pub(super) struct Lock {
     key: KeyBuf,
     state: LockState,
-    /// Values of attempts without an answer. The node deletes them, so each attempt has a new one.
+    /// The lock values of unanswered attempts. The node deletes such locks, so each attempt needs a new value.
     unanswered: Vec<Bytes>,
 }
 
 #[derive(Debug)]
 enum LockState {
-    /// Not asked for.
+    /// The request has not tried to take the lock, or has released it.
     Unused,
-    /// Times are coarse monotonic milliseconds.
+    /// The request took the lock at `since_ms`, in coarse monotonic milliseconds.
     Held { value: Bytes, since_ms: u64 },
-    /// Asked for and not had, or lost.
+    /// The request failed to take the lock, or lost it.
     Missed,
 }
 
@@ -60,7 +61,7 @@ impl Lock {
         matches!(self.state, LockState::Missed)
     }
 
-    /// Waits for the lock, unless it is this request's. Without an owner the request goes on without it.
+    /// Waits for the lock, unless this request holds it. If the owner is unreachable, returns `Ok` without the lock.
     pub async fn take(&mut self, host: &impl SessionHost) -> Result<(), SessionRefusal> {
         if self.is_held() || ttl_ms(host) == 0 {
             return Ok(());
@@ -85,7 +86,7 @@ impl Lock {
         while self.is_missed() && self.attempt(host).await == Err(Refusal::NoOwner) && wait_for_owner(host).await {}
     }
 
-    /// Takes the lock if it is free, or over from a holder that is gone, in one step; whether it did.
+    /// Takes the lock atomically if it is free or its holder is gone. Returns whether it did.
     async fn attempt(&mut self, host: &impl SessionHost) -> Result<bool, Refusal> {
         let value = Bytes::from(Holder::token(host.store().segment().origin()));
         let (key, since_ms) = (self.key.as_key(), host.now_ms());
@@ -96,7 +97,7 @@ impl Lock {
                 Some(held) if self.unanswered.contains(&held) || is_gone(host, &held) => {
                     taken = host.cas(key, Some(&held), Some(&value), ttl_ms(host)).await;
                 }
-                // No host in reach has its value, so its holder cannot be asked.
+                // No reachable host has the lock's value, so its holder is unknown.
                 None if host.degraded() => return Err(Refusal::NoOwner),
                 _ => {}
             }
@@ -109,15 +110,15 @@ impl Lock {
         taken
     }
 
-    /// Whether another request may have had the session since this one read it at `read_ms`. Asks the owner about a lock
-    /// that is old enough to have been taken over.
+    /// Whether another request may have had the session since this one read it at `read_ms`. Asks the owner about a
+    /// lock that is old enough to have been taken over.
     pub async fn may_be_lost(&mut self, host: &impl SessionHost, read_ms: u64) -> bool {
         match &self.state {
             LockState::Unused => false,
             LockState::Missed => host.now_ms() >= read_ms + SAFE_MS,
             LockState::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS => false,
             LockState::Held { value, since_ms } => {
-                // This changes nothing, and the owner's answer renews this host's copy.
+                // This `cas` changes nothing, but the owner's reply refreshes this host's copy.
                 while host.cas(self.key.as_key(), None, None, ttl_ms(host)).await.is_err() {
                     if !wait_for_owner(host).await {
                         return true;
@@ -134,8 +135,8 @@ impl Lock {
         }
     }
 
-    /// For a request that only reads `session`: waits a moment while the lock is held. It waits as long as a writer would
-    /// if the session has no data yet, as during a login.
+    /// For a request that only reads `session`: waits a moment while the lock is held. It waits as long as a writer
+    /// would if the session has no data yet, as during a login.
     pub async fn let_writer_finish(&self, host: &impl SessionHost, session: Key<'_>) {
         let (begun_ms, wait_max_ms) = (host.now_ms(), host.config().session_lock_wait_s * 1_000);
         while let Ok(Some(held)) = host.get(self.key.as_key()).await
@@ -151,7 +152,8 @@ impl Lock {
         }
     }
 
-    /// Ends the lock if it is still this request's. `false`: no quorum has confirmed that, and the node goes on trying.
+    /// Releases the lock if this request still holds it. Returns `false` if the lock was lost or no quorum confirmed
+    /// the release. In the latter case the node keeps trying.
     pub async fn release(&mut self, host: &impl SessionHost) -> bool {
         let LockState::Held { value, .. } = std::mem::replace(&mut self.state, LockState::Unused) else { return true };
         let released = host.cas(self.key.as_key(), Some(&value), None, ttl_ms(host)).await;
@@ -171,7 +173,7 @@ fn ttl_ms(host: &impl SessionHost) -> u64 {
     host.config().session_lock_ttl_s * 1_000
 }
 
-/// Whether the holder's process has ended, or its host has left the view of a side that has the quorum.
+/// Whether the holder is a local process that has ended, or its host has left the view while this host holds the lease.
 fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
     let Some(holder) = Holder::parse(lock) else { return false };
     let segment = host.store().segment();
@@ -183,7 +185,8 @@ fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
         && !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
 }
 
-/// A call has missed its owner. Pauses and gives `true` while the fault is young enough to try again.
+/// Records a failure to reach an owner. Within [`OWNER_WAIT_MS`] of the fault's start, sleeps and returns `true`:
+/// retry.
 pub(super) async fn wait_for_owner(host: &impl SessionHost) -> bool {
     let (segment, now_ms) = (host.store().segment(), host.now_ms());
     let annex = segment.annex();
@@ -191,7 +194,7 @@ pub(super) async fn wait_for_owner(host: &impl SessionHost) -> bool {
         annex.lockless_since_ms.store(now_ms, Ordering::Release);
     }
     annex.lockless_at_ms.store(now_ms, Ordering::Release);
-    // A host that has never been with its cluster has had its wait, `ephpm_kv.join_wait_ms`.
+    // A host that has never joined its cluster has already waited for `ephpm_kv.join_wait_ms`.
     let has_joined = segment.table().connected_ms.load(Ordering::Relaxed) != 0;
     let waits = has_joined && now_ms.saturating_sub(annex.lockless_since_ms.load(Ordering::Acquire)) < OWNER_WAIT_MS;
     if waits {

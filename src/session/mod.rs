@@ -1,6 +1,8 @@
-//! PHP's sessions: a value, and a lock that a request holds while it has the session open. Both are of one slot.
+//! Opens, writes and closes PHP sessions. A session is a value and a lock key in the same slot. See
+//! `docs/design/sessions.md`.
 //!
-//! The steps are `async` so that the simulation can run them on its own clock. Under PHP each call of [`SessionHost`] blocks.
+//! The steps are `async` so that the simulation can run them on its own clock. Under PHP each [`SessionHost`] call
+//! blocks.
 
 mod lock;
 
@@ -14,10 +16,10 @@ use crate::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use crate::store::{Store, WriteRole};
 use lock::Lock;
 
-/// Longest id, as PHP's own handler for files has it.
+/// Longest id, as in PHP's `files` handler.
 const ID_LEN_MAX: usize = 256;
 
-/// The services that a session needs of its host. The operations are those of scripts; times are milliseconds.
+/// The host operations that a session needs. They behave like the PHP functions. Times are milliseconds.
 #[allow(async_fn_in_trait, reason = "no future of it changes its thread")]
 pub trait SessionHost {
     /// The host's store.
@@ -30,11 +32,11 @@ pub trait SessionHost {
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
     /// Replaces the value.
     async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal>;
-    /// Replaces the value if it is the expected one; whether it was.
+    /// Replaces the value if it equals `from`. Returns whether it did.
     async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal>;
-    /// Sets the expiry; whether the key is there.
+    /// Sets the expiry. Returns whether the key exists.
     async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal>;
-    /// Deletes the key; whether it was there.
+    /// Deletes the key. Returns whether it existed.
     async fn del(&self, key: Key<'_>) -> Result<bool, Refusal>;
     /// Has the node exchange a session with the members that it can reach.
     async fn reconcile(&self, key: &KeyBuf);
@@ -65,9 +67,9 @@ pub struct Opening {
 pub struct Session {
     key: KeyBuf,
     lock: Lock,
-    /// The data that was last read or written; `None`: no such session.
+    /// The data last read or written; `None`: no such session.
     data: Option<Bytes>,
-    /// The version of that in this host's copy.
+    /// The version of `data` in this host's copy.
     version: Option<Incarnation>,
     /// It was read without its owner.
     degraded: bool,
@@ -75,20 +77,20 @@ pub struct Session {
     read_ms: Option<u64>,
 }
 
-/// The result of looking a session up.
+/// The result of looking up a session.
 enum Found {
     /// This host's copy is the newest; `None`: the session was destroyed.
-    Here(Option<Bytes>),
-    /// It is there, and an ordinary read gets it.
-    There,
+    Local(Option<Bytes>),
+    /// The session exists, and an ordinary read returns it.
+    Exists,
     /// Its owner has no such session.
     Absent,
-    /// No host that can be reached has it, and the owner is not among them.
+    /// The owner is unreachable, and no reachable host has the session.
     Unknown,
 }
 
 impl Session {
-    /// The session of this id, which a client may have made up; not locked and not read.
+    /// Validates `id`, which is untrusted. Does not lock or read the session.
     pub fn new(namespace: &[u8], id: &[u8]) -> Result<Self, SessionRefusal> {
         let may_be = |byte: &u8| byte.is_ascii_alphanumeric() || b",-".contains(byte);
         if !(1..=ID_LEN_MAX).contains(&id.len()) || !id.iter().all(may_be) {
@@ -105,19 +107,19 @@ impl Session {
         })
     }
 
-    /// Whether it is the one of this id.
+    /// Whether the session has this id.
     pub fn has_id(&self, id: &[u8]) -> bool {
         self.key.as_key().name.strip_prefix(SESSION_PREFIX).and_then(|rest| rest.strip_suffix(b"}")) == Some(id)
     }
 
-    /// The data that was read.
+    /// The data last read or written.
     pub fn data(&self) -> &[u8] {
         self.data.as_deref().unwrap_or_default()
     }
 
-    /// Waits until no other request has the session open, locks it, and reads it. A session that is not there begins empty,
-    /// so that its id is valid at once. Without an owner there is no lock. Errors: the lock was not had in time, the data
-    /// cannot be reached, or the store refused.
+    /// Waits for the lock, takes it and reads the session. If the owner is unreachable, continues without the lock.
+    /// Creates a missing session empty, so that its id is valid at once; in strict mode only for a new id. Errors: the
+    /// wait timed out, the data is unreachable, or the store refused.
     pub async fn open(&mut self, host: &impl SessionHost, opening: Opening) -> Result<(), SessionRefusal> {
         let Opening { ttl_ms, read_only, is_new, strict } = opening;
         let key = self.key.as_key();
@@ -129,10 +131,10 @@ impl Session {
         self.read_ms = Some(host.now_ms());
         let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
         self.degraded = !is_new && host.degraded();
-        let creates = is_new || !strict && matches!(found, Found::Absent | Found::Here(None));
+        let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
         self.version = self.held_version(host.store());
         self.data = self.read(host, found).await?;
-        // Where this fails, the write at the end of the request makes the session or says why it cannot.
+        // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
             let _ = self.put(host, b"", ttl_ms).await;
         } else if creates && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
@@ -141,17 +143,17 @@ impl Session {
         Ok(())
     }
 
-    /// Whether there is such a session; `None`: only its owner could say no. If so, it lives for `ttl_ms` from now on.
+    /// Whether the session exists; `None`: unknown without the owner. Also sets its expiry to `ttl_ms` from now.
     pub async fn exists(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
         Ok(match self.find(host, ttl_ms).await? {
-            Found::Here(Some(_)) | Found::There => Some(true),
-            Found::Here(None) | Found::Absent => Some(false),
+            Found::Local(Some(_)) | Found::Exists => Some(true),
+            Found::Local(None) | Found::Absent => Some(false),
             Found::Unknown => None,
         })
     }
 
     async fn find(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Found, Refusal> {
-        // The owner's answer renews this host's copy: the request before this one may have been another host's.
+        // The owner's reply refreshes this host's copy. The previous request may have run on another host.
         let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
         let (store, degraded) = (host.store(), host.degraded());
         let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
@@ -161,9 +163,9 @@ impl Session {
         let has_newest =
             self.awaits_replay(store) || degraded || reconciles && is_there && store.segment().table().copies_all();
         Ok(match has_newest.then(|| store.state(self.key.as_key())).flatten() {
-            Some(State { body: Body::Bytes(bytes), .. }) => Found::Here(Some(bytes)),
-            Some(State { body: Body::Tombstone(_), .. }) => Found::Here(None),
-            state if is_there || state.is_some() => Found::There,
+            Some(State { body: Body::Bytes(bytes), .. }) => Found::Local(Some(bytes)),
+            Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
+            state if is_there || state.is_some() => Found::Exists,
             _ if degraded => Found::Unknown,
             _ => Found::Absent,
         })
@@ -171,13 +173,13 @@ impl Session {
 
     async fn read(&self, host: &impl SessionHost, found: Found) -> Result<Option<Bytes>, SessionRefusal> {
         match found {
-            Found::Here(data) => Ok(data),
+            Found::Local(data) => Ok(data),
             Found::Absent => Ok(None),
             Found::Unknown => Ok(host.get(self.key.as_key()).await?),
-            Found::There => loop {
+            Found::Exists => loop {
                 match host.get(self.key.as_key()).await? {
                     None if host.degraded() && lock::wait_for_owner(host).await => {}
-                    // An empty session would be written over the real one.
+                    // With an empty result, the request would overwrite the real session.
                     None if host.degraded() => return Err(SessionRefusal::Unreachable),
                     data => return Ok(data),
                 }
@@ -193,12 +195,13 @@ impl Session {
         store.options().clustered && store.state_up_to(self.key.as_key(), 0).is_some_and(|state| state.awaits_replay())
     }
 
-    /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store refused.
+    /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store
+    /// refused.
     pub async fn write(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         if let Some(read_ms) = self.read_ms
             && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
         {
-            // With the lock, if it is free, so that no write comes between the comparison and this one.
+            // Takes the lock if it is free, so that no other write comes between the comparison and this write.
             self.lock.try_take(host).await;
             let current = self.read(host, self.find(host, ttl_ms).await?).await?;
             if current.as_deref().unwrap_or_default() != self.data() {
@@ -232,9 +235,9 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the session.
+    /// Deletes the session.
     pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
-        // The owner may not have it yet.
+        // Deletes a diverged write locally too, because the owner may not have it yet.
         let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.del(self.key.as_key()).await?;
         if is_ahead || host.degraded() {
@@ -243,7 +246,7 @@ impl Session {
         Ok(())
     }
 
-    /// Lets the next request have it. A quorum that confirms the end of the lock has the write before it, too.
+    /// Releases the lock. A quorum that confirms the release also has the preceding write.
     pub async fn close(mut self, host: &impl SessionHost) {
         if !self.lock.release(host).await {
             host.reconcile(&self.key).await;
@@ -251,7 +254,7 @@ impl Session {
     }
 }
 
-/// Whether writes that were made without the owner may still be on their way to it.
+/// Whether diverged writes from a recent fault may not have reached the owner yet.
 fn is_after_fault(host: &impl SessionHost) -> bool {
     host.now_ms() < host.store().segment().annex().reconcile_until_ms.load(Ordering::Relaxed)
 }

@@ -227,7 +227,7 @@ impl StoreCore {
 
     pub(super) fn lose(&self, amount: u64) {
         if amount != 0 {
-            self.area.segment().metrics().lose(Lost::WindowEnded, amount);
+            self.area.segment().metrics().lose(Lost::IncarnationEnded, amount);
         }
     }
 

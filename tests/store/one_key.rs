@@ -51,7 +51,7 @@ impl Host {
     }
 
     pub fn lost(&self) -> u64 {
-        self.store.segment().metrics().lost(Lost::WindowEnded)
+        self.store.segment().metrics().lost(Lost::IncarnationEnded)
     }
 
     /// The own share that a state has, the latest incarnation's.

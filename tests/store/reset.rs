@@ -87,7 +87,7 @@ fn copies_and_tombstones_go_and_unacknowledged_shares_stay() {
         assert!(matches!(hand_off(&away, &owner, name), Joined::Merged(_)));
     }
     assert_eq!((value(&owner, b"both"), value(&owner, b"only")), (Some(13), Some(4)));
-    assert_eq!(away.segment().metrics().lost(Lost::WindowEnded), 0);
+    assert_eq!(away.segment().metrics().lost(Lost::IncarnationEnded), 0);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_share_of_an_incarnation_that_no_owner_shows_any_more_has_ended() {
     forget(&away);
     end_unconfirmed(&away);
     assert_eq!((value(&away, b"k"), away.stats().pending), (None, 0));
-    assert_eq!(away.segment().metrics().lost(Lost::WindowEnded), 3);
+    assert_eq!(away.segment().metrics().lost(Lost::IncarnationEnded), 3);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn what_an_owner_counts_apart_is_not_home() {
     hand.fetch_add(500, Ordering::Relaxed);
     while !apart.sweep(1_000).round_ended {}
     while !apart.sweep(1_000).round_ended {}
-    assert_eq!(apart.segment().metrics().lost(Lost::WindowEnded), 0);
+    assert_eq!(apart.segment().metrics().lost(Lost::IncarnationEnded), 0);
     forget(&apart);
     assert_eq!((value(&apart, b"before"), value(&apart, b"beside"), value(&apart, b"anew")), (None, Some(12), None));
 }

@@ -1,12 +1,14 @@
+//! Tests the agreement on the voter set under random delays and partitions.
+
 use std::collections::BTreeMap;
 
 use super::*;
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// Nodes hear each other late and lose sight of each other at random, so that ballots compete.
+/// Votes arrive late and partitions change at random, so that ballots compete.
 #[test]
-fn one_set_for_each_number_and_no_two_quorums_apart() {
+fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
     let mut changes = 0;
     for seed in 0..60_u64 {
         let mut count = 0_u64;
@@ -61,7 +63,7 @@ fn one_set_for_each_number_and_no_two_quorums_apart() {
     assert!(changes > 300, "only {changes} sets were chosen");
 }
 
-/// Whether the nodes of `side` (a bit each) that vouch for node `at` are a quorum to it.
+/// Whether node `at` has a quorum among the nodes of `side` (a bit mask) that vouch for it.
 fn is_quorum_for(nodes: &[Election], at: usize, side: u8) -> bool {
     let vouches = |other: usize| side & 1 << other != 0 && (other == at || !nodes[other].is_outdated(&nodes[at].vote));
     nodes[at].voters(|_| true).is_quorum(|node_id| NAMES.iter().position(|name| *name == node_id).is_some_and(vouches))

@@ -1,4 +1,4 @@
-//! One run of chitchat's task, and the snapshots of its state.
+//! Wraps one run of chitchat's task, and builds snapshots from its state.
 
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
 use tokio::sync::{Notify, watch};
 
-use super::{GossipConfig, Published};
+use super::{GossipConfig, PublishedState};
 use crate::cluster::peer::{GossipPeer, Phase, Snapshot};
 use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, parse_peer};
 use crate::cluster::transport::{GossipStats, UdpTransport};
@@ -18,33 +18,33 @@ use crate::cluster::vote::Vote;
 /// A dead node's state is kept this long, so that it is not taken for a new one while others still mention it.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(10 * 60);
 const DELETED_KEY_GRACE: Duration = Duration::from_secs(60 * 60);
-/// chitchat's task ends at the next command; only a runtime that stands still takes longer.
+/// chitchat's task ends at the next command. Only a stalled runtime takes longer than this.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Silence that counts as death, in mean intervals between heartbeats.
 const PHI: f64 = 8.0;
 
-/// When a node counts as dead.
+/// Configures when a node counts as dead.
 ///
-/// chitchat's detector compares the silence with the mean of the last intervals between heartbeats, smoothed by five
-/// prior intervals. Heartbeats also come through third nodes, so that the mean, and with it the time to detection,
-/// would depend on the number of nodes. With a window of one sample the prior rules: the silence allowed is
-/// `8 * (5 * interval + sample) / 6`, where samples above one and a half intervals are left out (or one stall would
-/// make the detector patient): 0.67 to 0.87 s at an interval of 100 ms. Measured there: a killed node is seen dead
-/// after 0.6 to 0.9 s (median 0.66) by 2 others and 0.6 to 1.1 s (0.96) by 9 others, since its last heartbeats still
-/// go round for a while; stalls of 0.6 s are not taken for deaths, stalls of 0.7 s are.
+/// chitchat compares the silence with the mean interval between recent heartbeats, smoothed by five prior intervals.
+/// Heartbeats also arrive through third nodes, so the detection time would depend on the cluster's size. With a window
+/// of one sample the prior dominates: the allowed silence is `8 * (5 * interval + sample) / 6`. Samples above 1.5
+/// intervals are ignored, or one stall would slow detection. That gives 0.67 to 0.87 s at an interval of 100 ms.
+///
+/// Measured at that interval: 2 peers detect a killed node after 0.6 to 0.9 s (median 0.66). 9 peers need 0.6 to 1.1 s
+/// (median 0.96), because its last heartbeats still circulate. A stall of 0.7 s counts as a death; 0.6 s does not.
 fn failure_detector(interval: Duration) -> FailureDetectorConfig {
     FailureDetectorConfig::new(PHI, 1, interval * 3 / 2, interval, DEAD_NODE_GRACE)
 }
 
-/// A peer and the chitchat generation it belongs to.
+/// A peer with its chitchat generation.
 #[derive(Clone)]
 pub(super) struct Seen {
     pub peer: GossipPeer,
-    task_id: u64,
+    task_generation: u64,
 }
 
-/// One run of chitchat's task; it ends when this is dropped.
+/// One run of chitchat's task. Dropping this ends the task.
 pub(super) struct GossipTask {
     handle: ChitchatHandle,
 }
@@ -52,18 +52,18 @@ pub(super) struct GossipTask {
 impl GossipTask {
     pub async fn begin(
         cfg: &GossipConfig,
-        published: &Published,
-        task_id: u64,
+        published: &PublishedState,
+        task_generation: u64,
         socket: UdpSocket,
         stats: Arc<GossipStats>,
     ) -> anyhow::Result<Self> {
         let interval = Duration::from_millis(cfg.interval_ms.max(1));
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), task_id, cfg.advertise),
+            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), task_generation, cfg.advertise),
             cluster_id: cfg.cluster_id.clone(),
             gossip_interval: interval,
             listen_addr: cfg.listen,
-            // Greeted by the supervisor instead, see `seeds`.
+            // The supervisor contacts the seeds instead, see `seeds.rs`.
             seed_nodes: Vec::new(),
             failure_detector_config: failure_detector(interval),
             marked_for_deletion_grace_period: DELETED_KEY_GRACE,
@@ -79,7 +79,7 @@ impl GossipTask {
             (VOTE.to_owned(), published.vote.to_string()),
         ];
         state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
-        // Keys travel in this order, so a peer that has the phase has all keys.
+        // Keys travel in this order. The phase is last, so a peer that has the phase has all keys.
         state.push((PHASE.to_owned(), published.phase.as_str().to_owned()));
         let transport = UdpTransport::new(socket, cfg.cluster_id.clone(), cfg.seals.clone(), stats);
         Ok(Self { handle: spawn_chitchat(config, state, &transport).await? })
@@ -113,7 +113,7 @@ impl GossipTask {
     }
 
     /// Starts an exchange with the node at `address` now.
-    pub fn greet(&self, address: SocketAddr) {
+    pub fn contact(&self, address: SocketAddr) {
         let _ = self.handle.gossip(address);
     }
 
@@ -139,8 +139,8 @@ impl GossipTask {
         self.handle.abort();
     }
 
-    /// All other nodes and lives that have introduced themselves.
-    pub async fn see(&self) -> Vec<Seen> {
+    /// Every other chitchat generation of any node whose published identity is complete.
+    pub async fn peers(&self) -> Vec<Seen> {
         self.handle
             .with_chitchat(|chitchat| {
                 let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
@@ -157,13 +157,13 @@ impl GossipTask {
 
 fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
     let peer = parse_peer(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
-    Some(Seen { peer, task_id: id.generation_id })
+    Some(Seen { peer, task_generation: id.generation_id })
 }
 
-/// Builds the snapshot of these peers, without the state of the seeds.
+/// Builds a snapshot from `seen`. The caller sets `seeds_silent`.
 pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> Snapshot {
-    // A dead newer generation does not hide a live older one: a clock that was set back makes a restart look older.
-    let better = |a: &Seen, b: &Seen| (a.peer.live, a.task_id) > (b.peer.live, b.task_id);
+    // Prefer a live generation to a newer dead one: a clock that was set back makes a restart look older.
+    let better = |a: &Seen, b: &Seen| (a.peer.live, a.task_generation) > (b.peer.live, b.task_generation);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {
         let known = best.entry((&one.peer.info.node_id, one.peer.info.address)).or_insert(one);
@@ -173,7 +173,8 @@ pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) ->
     }
     let (own, mut others): (Vec<&Seen>, Vec<&Seen>) =
         best.into_values().partition(|seen| seen.peer.info.node_id == cfg.node_id);
-    others.sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.task_id.cmp(&a.task_id)));
+    others
+        .sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.task_generation.cmp(&a.task_generation)));
     let is_me = |s: &GossipPeer| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
     Snapshot {
         heard_anyone: others.iter().any(|seen| seen.peer.live),
@@ -189,11 +190,11 @@ mod tests {
     use super::*;
     use crate::cluster::NodeInfo;
 
-    fn seen(node_id: &str, task_id: u64, port: u16, live: bool) -> Seen {
+    fn seen(node_id: &str, task_generation: u64, port: u16, live: bool) -> Seen {
         let peer = GossipPeer {
             info: NodeInfo {
                 node_id: node_id.into(),
-                generation: task_id,
+                generation: task_generation,
                 address: ([127, 0, 0, 1], port).into(),
                 client: false,
                 origin: 1,
@@ -204,7 +205,7 @@ mod tests {
             numbers: BTreeMap::new(),
             vote: None,
         };
-        Seen { peer, task_id }
+        Seen { peer, task_generation }
     }
 
     fn config() -> GossipConfig {
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn namesakes_are_live_and_not_this_life() {
+    fn namesakes_exclude_dead_nodes_and_this_generation() {
         let all = [seen("me", 5, 1, true), seen("me", 4, 2, true), seen("me", 6, 3, false)];
         let snapshot = snapshot(&config(), &all, true);
         assert!(snapshot.peers.is_empty());

@@ -1,4 +1,4 @@
-//! chitchat for real: several nodes in one process, over UDP on loopback.
+//! Tests the real chitchat with several nodes in one process, over UDP on loopback.
 
 use std::future::Future;
 use std::io;
@@ -11,7 +11,7 @@ use crate::cluster::{GossipPeer, Membership, NodeInfo};
 use crate::config::secret::keys;
 
 const INTERVAL_MS: u64 = 100;
-/// The deadline for events without a fixed time.
+/// Timeout for events whose timing is not under test.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn socket() -> UdpSocket {
@@ -60,7 +60,7 @@ fn sees(snapshot: &Snapshot, node_id: &str) -> bool {
     live(snapshot).iter().any(|peer| peer.info.node_id == node_id)
 }
 
-/// Waits until a node knows something; the snapshot and how long it took.
+/// Waits until the node's snapshot satisfies `holds`. Returns the snapshot and the time waited.
 async fn wait(node: &Gossip, what: &str, holds: impl Fn(&Snapshot) -> bool) -> (Arc<Snapshot>, Duration) {
     let start = Instant::now();
     let mut snapshots = node.watch();
@@ -95,7 +95,7 @@ async fn three_nodes_find_each_other_within_a_second() {
 }
 
 #[tokio::test]
-async fn a_seed_that_does_not_answer_is_said_to_be_silent_and_greeted_by_who_joins() {
+async fn a_joining_node_reports_and_retries_a_silent_seed() {
     let absent = socket();
     let first = start("n0", &[absent.local_addr().unwrap()]).await;
     let second = start("n1", &[first.advertise(), absent.local_addr().unwrap()]).await;
@@ -108,7 +108,7 @@ async fn a_seed_that_does_not_answer_is_said_to_be_silent_and_greeted_by_who_joi
 }
 
 #[tokio::test]
-async fn what_a_node_publishes_reaches_the_others() {
+async fn published_state_reaches_the_peers() {
     let nodes = cluster(3).await;
     nodes[1].set_phase(Phase::Ready).await;
     nodes[1].set_number("position", 42).await;
@@ -127,7 +127,7 @@ async fn what_a_node_publishes_reaches_the_others() {
 }
 
 #[tokio::test]
-async fn a_client_says_so() {
+async fn a_client_publishes_its_role() {
     let first = start("n0", &[]).await;
     let socket = socket();
     let cfg = GossipConfig { client: true, ..config("cli", &socket, &[first.advertise()]) };
@@ -168,7 +168,7 @@ async fn a_leaving_node_is_known_to_leave_before_it_is_gone() {
 }
 
 #[tokio::test]
-async fn a_restart_under_the_same_id_and_address_replaces_the_old_life() {
+async fn a_restart_under_the_same_id_and_address_replaces_the_old_generation() {
     let mut nodes = cluster(2).await;
     let old = nodes.remove(1);
     let address = old.advertise();
@@ -185,12 +185,13 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_life() {
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
     let newest = cfg.generation;
     let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
-    let (snapshot, took) =
-        wait(&nodes[0], "the new life", |snapshot| live(snapshot).iter().any(|peer| peer.info.generation == newest))
-            .await;
+    let (snapshot, took) = wait(&nodes[0], "the new generation", |snapshot| {
+        live(snapshot).iter().any(|peer| peer.info.generation == newest)
+    })
+    .await;
     println!("restart seen after {took:?}");
     assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
-    // The restarted node does not take its own previous generation for a peer.
+    // The restarted node does not mistake its previous generation for another node.
     let (snapshot, _) = wait(&restarted, "n0", |snapshot| sees(snapshot, "n0")).await;
     assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
     assert!(snapshot.namesakes.iter().all(|namesake| namesake.info.address == address));
@@ -315,7 +316,7 @@ async fn random_datagrams_end_nothing() {
             datagram[3] %= 3;
         }
         noise.send_to(&datagram, target).await.unwrap();
-        // The node takes one at a turn, and the kernel keeps only so many.
+        // The node reads one datagram each time it runs, and the kernel's buffer is limited.
         tokio::task::yield_now().await;
     }
     let dropped = || node.stats().undecodable.load(Ordering::Relaxed);
@@ -331,7 +332,7 @@ async fn random_datagrams_end_nothing() {
 }
 
 #[tokio::test]
-async fn who_lacks_the_secret_sees_nobody_and_is_seen_by_nobody() {
+async fn a_node_without_the_secret_neither_sees_nor_is_seen() {
     let node = start("n0", &[]).await;
     for seals in [None, Some(Arc::new(Seals::new(&keys("guess").unwrap())))] {
         let own = socket();
@@ -349,7 +350,7 @@ async fn who_lacks_the_secret_sees_nobody_and_is_seen_by_nobody() {
 }
 
 #[tokio::test]
-async fn the_end_of_its_task_is_a_short_gap_for_nobody() {
+async fn a_restart_of_the_gossip_task_changes_no_snapshot() {
     let nodes = cluster(3).await;
     nodes[1].set_phase(Phase::Ready).await;
     nodes[1].set_number("position", 7).await;
@@ -380,7 +381,7 @@ async fn the_end_of_its_task_is_a_short_gap_for_nobody() {
 }
 
 #[tokio::test]
-async fn a_gossip_that_dies_again_and_again_is_started_again_and_again() {
+async fn the_gossip_task_restarts_after_every_failure() {
     let nodes = cluster(2).await;
     for count in 1..=3 {
         nodes[1].end_task();
@@ -407,7 +408,7 @@ async fn without_a_socket_it_binds_and_a_port_in_use_is_an_error() {
     assert!(error.to_string().contains(&node.advertise().to_string()), "{error}");
 }
 
-/// A node on a thread of its own, which can be made to stand still.
+/// A node on its own thread, which a test can stall.
 struct Stallable {
     stalls: mpsc::UnboundedSender<Duration>,
     address: SocketAddr,
@@ -463,7 +464,7 @@ async fn a_stall_of_half_a_second_is_no_death() {
         deaths += u32::from(!alive);
     }
     println!("{} taken for dead {deaths} times of 4", stallable.address);
-    // The rest is caught by the ping that confirms a death.
+    // In a real node, the TCP ping corrects the remaining false positives.
     assert!(deaths <= 1, "{deaths} of 4");
 }
 

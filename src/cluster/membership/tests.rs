@@ -1,3 +1,5 @@
+//! Tests the view: joining, liveness, quorum and duplicate node ids.
+
 use super::*;
 
 const GENERATION: u64 = 100;
@@ -87,8 +89,8 @@ fn three() -> Membership {
     membership
 }
 
-/// Gossip and a ping agree that it is gone.
-fn bury(membership: &mut Membership, snapshot: &Snapshot, node_ids: &[&str], now_ms: u64) {
+/// Applies `snapshot` and reports a failed ping for each of `node_ids`.
+fn declare_dead(membership: &mut Membership, snapshot: &Snapshot, node_ids: &[&str], now_ms: u64) {
     membership.observe(snapshot, now_ms);
     node_ids.iter().for_each(|id| membership.ping(id, false, now_ms));
 }
@@ -104,7 +106,7 @@ fn a_cluster_of_one_is_joined_at_once() {
 }
 
 #[test]
-fn with_somebody_to_join_nothing_is_claimed_until_one_is_live() {
+fn a_node_with_seeds_has_no_quorum_until_a_peer_is_live() {
     let mut membership = Membership::new(me("b"), true);
     membership.set_phase(Phase::Ready);
     membership.observe(&seen([dead(node("a", 2))]), 0);
@@ -113,7 +115,7 @@ fn with_somebody_to_join_nothing_is_claimed_until_one_is_live() {
     membership.observe(&seen([node("a", 2)]), 1);
     let view = membership.view(1);
     assert!(view.joined && view.quorum);
-    bury(&mut membership, &seen([]), &["a"], 2);
+    declare_dead(&mut membership, &seen([]), &["a"], 2);
     assert!(membership.view(2).joined, "having joined is not undone");
 }
 
@@ -128,7 +130,7 @@ fn clients_that_know_of_each_other_only_have_joined_nothing() {
 }
 
 #[test]
-fn a_member_has_joined_when_a_client_has_that_it_knows_of() {
+fn a_member_has_joined_once_it_sees_a_ready_client() {
     let mut membership = Membership::new(me("b"), true);
     let script = |phase| as_client(GossipPeer { phase, ..node("c", 3) });
     membership.observe(&seen([script(Phase::Joining)]), 0);
@@ -179,7 +181,7 @@ fn a_node_that_gossip_forgot_is_a_suspect_too() {
 }
 
 #[test]
-fn a_ping_alone_adds_nobody() {
+fn a_ping_alone_adds_no_member() {
     let mut membership = Membership::new(me("b"), true);
     membership.observe(&seen([dead(node("a", 2))]), 0);
     membership.ping("a", true, 1);
@@ -206,7 +208,7 @@ fn the_epoch_is_new_only_when_the_view_changed() {
 }
 
 #[test]
-fn a_restart_at_the_same_address_replaces_the_old_life_at_once() {
+fn a_restart_at_the_same_address_replaces_the_old_generation_at_once() {
     let mut membership = three();
     let restarted = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted, node("c", 3)]), 1);
@@ -264,11 +266,11 @@ fn only_ready_members_own_and_clients_never_do() {
 }
 
 #[test]
-fn the_minority_side_has_no_quorum() {
+fn the_minority_of_a_partition_has_no_quorum() {
     let mut membership = three();
-    bury(&mut membership, &seen([node("c", 3)]), &["a"], 1);
+    declare_dead(&mut membership, &seen([node("c", 3)]), &["a"], 1);
     assert!(membership.view(1).quorum, "2 of 3");
-    bury(&mut membership, &seen([]), &["c"], 2);
+    declare_dead(&mut membership, &seen([]), &["c"], 2);
     assert!(!membership.view(2).quorum, "1 of 3");
 }
 
@@ -278,13 +280,13 @@ fn at_exactly_half_the_lowest_node_id_decides() {
         let mut membership = Membership::new(me("b"), true);
         membership.set_phase(Phase::Ready);
         membership.observe(&seen([node(other, 2)]), 0);
-        bury(&mut membership, &seen([]), &[other], 1);
+        declare_dead(&mut membership, &seen([]), &[other], 1);
         assert_eq!(membership.view(1).quorum, expected, "{other} is gone");
     }
 }
 
 #[test]
-fn of_two_sides_exactly_one_has_the_quorum() {
+fn exactly_one_side_of_a_partition_has_the_quorum() {
     for size in 1..=7_u16 {
         for mask in 0..1_u16 << size {
             let others = |of: u16, alive: &dyn Fn(u16) -> bool| -> Vec<GossipPeer> {
@@ -312,37 +314,42 @@ fn of_two_sides_exactly_one_has_the_quorum() {
 }
 
 #[test]
-fn who_left_in_order_is_not_missed() {
+fn a_graceful_leave_keeps_the_quorum() {
     let mut membership = three();
     let leaving = |id, port| GossipPeer { phase: Phase::Leaving, ..node(id, port) };
     membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 1);
-    membership.set_in_sync(Some(1 + ON_ITS_WAY_MS));
-    bury(&mut membership, &seen([dead(leaving("a", 2)), dead(leaving("c", 3))]), &["a", "c"], 2 + ON_ITS_WAY_MS);
-    let view = membership.view(2 + ON_ITS_WAY_MS);
+    membership.set_in_sync(Some(1 + PROPAGATION_MS));
+    declare_dead(
+        &mut membership,
+        &seen([dead(leaving("a", 2)), dead(leaving("c", 3))]),
+        &["a", "c"],
+        2 + PROPAGATION_MS,
+    );
+    let view = membership.view(2 + PROPAGATION_MS);
     assert_eq!(ids(&view), ["b"]);
     assert!(view.quorum);
 }
 
-/// a is the leaver, c has agreed on things with it that b may lack.
+/// Node a leaves. It has confirmed writes with c that b may lack.
 #[test]
-fn who_leaves_counts_until_all_others_have_answered_since() {
+fn a_leaving_member_votes_until_all_others_have_replied() {
     let leaving = || GossipPeer { phase: Phase::Leaving, ..node("a", 2) };
     let voters = |membership: &mut Membership, now_ms| membership.view(now_ms).voters.clone();
     let all = ["a", "b", "c"].map(String::from).into_iter().collect();
     let rest = ["b", "c"].map(String::from).into_iter().collect();
     let mut membership = three();
-    for (as_of_ms, now_ms) in [(None, 1_000), (Some(900), 1_100), (Some(1_000 + ON_ITS_WAY_MS - 1), 1_300)] {
+    for (as_of_ms, now_ms) in [(None, 1_000), (Some(900), 1_100), (Some(1_000 + PROPAGATION_MS - 1), 1_300)] {
         membership.set_in_sync(as_of_ms);
         membership.observe(&seen([leaving(), node("c", 3)]), now_ms);
         assert_eq!(voters(&mut membership, now_ms), all, "{as_of_ms:?}");
     }
-    membership.set_in_sync(Some(1_000 + ON_ITS_WAY_MS));
+    membership.set_in_sync(Some(1_000 + PROPAGATION_MS));
     membership.observe(&seen([leaving(), node("c", 3)]), 1_400);
     assert_eq!(voters(&mut membership, 1_400), rest);
-    // Nor can one that is missing have answered.
+    // A missing member has not replied either.
     let mut membership = three();
     membership.set_in_sync(Some(5_000));
-    bury(&mut membership, &seen([node("a", 2), dead(node("c", 3))]), &["c"], 1_000);
+    declare_dead(&mut membership, &seen([node("a", 2), dead(node("c", 3))]), &["c"], 1_000);
     membership.observe(&seen([leaving(), dead(node("c", 3))]), 5_000);
     membership.set_in_sync(Some(9_000));
     membership.observe(&seen([leaving(), dead(node("c", 3))]), 9_000);
@@ -353,28 +360,28 @@ fn who_leaves_counts_until_all_others_have_answered_since() {
 fn that_a_node_was_leaving_may_be_learnt_after_its_death() {
     let mut membership = three();
     let leaving = |id, port| dead(GossipPeer { phase: Phase::Leaving, ..node(id, port) });
-    bury(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
+    declare_dead(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
     assert!(!membership.view(1).quorum);
     membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 2);
-    membership.set_in_sync(Some(2 + ON_ITS_WAY_MS));
-    membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 2 + ON_ITS_WAY_MS);
-    assert!(membership.view(2 + ON_ITS_WAY_MS).quorum);
+    membership.set_in_sync(Some(2 + PROPAGATION_MS));
+    membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 2 + PROPAGATION_MS);
+    assert!(membership.view(2 + PROPAGATION_MS).quorum);
 }
 
 #[test]
-fn who_leaves_the_other_side_of_a_partition_does_not_make_this_one_the_larger() {
+fn a_leave_across_a_partition_gives_the_minority_no_quorum() {
     let mut membership = three();
     let leaving = GossipPeer { phase: Phase::Leaving, ..node("c", 3) };
-    bury(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
+    declare_dead(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
     assert!(!membership.view(1).quorum);
-    // The line is whole again: first news of c, which is about to leave.
+    // The partition heals. The first gossip is from c, which is leaving.
     membership.observe(&seen([leaving.clone()]), 2);
     assert!(membership.view(2).quorum, "b and c of three");
     let mut cut_off = three();
-    bury(&mut cut_off, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
+    declare_dead(&mut cut_off, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
     assert!(!cut_off.view(1).quorum);
     cut_off.observe(&seen([dead(leaving)]), 2);
-    assert!(!cut_off.view(2).quorum, "b of three: a may speak");
+    assert!(!cut_off.view(2).quorum, "b of three: a may hold the lease");
     cut_off.observe(&seen([node("a", 2)]), 3);
     assert!(cut_off.view(3).quorum, "a and b");
 }
@@ -382,7 +389,7 @@ fn who_leaves_the_other_side_of_a_partition_does_not_make_this_one_the_larger() 
 #[test]
 fn the_missing_are_remembered_for_ten_minutes() {
     let mut membership = three();
-    bury(&mut membership, &seen([]), &["a", "c"], 1_000);
+    declare_dead(&mut membership, &seen([]), &["a", "c"], 1_000);
     assert!(!membership.view(REMEMBER_MS - 1).quorum, "last alive at 0");
     assert!(membership.view(REMEMBER_MS).quorum);
     membership.observe(&seen([]), REMEMBER_MS);
@@ -395,18 +402,18 @@ fn clients_and_the_joining_count_neither_way() {
     let client = |port| as_client(node(&format!("x{port}"), port));
     let joining = GossipPeer { phase: Phase::Joining, ..node("y", 8) };
     membership.observe(&seen([node("a", 2), node("c", 3), client(4), client(5), client(6), joining.clone()]), 1);
-    bury(&mut membership, &seen([client(4), client(5), client(6), joining]), &["a", "c"], 2);
+    declare_dead(&mut membership, &seen([client(4), client(5), client(6), joining]), &["a", "c"], 2);
     assert!(!membership.view(2).quorum, "1 of 3");
 }
 
 #[test]
-fn a_settled_member_that_restarts_still_counts() {
+fn a_default_voter_still_counts_after_a_restart() {
     let mut membership = three();
     let restarted = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted.clone(), node("c", 3)]), 1);
-    bury(&mut membership, &seen([restarted]), &["c"], 2);
+    declare_dead(&mut membership, &seen([restarted]), &["c"], 2);
     assert!(membership.view(2).quorum, "a and b of a, b, c");
-    bury(&mut membership, &seen([]), &["a"], 3);
+    declare_dead(&mut membership, &seen([]), &["a"], 3);
     assert!(!membership.view(3).quorum, "b of a, b, c");
 }
 
@@ -415,11 +422,11 @@ fn a_client_judges_by_the_members_it_sees() {
     let mut membership = Membership::new(NodeInfo { client: true, ..me("b") }, true);
     membership.set_phase(Phase::Ready);
     membership.observe(&seen([GossipPeer { phase: Phase::Joining, ..node("a", 2) }]), 0);
-    assert!(!membership.view(0).quorum, "nobody is settled");
+    assert!(!membership.view(0).quorum, "there is no default voter");
     membership.observe(&seen([node("a", 2), node("c", 3), node("d", 4)]), 1);
     assert!(membership.view(1).quorum);
     assert_eq!(owners(&membership.view(1)), ["a", "c", "d"]);
-    bury(&mut membership, &seen([node("c", 3)]), &["a", "d"], 2);
+    declare_dead(&mut membership, &seen([node("c", 3)]), &["a", "d"], 2);
     assert!(!membership.view(2).quorum, "1 of 3");
 }
 
@@ -454,13 +461,13 @@ fn an_answered_ping_refuses_at_once_and_a_failed_one_does_not() {
 }
 
 #[test]
-fn who_was_there_first_ignores_the_newcomer() {
+fn the_first_node_with_an_id_ignores_a_duplicate() {
     let mut membership = three();
     let newcomer = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("b", 7) });
     membership.observe(&namesakes([newcomer.clone()]), 0);
     membership.ping("b", true, 1);
     assert_eq!(membership.view(60_000).refused, None);
-    // Its clock is behind: still a newcomer, also when it becomes ready.
+    // A newcomer whose clock is behind remains the newcomer, even after it becomes ready.
     let mut membership = three();
     membership.observe(&namesakes([with_generation(50, newcomer.clone())]), 0);
     membership.observe(&namesakes([with_generation(50, GossipPeer { phase: Phase::Ready, ..newcomer })]), 1);
@@ -469,7 +476,7 @@ fn who_was_there_first_ignores_the_newcomer() {
 }
 
 #[test]
-fn of_two_that_are_equally_far_the_older_stays() {
+fn of_two_duplicates_in_the_same_phase_the_older_stays() {
     let refused = |mine: Phase, theirs: Phase, generation: u64| {
         let mut membership = Membership::new(me("b"), true);
         membership.set_phase(mine);
@@ -485,7 +492,7 @@ fn of_two_that_are_equally_far_the_older_stays() {
 }
 
 #[test]
-fn previous_lives_of_this_host_are_no_namesakes() {
+fn a_restart_is_not_a_duplicate_node_id() {
     let mut membership = Membership::new(me("b"), true);
     let same_address = with_origin(77, with_generation(50, node("b", 1)));
     let same_segment = with_origin(1, with_generation(50, node("b", 7)));
@@ -496,7 +503,7 @@ fn previous_lives_of_this_host_are_no_namesakes() {
 }
 
 #[test]
-fn a_quorum_has_answered_since_the_moment_that_enough_of_the_settled_have() {
+fn the_reply_time_of_a_quorum_is_that_of_its_oldest_reply() {
     // This node, "b", answers itself.
     fn answered_by_quorum(membership: &mut Membership, now_ms: u64, by: impl Fn(&str) -> Option<u64>) -> Option<u64> {
         membership.view(now_ms).voters.reached(|node_id| if node_id == "b" { Some(now_ms) } else { by(node_id) })

@@ -1,4 +1,4 @@
-//! The voters of a view: the agreed set, or the default voters while no set is agreed.
+//! Computes the voters of a view: the agreed set, or the default voters while no set is agreed.
 
 use std::collections::BTreeSet;
 
@@ -24,19 +24,19 @@ impl Membership {
 
     /// Takes part in the agreement on the voter set. `slots_are_owned`: whether every slot has an owner in the view.
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
-        let default_voter = self.default_voter(now_ms);
+        let default_voters = self.default_voters(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
         let hosts = self.known.values().filter(|known| !known.peer.info.client);
         // A host of a release without voter sets counts the default voters, and all hosts must count alike.
         if hosts.clone().any(|known| known.peer.vote.is_none() && (known.default_voter || known.in_view())) {
-            return self.election.install(0, default_voter);
+            return self.election.install(0, default_voters);
         }
         let others: Vec<Elector<'_>> = hosts.filter_map(elector).collect();
-        // A second node with one id must not vote under it.
+        // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then_some(self.me.node_id.as_str());
-        self.election.follow(me, &others, default_voter);
+        self.election.follow(me, &others, default_voters);
         if let Some(node_id) = me {
-            // The caller knows of a death from the next view on.
+            // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
             let in_force =
                 self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.info.node_id));
             let slots_are_owned = &|| in_force && slots_are_owned();
@@ -53,7 +53,7 @@ impl Membership {
         }
     }
 
-    /// Removes voters without a quorum, because an operator knows that they are dead. The error says why nothing changed.
+    /// Removes voters without a quorum, because an operator knows that they are dead. An error means no change.
     pub fn forget(&mut self, node_ids: &[String]) -> Result<(), String> {
         let Vote { number, mut voters, .. } = self.vote().clone();
         if self.me.client {
@@ -77,7 +77,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Whether this node is a voter, and no dead voter is about to be removed: then the cluster bears the next death.
+    /// Whether this node is a voter and no dead voter awaits removal. Then the set is prepared for the next death.
     pub fn has_its_vote(&self) -> bool {
         self.vote().voters.contains(&self.me.node_id) && (!self.election.can_shrink() || self.missing().is_empty())
     }
@@ -89,7 +89,7 @@ impl Membership {
 
     pub(super) fn voters(&mut self, now_ms: u64) -> Voters {
         if self.vote().number == 0 {
-            self.election.install(0, self.default_voter(now_ms));
+            self.election.install(0, self.default_voters(now_ms));
         }
         self.election.voters(|node_id| self.is_present(node_id))
     }
@@ -104,7 +104,7 @@ impl Membership {
         node_id == self.me.node_id || self.known.get(node_id).is_some_and(KnownNode::in_view)
     }
 
-    fn default_voter(&self, now_ms: u64) -> BTreeSet<String> {
+    fn default_voters(&self, now_ms: u64) -> BTreeSet<String> {
         let mine = (self.phase == Phase::Ready && !self.me.client).then_some(&self.me.node_id);
         let remembered =
             |known: &&KnownNode| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;

@@ -1,3 +1,5 @@
+//! Tests the blocking client over Unix sockets and TCP.
+
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as StdUnixAddr, UnixListener as StdUnixListener};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +48,7 @@ impl Host {
         Blocking::connect(&self.address, std::process::id(), &local("node"), limits().frame_max, TIMEOUT).unwrap()
     }
 
-    /// Opens the gate of `name` once a request waits there, after `delay` and from another thread.
+    /// Answers the get of `name` from another thread, once `delay` has passed and the get has arrived.
     fn release_after(&self, delay: Duration, name: &'static str, response: Response) -> std::thread::JoinHandle<()> {
         let handler = self.handler.clone();
         std::thread::spawn(move || {
@@ -108,7 +110,7 @@ fn the_wrong_token_is_refused() {
         other => panic!("{other:?}"),
     }
     assert!(host.handler.peers.lock().is_empty());
-    // A process is no node of another cluster: only the token counts.
+    // The Unix socket checks only the token, not the cluster id.
     let process = LocalHello { cluster_id: "other".into(), ..local("node") };
     Blocking::connect(&host.address, std::process::id(), &process, limits().frame_max, TIMEOUT).unwrap();
 }
@@ -121,7 +123,7 @@ fn another_user_of_the_segment_is_served() {
     let host = Host::start();
     let address = host.address.clone();
     let outcome = std::thread::spawn(move || {
-        // SAFETY: the system call itself, unlike libc's function, changes the user of this thread alone, which ends.
+        // SAFETY: unlike libc's wrapper, the raw system call changes the user of this thread only, which then ends.
         assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, 65_534, 65_534, 65_534) }, 0);
         Blocking::connect(&address, std::process::id(), &local("node"), limits().frame_max, TIMEOUT).map(|_| ())
     })
@@ -142,7 +144,7 @@ fn a_process_that_is_not_the_node_is_not_shown_the_token() {
 }
 
 #[test]
-fn nobody_there_and_nobody_answering() {
+fn connecting_fails_without_a_listener_or_an_answer() {
     let nobody = UnixAddr::Abstract(format!("ephpm_kv-nobody-{:x}", random()).into_bytes());
     let connect =
         |address, timeout| Blocking::connect(address, std::process::id(), &local("node"), limits().frame_max, timeout);
@@ -170,7 +172,7 @@ fn after_a_timeout_the_next_call_gets_its_own_answer() {
     assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
     assert!(start.elapsed() >= timeout);
     assert_eq!(blocking.id_last(), 1);
-    // Before the late answer is there, and after it.
+    // Calls once before the late answer arrives, and again after it.
     assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(5));
     host.release_after(Duration::ZERO, "slow", value(-1)).join().unwrap();
     for _ in 0..50 {
@@ -197,7 +199,7 @@ fn a_deadline_that_has_passed_sends_nothing() {
 }
 
 #[test]
-fn what_a_node_that_ends_has_not_read_counts_as_not_sent() {
+fn a_request_unread_at_shutdown_is_not_applied() {
     for _ in 0..20 {
         let host = Host::start();
         let mut blocking = host.connect();
@@ -223,7 +225,7 @@ fn what_a_node_that_ends_has_not_read_counts_as_not_sent() {
 }
 
 #[test]
-fn a_lost_connection_is_told_from_one_that_never_sent() {
+fn a_disconnect_gives_unknown_only_after_the_send() {
     let host = Host::start();
     let mut blocking = host.connect();
     let stop = host.stop.clone();
@@ -242,7 +244,7 @@ fn a_lost_connection_is_told_from_one_that_never_sent() {
     assert!(blocking.is_lost());
     assert!(matches!(blocking.call(&incr(1), soon()), Err(NotApplied(_))));
 
-    // Gone between two calls: a write to it fails (and raises no SIGPIPE), so nothing can have been applied.
+    // If the node stops between two calls, the write fails without SIGPIPE, so the call was not applied.
     let host = Host::start();
     let mut blocking = host.connect();
     blocking.call(&incr(1), soon()).unwrap();
@@ -253,14 +255,14 @@ fn a_lost_connection_is_told_from_one_that_never_sent() {
 }
 
 /// Another host's node, with or without a secret, in a thread with a runtime of its own.
-struct FarHost {
+struct RemoteHost {
     address: std::net::SocketAddr,
     handler: Arc<Counter>,
     stop: watch::Sender<bool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl FarHost {
+impl RemoteHost {
     fn start(secret: &str) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -282,13 +284,13 @@ impl FarHost {
     fn connect(&self, node_id: &str, secret: &str) -> Result<Blocking, ConnectError> {
         let channel = |key: &SecretKey| Seals::new(std::slice::from_ref(key)).now().channel[0].clone();
         let key = keys(secret).unwrap().first().map(channel);
-        let far = RemoteNode { address: self.address, node_id: node_id.into(), key };
+        let remote = RemoteNode { address: self.address, node_id: node_id.into(), key };
         let process = LocalHello { generation: 0, address: None, client: true, ..local("near") };
-        Ok(Blocking::connect_remote(&far, &process, limits().frame_max, TIMEOUT)?.0)
+        Ok(Blocking::connect_remote(&remote, &process, limits().frame_max, TIMEOUT)?.0)
     }
 }
 
-impl Drop for FarHost {
+impl Drop for RemoteHost {
     fn drop(&mut self) {
         let _ = self.stop.send(true);
         if let Some(thread) = self.thread.take() {
@@ -300,7 +302,7 @@ impl Drop for FarHost {
 #[test]
 fn a_process_calls_another_hosts_node() {
     for secret in ["", "hush"] {
-        let host = FarHost::start(secret);
+        let host = RemoteHost::start(secret);
         let mut blocking = host.connect("far", secret).unwrap();
         for id in 1..=100 {
             assert_eq!(blocking.call(&incr(1), soon()).unwrap(), value(id));
@@ -310,12 +312,12 @@ fn a_process_calls_another_hosts_node() {
         let peer = host.handler.peers.lock()[0].clone();
         assert!(peer.is_process() && !peer.local && peer.client);
         assert_eq!((peer.node_id.as_str(), peer.stream), ("near", blocking.stream()));
-        // A late reply does not answer another request.
+        // Over TCP too, the next call skips a late answer.
         let outcome = blocking.call(&get("slow"), Instant::now() + Duration::from_millis(20));
         assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
         host.handler.release("slow", value(-1));
         assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(105));
-        // The peer closes the idle connection.
+        // The node closes the connection while it is idle.
         drop(host);
         let gone = Instant::now() + TIMEOUT;
         while blocking.is_open() {
@@ -328,7 +330,7 @@ fn a_process_calls_another_hosts_node() {
 
 #[test]
 fn another_node_another_secret_or_none_is_refused() {
-    let host = FarHost::start("hush");
+    let host = RemoteHost::start("hush");
     let refused = |outcome: Result<Blocking, ConnectError>| match outcome {
         Err(ConnectError::Refused(refused)) => Some(refused.code),
         Err(_) => None,
@@ -340,7 +342,7 @@ fn another_node_another_secret_or_none_is_refused() {
     assert!(host.handler.peers.lock().len() <= 1);
 }
 
-/// Does nothing. Its call interrupts the system call.
+/// An empty signal handler, installed so that the signal interrupts system calls.
 extern "C" fn ignore(_: libc::c_int) {}
 
 #[test]
@@ -356,7 +358,7 @@ fn signals_do_not_end_the_wait_nor_make_it_longer() {
     // SAFETY: always succeeds.
     let this_thread = unsafe { libc::pthread_self() };
     let done = Arc::new(AtomicBool::new(false));
-    let pest = std::thread::spawn({
+    let signaller = std::thread::spawn({
         let done = done.clone();
         move || {
             let mut sent = 0;
@@ -375,7 +377,7 @@ fn signals_do_not_end_the_wait_nor_make_it_longer() {
     let timed_out = blocking.call(&get("never"), start + timeout);
     let took = start.elapsed();
     done.store(true, Ordering::Relaxed);
-    let sent = pest.join().unwrap();
+    let sent = signaller.join().unwrap();
     release.join().unwrap();
     assert_eq!(answered.unwrap(), value(7));
     assert!(matches!(timed_out, Err(Unknown(Cause::TimedOut))), "{timed_out:?}");

@@ -1,3 +1,5 @@
+//! Tests links: ordering, reconnection and refusals.
+
 use super::*;
 use crate::error::Cause;
 use crate::error::NoReply::{NotApplied, Unknown};
@@ -20,7 +22,7 @@ async fn later_answers_find_their_callers_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_lost_connection_fails_what_is_unanswered_and_comes_back_on_a_new_stream() {
+async fn a_peer_restart_fails_pending_calls_and_starts_a_new_stream() {
     let node = Node::sealed("node", limits()).await;
     let address = node.address;
     let (link, mut events) = node.link();
@@ -57,7 +59,7 @@ async fn a_lost_connection_fails_what_is_unanswered_and_comes_back_on_a_new_stre
 }
 
 #[tokio::test]
-async fn even_the_first_request_is_refused_when_the_line_has_held_it_for_long() {
+async fn a_delayed_first_request_is_refused() {
     let limits = limits().with_timeout(50);
     let (node, between) = (Node::start("node", limits).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (target, address) = (between.local_addr().unwrap(), node.address);
@@ -86,7 +88,7 @@ async fn even_the_first_request_is_refused_when_the_line_has_held_it_for_long() 
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_is_refused_at_once() {
+async fn unsendable_requests_fail_at_once() {
     let node = Node::sealed("node", limits()).await;
     let (link, mut events) = node.link_as(local("caller"), Limits { pending_max: 2, ..limits() }, None);
     assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
@@ -94,7 +96,7 @@ async fn what_cannot_be_sent_is_refused_at_once() {
     let large = call("k", Op::Set { value: vec![0; 3 << 20].into(), ttl_ms: None });
     assert_eq!(link.call(&large).err(), Some(NotApplied(Cause::TooLarge)));
     let first = link.call(&get("first")).unwrap();
-    // Giving up does not make a request answered.
+    // An abandoned request still counts as pending.
     drop(link.call(&get("nothing")).unwrap());
     assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::QueueFull)));
     until(|| node.handler.waiting() == 1).await;
@@ -162,7 +164,7 @@ async fn both_sides_refuse() {
 }
 
 #[tokio::test]
-async fn who_lacks_the_secret_hears_why_and_gets_nothing() {
+async fn a_secret_mismatch_is_refused_with_a_reason() {
     let (sealed, plain) = (Node::sealed("node", limits()).await, Node::start("node", limits()).await);
     for (node, with, says) in [
         (&sealed, None, "ephpm_kv.secret is missing"),
@@ -180,7 +182,7 @@ async fn who_lacks_the_secret_hears_why_and_gets_nothing() {
 }
 
 #[tokio::test]
-async fn closing_loses_what_is_unanswered_and_hangs_up() {
+async fn closing_fails_pending_calls_and_disconnects() {
     let node = Node::sealed("node", limits()).await;
     let link = node.linked().await;
     let unanswered = link.call(&get("nothing")).unwrap();
@@ -195,7 +197,7 @@ async fn closing_loses_what_is_unanswered_and_hangs_up() {
 }
 
 #[tokio::test]
-async fn nonsense_from_the_peer_loses_the_connection() {
+async fn an_invalid_frame_ends_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (events, mut received) = mpsc::unbounded_channel();
     let target = LinkTarget { address: listener.local_addr().unwrap(), expected_node_id: None };
@@ -206,7 +208,7 @@ async fn nonsense_from_the_peer_loses_the_connection() {
     socket.write_all(&out).await.unwrap();
     up(&mut received).await;
     let unanswered = link.call(&Request::Ping).unwrap();
-    // An answer to nothing is skipped, one that announces 4 GiB is the end.
+    // A response with an unknown id is skipped. A frame length of 4 GiB ends the connection.
     let mut out = BytesMut::new();
     crate::wire::encode_response(77, &Response::Pong { vouches: true }, &mut out);
     out.extend_from_slice(b"\xff\xff\xff\xff");

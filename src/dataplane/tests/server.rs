@@ -1,3 +1,5 @@
+//! Tests the server with valid, malformed and slow clients.
+
 use proptest::prelude::Rng;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
@@ -51,7 +53,7 @@ async fn a_frame_of_4_gib_is_refused_and_others_live() {
     let text = "a frame of 4294967295 bytes was announced, at most 3145728 are allowed";
     assert_eq!(raw.response().await, Some((0, Response::Error(text.into()))));
     assert_eq!(raw.response().await, None);
-    // A stranger may announce much less.
+    // Before the handshake the frame limit is much lower.
     let mut stranger = Raw::connect(&node).await;
     stranger.send(b"\x00\x00\x01\x00").await;
     let text = "a frame of 65536 bytes was announced, at most 4096 are allowed";
@@ -69,7 +71,7 @@ async fn random_bytes_end_only_their_own_connection() {
         let mut raw = if round % 2 == 0 { Raw::connect(&node).await } else { Raw::greeted(&node).await };
         let mut bytes = vec![0; 1 + rng.next_u32() as usize % 3_000];
         rng.fill_bytes(&mut bytes);
-        // Half of them announce a valid length, so that the server decodes the body.
+        // Half of the inputs start with a valid length, so that the node decodes the rest.
         if round % 4 < 2 {
             bytes.splice(..0, (9 + rng.next_u32() % 200).to_le_bytes());
         }
@@ -90,7 +92,7 @@ async fn an_unknown_type_is_answered_and_the_connection_goes_on() {
     raw.send(&frames([(2, Request::Ping)])).await;
     assert_eq!(raw.response().await, Some((1, Response::Error("unknown message type 0x3f".into()))));
     assert_eq!(raw.response().await, Some((2, Response::Pong { vouches: true })));
-    // A known type that makes no sense is another matter.
+    // A malformed message of a known type ends the connection.
     raw.send(b"\x0b\0\0\0\x06\x03\0\0\0\0\0\0\0??").await;
     assert_eq!(raw.response().await, Some((3, Response::Error("the message of type 0x06 is cut short".into()))));
     assert_eq!(raw.response().await, None);
@@ -109,7 +111,7 @@ async fn a_peer_that_does_not_read_is_cut_off() {
     .await;
     let start = std::time::Instant::now();
     until(|| node.handler.gone.lock().len() == 1).await;
-    // By the node: the kernel takes 3 s to give up on such a peer.
+    // The node must have closed it: the kernel's timeout is 3 s.
     assert!(start.elapsed() < Duration::from_millis(2_900), "{:?}", start.elapsed());
     // It stopped asking the handler long before it had 200 MB to write.
     let handled = node.handler.ids.lock()[&5].len();
@@ -153,7 +155,7 @@ async fn connections_are_limited() {
     assert_eq!(Raw::connect(&node).await.response().await, None);
     drop(first);
     until(|| node.handler.gone.lock().len() == 1).await;
-    // The place is free once the closed connection's task has ended, shortly after.
+    // The permit is released shortly afterwards, when the closed connection's task ends.
     in_time(async {
         loop {
             let mut raw = Raw::connect(&node).await;

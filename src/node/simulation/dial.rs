@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::network::{ConnId, HostIndex, Life, Network, Packet, Way};
 use crate::dataplane::Peer;
-use crate::dataplane::age::{Ages, Stamper};
+use crate::dataplane::age::{ClockSender, DelayEstimator};
 use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
@@ -85,8 +85,8 @@ struct Inner {
     conn: Option<ConnId>,
     stream: u64,
     id_last: u64,
-    stamper: Stamper,
-    ages: Ages,
+    clock_sender: ClockSender,
+    ages: DelayEstimator,
     pending: BTreeMap<u64, oneshot::Sender<CallResult<Response>>>,
     /// Told what became of the attempt under way.
     answered: Option<oneshot::Sender<Option<Peer>>>,
@@ -127,7 +127,7 @@ impl PeerLink for SimulatedLink {
         inner.id_last += 1;
         let (stream, id) = (inner.stream, inner.id_last);
         let mut bytes = BytesMut::new();
-        inner.stamper.stamp(self.me.time.clock_ms(), &mut bytes);
+        inner.clock_sender.stamp(self.me.time.clock_ms(), &mut bytes);
         encode_request(id, request, &mut bytes);
         let (sender, reply) = oneshot::channel();
         inner.pending.insert(id, sender);
@@ -174,7 +174,7 @@ impl State {
                 let Some(answered) = inner.answered.take() else { return };
                 if let Some(peer) = &peer {
                     (inner.conn, inner.stream, inner.id_last) = (Some(conn), peer.stream, 0);
-                    (inner.stamper, inner.ages) = Default::default();
+                    (inner.clock_sender, inner.ages) = Default::default();
                 }
                 let _ = answered.send(peer);
             }
@@ -252,7 +252,7 @@ impl Run {
         let hello = Peer { stream, ..self.hello.clone() };
         let (time, mut clock) = (self.shared.time, BytesMut::new());
         let conn = network.dial(self.me, place_of(self.target.address), hello, time.now_ms());
-        Stamper::default().stamp(time.clock_ms(), &mut clock);
+        ClockSender::default().stamp(time.clock_ms(), &mut clock);
         network.send(conn, Way::There, Packet::Bytes(clock), time.now_ms());
         self.shared.state.0.lock().lost = Some(lost);
         self.dialled.lock().insert(conn, self.shared.state.clone());

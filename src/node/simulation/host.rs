@@ -19,7 +19,7 @@ use super::network::{Arrival, At, ConnId, HostIndex, Life, Network, Packet, Way}
 use crate::clock::Clock;
 use crate::cluster::{GossipPeer, NodeInfo, Phase};
 use crate::config::Config;
-use crate::dataplane::age::{Ages, Stamper, aged};
+use crate::dataplane::age::{ClockSender, DelayEstimator, aged};
 use crate::dataplane::{Answer, Limits, Peer};
 use crate::node::leave::{find_owners, leave};
 use crate::node::parts::Node;
@@ -88,8 +88,8 @@ pub struct Process {
 struct Served {
     peer: Peer,
     later: Vec<AbortHandle>,
-    ages: Ages,
-    stamper: Arc<Mutex<Stamper>>,
+    ages: DelayEstimator,
+    clock_sender: Arc<Mutex<ClockSender>>,
 }
 
 /// A host and what has become of it.
@@ -361,7 +361,10 @@ fn receive(
                 }
             });
             world.network.lock().send(conn, Way::Back, Packet::Answer(answer), time.now_ms());
-            served.insert(conn, Served { peer, later: Vec::new(), ages: Ages::default(), stamper: Arc::default() });
+            served.insert(
+                conn,
+                Served { peer, later: Vec::new(), ages: DelayEstimator::default(), clock_sender: Arc::default() },
+            );
         }
         Packet::Bytes(mut bytes) => {
             let Some(served) = served.get_mut(&conn) else { return };
@@ -391,10 +394,10 @@ fn serve(
     world: &World,
     time: Time,
 ) {
-    let (network, stamper) = (world.network.clone(), served.stamper.clone());
+    let (network, clock_sender) = (world.network.clone(), served.clock_sender.clone());
     let respond = move |response: &Response| {
         let mut bytes = BytesMut::new();
-        stamper.lock().stamp(time.clock_ms(), &mut bytes);
+        clock_sender.lock().stamp(time.clock_ms(), &mut bytes);
         encode_response(id, response, &mut bytes);
         network.lock().send(conn, Way::Back, Packet::Bytes(bytes), time.now_ms());
     };

@@ -384,7 +384,7 @@ impl Run {
         if machine_too {
             threads.for_each(Thread::die);
             if let Some(machine) = &self.hosts[place].machine {
-                for reason in [Lost::WindowEnded, Lost::Unresolved, Lost::MemoryFull] {
+                for reason in [Lost::IncarnationEnded, Lost::Unresolved, Lost::MemoryFull] {
                     self.lost_before[reason as usize] += machine.segment.metrics().lost(reason);
                 }
                 self.lost_before[Lost::Unresolved as usize] += super::php::unresolved(machine);
