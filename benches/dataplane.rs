@@ -1,7 +1,8 @@
-//! Increments through one node's data plane: as many at once as Redis's own benchmark has with 50 clients and 16 commands
-//! each, on one key per client. `make bench` runs it against a real host: `cargo bench --bench dataplane -- ADDRESS CLUSTER_ID`
-//! prints two rates: each increment a request of its own; and those of a key combined, as a node does it with what its
-//! processes ask at the same time.
+//! Measures the increment throughput of one node's data plane.
+//!
+//! The load matches Redis's benchmark with 50 clients and 16 pipelined commands each, on one key per client. `make
+//! bench` runs `cargo bench --bench dataplane -- ADDRESS CLUSTER_ID` against a real host. It prints two rates: with one
+//! request per increment, and with a key's increments combined, as a node combines concurrent calls.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,7 +53,7 @@ async fn rates(address: &str, cluster_id: &str) -> Result<String> {
     Ok(format!("{apart} {combined}"))
 }
 
-/// Increments per second, so many in a request.
+/// Returns increments per second, with `combined` increments in each request.
 async fn rate(link: &Arc<Link>, combined: usize) -> Result<f64> {
     let until = Instant::now() + LASTING;
     let clients = (0..CLIENTS).map(|client| tokio::spawn(increment(link.clone(), client, combined, until)));

@@ -1,4 +1,4 @@
-//! What the parts of a call cost by themselves, without PHP and without a network: `cargo bench --bench parts`.
+//! Measures the parts of a call separately, without PHP or a network: `cargo bench --bench parts`.
 
 #![allow(missing_docs, reason = "criterion's macros make functions without any")]
 

@@ -123,7 +123,7 @@ chaos)
     for ((round = 1; round <= EPHPM_KV_CHAOS_ROUNDS; round++)); do
         echo "round $round"
         rust chaos --test cluster --test fpm --test servers --no-capture -- failover_after_kill timeout_safety gossip_partition \
-            fork_and_exit restart_and_takeover one_count create_with_expiry kill_storm reload graceful_shutdown restart \
+            fork_and_exit restart_and_takeover one_count create_with_expiry kill_storm reload graceful_shutdown restart:: \
             recycled_workers graceful_restarts
     done
     ;;

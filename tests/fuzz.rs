@@ -1,5 +1,5 @@
-//! The fuzz targets of `tests/fuzz/` over their corpus, and over some thousand changes of it: `EPHPM_KV_FUZZ_RUNS` for each.
-//! `make fuzz` looks for much longer, guided by what the code does.
+//! Runs each fuzz target of `tests/fuzz/` on its corpus and on `EPHPM_KV_FUZZ_RUNS` mutations of it. `make fuzz` runs
+//! much longer and is coverage-guided.
 
 #[path = "fuzz/decoders.rs"]
 mod decoders;

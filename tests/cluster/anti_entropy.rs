@@ -1,4 +1,4 @@
-//! Anti-entropy finds and repairs copies that have silently missed a change.
+//! Anti-entropy finds and repairs copies that silently missed an update.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use crate::support::host::{Spec, Value};
 use crate::support::load::{Load, wait};
 use crate::support::{poll, seed};
 
-/// Comparisons every half second.
-fn often(spec: &mut Spec) {
+/// Runs anti-entropy every 500 ms.
+fn frequent_anti_entropy(spec: &mut Spec) {
     spec.env.insert("EPHPM_KV_TEST_COMPARE_MS".into(), "500".into());
 }
 
 #[test]
-fn copies_that_were_lost_on_the_way_are_repaired_everywhere() {
+fn anti_entropy_repairs_lost_copies() {
     let mut cluster = Cluster::with(3, |spec| {
-        often(spec);
+        frequent_anti_entropy(spec);
         if spec.name != "host0" {
-            // Acknowledged, and forgotten.
+            // The host acknowledges some copies without storing them.
             spec.env.insert("EPHPM_KV_INJECT".into(), "lose:5".into());
         }
     });
@@ -64,8 +64,8 @@ fn copies_that_were_lost_on_the_way_are_repaired_everywhere() {
 }
 
 #[test]
-fn nothing_has_to_be_repaired_in_a_busy_cluster() {
-    let mut cluster = Cluster::with(3, often);
+fn anti_entropy_finds_nothing_to_repair_in_a_busy_cluster() {
+    let mut cluster = Cluster::with(3, frequent_anti_entropy);
     let dir = cluster.path().to_owned();
     let load = Load::new(1, seed()).with("prefix", "busy").with("keys", 300).with("mix", "incr,incr_ttl,incr_by");
     load.with("ttl", 2).with("pause_us", 1_000).lasting(Duration::from_secs(12)).start_all(&mut cluster.hosts, &dir);

@@ -1,4 +1,4 @@
-//! What a network may bring: garbage, strangers, names that do not resolve, ports that are taken, seeds that are not up.
+//! A host keeps counting despite garbage input, nodes of other clusters, unreachable seeds and a port in use.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -10,15 +10,15 @@ use crate::support::cluster::{Cluster, specs};
 use crate::support::host::{Host, Info, Value};
 use crate::support::{poll, seed};
 
-/// A host keeps counting, undisturbed, with all its members.
-fn undisturbed(cluster: &mut Cluster, key: &str, value: i64) {
+/// Asserts that every host sees all members and increments `key`, from `value` on, without being degraded.
+fn assert_healthy(cluster: &mut Cluster, key: &str, value: i64) {
     for (index, host) in cluster.hosts.iter_mut().enumerate() {
         host.wait_ready(3);
         assert_eq!(host.incr(key, 1), (value + index as i64 + 1, false), "{}", host.spec.name);
     }
 }
 
-/// Makes a call, so that the node starts or tries again, and gives the state.
+/// Makes a call to start or retry the node, and returns the host's state.
 fn nudge(host: &mut Host) -> Info {
     host.call("ephpm_kv_get", &[Value::text("warm")]);
     host.info()
@@ -33,7 +33,7 @@ fn a_frame_of_4_gib_is_refused_at_once() {
         stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
         stream.write_all(&announced.to_le_bytes()).expect("the length");
         let _ = stream.write_all(&[1; 64]);
-        // Closed, with or without an answer first.
+        // The node must close the connection. It may answer first.
         let mut answer = Vec::new();
         let closed = stream.read_to_end(&mut answer);
         let timed_out = closed.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
@@ -42,12 +42,12 @@ fn a_frame_of_4_gib_is_refused_at_once() {
     }
     let after = cluster.hosts[0].usage()[0].rss_kib;
     assert!(after < before + 32 * 1_024, "{before} KiB before, {after} KiB after");
-    undisturbed(&mut cluster, "frame", 0);
+    assert_healthy(&mut cluster, "frame", 0);
     cluster.quit();
 }
 
 #[test]
-fn random_bytes_on_both_ports_disturb_nobody() {
+fn random_bytes_on_both_ports_are_harmless() {
     let mut state = seed() | 1;
     let mut random = move |length: usize| -> Vec<u8> {
         let byte = |_| {
@@ -69,20 +69,20 @@ fn random_bytes_on_both_ports_disturb_nobody() {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
         let mut bytes = random(1 + round * 7);
         if round % 2 == 0 && bytes.len() >= 4 {
-            // A believable length, so that what follows is looked at.
+            // A valid length makes the node decode the body.
             let length = (bytes.len() - 4) as u32;
             bytes[..4].copy_from_slice(&length.to_le_bytes());
         }
-        // It may be closed half-way.
+        // The node may close the connection during the write.
         refused += usize::from(stream.write_all(&bytes).is_err());
     }
     println!("{refused} of 100 were closed while writing");
-    undisturbed(&mut cluster, "noise", 0);
+    assert_healthy(&mut cluster, "noise", 0);
     cluster.quit();
 }
 
 #[test]
-fn a_node_of_another_cluster_is_not_let_in() {
+fn a_node_of_another_cluster_cannot_join() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.hosts[0].incr("stranger", 1), (1, false));
     let mut spec = specs(1, cluster.path()).remove(0);
@@ -102,13 +102,13 @@ fn a_node_of_another_cluster_is_not_let_in() {
         assert_eq!(host.info().members, 3, "{}", host.spec.name);
         assert_ne!(host.owner("stranger"), "stranger");
     }
-    undisturbed(&mut cluster, "stranger", 1);
+    assert_healthy(&mut cluster, "stranger", 1);
     assert!(stranger.quit().success());
     cluster.quit();
 }
 
 #[test]
-fn a_seed_that_does_not_resolve_leaves_the_host_alone_flagged_and_told() {
+fn an_unresolvable_seed_degrades_calls_and_is_logged() {
     let dir = TempDir::new().expect("a directory");
     let mut spec = specs(1, dir.path()).remove(0);
     spec.ini.insert("join".into(), "no-such-host.invalid:7400".into());
@@ -155,7 +155,7 @@ fn a_port_in_use_leaves_the_host_alone_until_it_is_free() {
             Err(format!("{here:?} {there:?}"))
         }
     });
-    // What it counted alone came along.
+    // The increments from before the join reach the cluster.
     poll("its count came along", Duration::from_secs(10), || match (host.get("port"), seed.get("port")) {
         (5, 5) => Ok(()),
         values => Err(format!("{values:?}")),

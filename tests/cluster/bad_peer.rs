@@ -1,5 +1,5 @@
-//! Peers that shake hands properly and then misbehave: malformed frames, other versions, nothing read. And a log that
-//! cannot be written.
+//! A host keeps counting when a peer sends malformed frames, uses another protocol version or stops reading, and when
+//! the host cannot write its log.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ use crate::support::{poll, seed};
 
 const FRAME_MAX: usize = 4 << 20;
 
-/// A connection that has said hello, as a client of the cluster.
+/// A raw connection that has made the handshake as a client.
 struct Peer {
     stream: TcpStream,
     read: BytesMut,
@@ -50,7 +50,7 @@ impl Peer {
         (peer, answer)
     }
 
-    /// The next frame that does not only tell the time; `None`: the connection was closed.
+    /// Returns the next frame, skipping time frames, or `None` if the connection is closed.
     fn frame(&mut self) -> Option<ephpm_kv::wire::Frame> {
         loop {
             if let Some(frame) = decode_frame(&mut self.read, FRAME_MAX).expect("a sound frame") {
@@ -76,7 +76,7 @@ impl Peer {
         self.frame().map(|frame| decode_response(frame).expect("a response").1)
     }
 
-    /// Sends a frame as it is and gives the response, if the connection lives.
+    /// Sends a raw frame. Returns the response, or `None` if the connection is closed.
     fn send_raw(&mut self, kind: u8, body: &[u8]) -> Option<Response> {
         let mut out = BytesMut::new();
         out.put_u32_le(body.len() as u32 + 9);
@@ -88,8 +88,8 @@ impl Peer {
     }
 }
 
-/// The hosts count on, together.
-fn undisturbed(cluster: &mut Cluster, key: &str) {
+/// Asserts that every host sees all members and increments `key` without being degraded.
+fn assert_healthy(cluster: &mut Cluster, key: &str) {
     for (index, host) in cluster.hosts.iter_mut().enumerate() {
         host.wait_ready(3);
         assert_eq!(host.incr(key, 1), (index as i64 + 1, false), "{}", host.spec.name);
@@ -97,7 +97,7 @@ fn undisturbed(cluster: &mut Cluster, key: &str) {
 }
 
 #[test]
-fn malformed_messages_of_a_peer_disturb_nobody() {
+fn malformed_peer_messages_are_harmless() {
     let mut state = seed() | 1;
     let mut random = move || {
         state ^= state << 13;
@@ -109,24 +109,24 @@ fn malformed_messages_of_a_peer_disturb_nobody() {
     let port = cluster.hosts[0].spec.port;
     let (mut peer, answer) = Peer::connect(port, [PROTOCOL, PROTOCOL]);
     assert_eq!(answer.expect("let in").node_id, "host0");
-    // A type that nobody knows is answered, and the connection goes on.
+    // An unknown message type gets an error, and the connection stays open.
     assert!(matches!(peer.send_raw(0x7e, b"later release"), Some(Response::Error(_))));
     assert_eq!(peer.ask(2, &Request::Ping), Some(Response::Pong { vouches: false }));
     let mut survived = 0;
     for round in 0..300 {
         let (mut peer, _) = Peer::connect(port, [PROTOCOL, PROTOCOL]);
         let body: Vec<u8> = (0..random() % 200).map(|_| random() as u8).collect();
-        // Every type of request in turn, with a body that means nothing; then one that is cut off.
+        // Send each request type with a random body, then a truncated frame.
         survived += usize::from(peer.send_raw((round % 0x24) as u8, &body).is_some());
         let _ = peer.stream.write_all(&[200, 0, 0, 0, 2, 1]);
     }
     println!("{survived} of 300 were answered");
-    undisturbed(&mut cluster, "malformed");
+    assert_healthy(&mut cluster, "malformed");
     cluster.quit();
 }
 
 #[test]
-fn a_peer_of_an_older_or_a_newer_release_is_spoken_to_or_told_why_not() {
+fn the_handshake_accepts_adjacent_protocol_versions_and_refuses_others() {
     let mut cluster = Cluster::new(3);
     let port = cluster.hosts[0].spec.port;
     for versions in [[PROTOCOL - 1, PROTOCOL - 1], [PROTOCOL - 1, PROTOCOL], [PROTOCOL, PROTOCOL + 1]] {
@@ -140,14 +140,14 @@ fn a_peer_of_an_older_or_a_newer_release_is_spoken_to_or_told_why_not() {
         assert!(refused.reason.starts_with("protocol versions "), "{refused}");
         assert!(peer.frame().is_none(), "and the connection is closed");
     }
-    undisturbed(&mut cluster, "versions");
+    assert_healthy(&mut cluster, "versions");
     cluster.quit();
 }
 
 #[test]
-fn a_peer_that_stops_reading_is_cut_off_and_costs_the_others_nothing() {
+fn a_peer_that_stops_reading_is_disconnected_and_degrades_no_call() {
     let mut cluster = Cluster::with(3, |spec| {
-        // Answers of some MiB are made meanwhile; how quick that is on a busy machine is not what is looked at here.
+        // The node builds megabytes of replies meanwhile, which is slow on a busy machine.
         spec.ini.insert("timeout_ms".into(), "500".into());
     });
     let key = cluster.keys_owned_by("host0", "large", 1).remove(0);
@@ -162,7 +162,7 @@ fn a_peer_that_stops_reading_is_cut_off_and_costs_the_others_nothing() {
         let key = KeyBuf::new(Key { namespace: b"", name: key.as_bytes() });
         encode_request(id, &Request::Call(Call { key, op: Op::Get { bytes: true } }), &mut out);
     }
-    // 200 MiB are asked for, and none is read.
+    // Request 200 MiB and read none of it.
     let _ = peer.stream.write_all(&out);
     let begun = Instant::now();
     let mut worst = Duration::ZERO;
@@ -184,7 +184,7 @@ fn a_peer_that_stops_reading_is_cut_off_and_costs_the_others_nothing() {
             result => Err(format!("{result:?}")),
         }
     });
-    undisturbed(&mut cluster, "unread");
+    assert_healthy(&mut cluster, "unread");
     cluster.quit();
 }
 
@@ -192,10 +192,10 @@ fn a_peer_that_stops_reading_is_cut_off_and_costs_the_others_nothing() {
 fn a_full_disk_under_the_log_stops_no_counting() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("log".into(), "/dev/full".into());
-        // Not what is looked at here.
+        // This test is not about latency.
         spec.ini.insert("timeout_ms".into(), "500".into());
     });
-    undisturbed(&mut cluster, "full");
+    assert_healthy(&mut cluster, "full");
     let lost = cluster.hosts.pop().expect("host2").kill();
     for host in &mut cluster.hosts {
         host.wait_ready(2);
@@ -203,6 +203,6 @@ fn a_full_disk_under_the_log_stops_no_counting() {
     cluster.hosts.push(crate::support::host::Host::start(&lost));
     cluster.wait_ready();
     cluster.wait_value("full", 3, Duration::from_secs(5));
-    undisturbed(&mut cluster, "full again");
+    assert_healthy(&mut cluster, "full again");
     cluster.quit();
 }

@@ -1,4 +1,4 @@
-//! The checker itself: right histories pass, each injected fault is found. No process is started here.
+//! The checker accepts valid histories and rejects each kind of invalid one. These tests start no process.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ fn chain(calls: &[Call]) -> Result<i64, String> {
     one_chain(&calls.iter().collect::<Vec<_>>())
 }
 
-/// A right history of `length` calls by `processes` processes, whose times overlap, with deltas of both signs.
+/// Generates a valid history of up to `length` overlapping calls, with deltas of both signs.
 fn right(processes: u32, length: u64, seed: u64) -> Vec<Call> {
     let (mut state, mut value) = (seed | 1, 0);
     let mut free_from = vec![0u64; processes as usize];
@@ -37,7 +37,7 @@ fn right(processes: u32, length: u64, seed: u64) -> Vec<Call> {
         state
     };
     let next = |at: u64| {
-        // The call takes effect at `at`; it began before and returned after that, but after its process's last.
+        // The call takes effect at `at`, between its start and its end. Calls of one process do not overlap.
         let at = (at + 1) * 1_000;
         let pid = (random() % u64::from(processes)) as usize;
         let start = free_from[pid].max(at - random() % 900);
@@ -54,7 +54,7 @@ fn right(processes: u32, length: u64, seed: u64) -> Vec<Call> {
 }
 
 #[test]
-fn right_histories_with_both_signs_pass() {
+fn valid_histories_with_both_signs_pass() {
     for seed in 1..40 {
         let calls = right(6, 400, seed * 7_919);
         let value = calls.iter().map(|call| call.delta).sum::<i64>();
@@ -66,7 +66,7 @@ fn right_histories_with_both_signs_pass() {
 #[test]
 fn a_dropped_increment_is_found() {
     for seed in 1..40 {
-        // Answered as if counted: the next call starts from the value before it. Positive, so nothing can hide it.
+        // Call 100 is answered but not counted. All deltas are positive, so no other order can hide that.
         let mut calls: Vec<Call> = right(6, 300, seed * 7_919);
         let mut value = 0;
         for (index, call) in calls.iter_mut().enumerate() {
@@ -113,8 +113,8 @@ fn a_gap_a_wrong_start_and_a_degraded_or_refused_call_are_found() {
 }
 
 #[test]
-fn a_wrong_choice_among_equal_values_is_taken_back() {
-    // Both +1 calls of 1 and 2 start at 0 and overlap; only the order 1, -1, 2, +5 leads to the end.
+fn the_search_backtracks_among_equal_values() {
+    // The +1 calls of processes 1 and 2 both start from 0 and overlap. Only the order +1, -1, +1, +5 is valid.
     let calls = [call(1, 0, 100, 1, 1), call(3, 0, 100, -1, 0), call(2, 0, 100, 1, 1), call(4, 0, 100, 5, 6)];
     assert_eq!(chain(&calls), Ok(6));
 }
@@ -144,7 +144,7 @@ fn incarnations(calls: &[Call]) -> Result<usize, String> {
 }
 
 #[test]
-fn incarnations_in_turn_pass() {
+fn consecutive_incarnations_pass() {
     assert_eq!(
         incarnations(&[
             in_incarnation(1, 0, 5),
@@ -162,7 +162,7 @@ fn each_broken_rule_of_incarnations_is_found() {
         let reason = incarnations(calls).expect_err(words);
         assert!(reason.contains(words), "{reason}");
     };
-    expect(&[in_incarnation(1, 0, 5), in_incarnation(1, 250, 10)], "after the window was created");
+    expect(&[in_incarnation(1, 0, 5), in_incarnation(1, 250, 10)], "after the incarnation was created");
     expect(&[in_incarnation(1, 0, 5), in_incarnation(2, 100, 5)], "was replaced after");
     expect(&[in_incarnation(1, 0, 5), in_incarnation(2, 205, 10)], "no order explains");
     expect(
@@ -170,7 +170,7 @@ fn each_broken_rule_of_incarnations_is_found() {
         "after a call of the next one",
     );
     let immortal = Call { op: "pttl".into(), ..call(1, 0, 1, 0, -1) };
-    expect(&[in_incarnation(1, 0, 5), immortal], "without a deadline");
+    expect(&[in_incarnation(1, 0, 5), immortal], "without an expiry");
 }
 
 fn degraded(start: u64, end: u64, delta: i64) -> Call {
@@ -191,7 +191,7 @@ fn sums_must_be_exact() {
 }
 
 #[test]
-fn a_kill_may_lose_only_the_young_end_of_the_chain() {
+fn a_kill_may_lose_only_the_latest_increments() {
     let killed = 1_000 * MS;
     let calls = [
         call(1, 100 * MS, 101 * MS, 3, 3),
@@ -220,7 +220,7 @@ fn a_kill_may_lose_only_the_young_end_of_the_chain() {
 }
 
 #[test]
-fn a_log_is_read_with_what_a_kill_left_open() {
+fn the_log_of_a_killed_process_yields_its_unfinished_call() {
     let mut history = History::default();
     history.read(
         "I\t5\th\t7\ta%3A1\tincr\t2\n6\t9\th\t7\ta%3A1\tincr\t2\t0\t2\t0\t11\t12\nI\t10\th\t7\ta%3A1\tincr\t4\n11\t1",

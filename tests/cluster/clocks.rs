@@ -1,4 +1,4 @@
-//! The owner's clock rules, and wall clocks may differ by minutes.
+//! Expiry follows the owner's clock, even if the hosts' wall clocks differ by minutes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,30 +8,30 @@ use crate::support::host::Value;
 use crate::support::load::{Load, history, wait};
 use crate::support::{poll, seed};
 
-/// Debian's libfaketime. Preloaded rather than through the `faketime` command, which would stand between the test
-/// and the process to kill.
+/// Debian's libfaketime. The test preloads it because the `faketime` command would add a process between the test and
+/// PHP.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// What libfaketime leaves in shared memory for a process that it was preloaded to; gone with the value.
+/// On drop, removes the shared memory files that libfaketime created for this pid.
 struct Leftovers(u32);
 
 impl Drop for Leftovers {
     fn drop(&mut self) {
         for name in [format!("faketime_shm_{}", self.0), format!("sem.faketime_sem_{}", self.0)] {
-            // It removes them itself when the process ended in order.
+            // After a normal exit libfaketime has removed them already.
             let _ = std::fs::remove_file(Path::new("/dev/shm").join(name));
         }
     }
 }
 
-fn off_by(minutes: &str) -> Cluster {
+fn with_clock_skew(minutes: &str) -> Cluster {
     assert!(Path::new(LIBRARY).exists(), "{LIBRARY} is missing: install the package libfaketime");
     Cluster::with(3, |spec| {
         if spec.name == "host1" {
             let set = [
                 ("LD_PRELOAD", LIBRARY),
                 ("FAKETIME", minutes),
-                // The monotonic clock is the kernel's: no machine's runs ahead by minutes.
+                // Only wall clocks are skewed in practice, so leave the monotonic clock alone.
                 ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
                 ("DONT_FAKE_MONOTONIC", "1"),
             ];
@@ -42,7 +42,7 @@ fn off_by(minutes: &str) -> Cluster {
 
 fn one_count_and_ttl(minutes: &str) {
     let seed = seed();
-    let mut cluster = off_by(minutes);
+    let mut cluster = with_clock_skew(minutes);
     let _leftovers = Leftovers(cluster.hosts[1].pid());
     let walls: Vec<i64> = cluster
         .hosts
@@ -54,7 +54,7 @@ fn one_count_and_ttl(minutes: &str) {
         .collect();
     assert!((walls[1] - walls[0]).abs() > 200, "the clock is not off: {walls:?}");
 
-    // Every host sees the same remaining time, for every owner and every creator.
+    // Every host reports the same TTL, for each combination of owner and creator.
     for maker in 0..3 {
         for owner in ["host0", "host1", "host2"] {
             let key = &cluster.keys_owned_by(owner, &format!("ttl{maker}"), 1)[0];
@@ -73,7 +73,7 @@ fn one_count_and_ttl(minutes: &str) {
         }
     }
 
-    // A limit is the same one, too, and ends when it should.
+    // The hosts also share one rate limit and report the right retry time.
     for owner in ["host0", "host1", "host2"] {
         for (policy, longest) in [("fixed", 20), ("sliding", 30), ("gcra", 10)] {
             let key = &cluster.keys_owned_by(owner, policy, 1)[0];
@@ -111,7 +111,7 @@ fn one_count_and_ttl(minutes: &str) {
     for host in &mut cluster.hosts {
         wait(host, Duration::from_secs(60));
     }
-    history(&short).incarnations(200, 20).expect("windows");
+    history(&short).incarnations(200, 20).expect("incarnations");
     cluster.quit();
 }
 

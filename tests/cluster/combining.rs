@@ -1,4 +1,4 @@
-//! Many processes of a host that ask an owner at once: one of them asks for all.
+//! When many processes of a host call one owner at once, one process (the combiner) sends all their requests.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use crate::support::cluster::Cluster;
 use crate::support::load::{Load, history, wait};
 use crate::support::{poll, seed, signal};
 
-/// Enough to be a crowd all the time.
+/// Enough processes to contend all the time.
 const PROCESSES: usize = 14;
 
-/// Two hosts whose nodes are processes of their own, and keys of the second one.
-fn apart(keys: usize, timeout_ms: u64) -> (Cluster, Vec<String>) {
+/// Starts two hosts whose nodes are separate processes. Also returns keys that host1 owns.
+fn with_node_processes(keys: usize, timeout_ms: u64) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::with(2, |spec| {
         spec.ini.insert("runtime".into(), "process".into());
         spec.ini.insert("timeout_ms".into(), timeout_ms.to_string());
@@ -20,8 +20,8 @@ fn apart(keys: usize, timeout_ms: u64) -> (Cluster, Vec<String>) {
 }
 
 #[test]
-fn a_crowd_is_one_count_and_its_increments_travel_together() {
-    let (mut cluster, keys) = apart(3, 2_000);
+fn concurrent_increments_are_combined_and_linearizable() {
+    let (mut cluster, keys) = with_node_processes(3, 2_000);
     let dir = cluster.path().to_owned();
     let load = Load::new(PROCESSES, seed()).keys(&keys).with("calls", 2_000).with("mix", "incr,incr_ttl,incr_by");
     load.with("ttl", 3_600).with("low", -5).with("high", 9).start(&mut cluster.hosts[0], 0, &dir);
@@ -40,9 +40,9 @@ fn a_crowd_is_one_count_and_its_increments_travel_together() {
 }
 
 #[test]
-fn a_crowd_loses_nothing_when_some_of_it_are_stopped_or_killed() {
-    // Pausing a combiner makes the other callers time out.
-    let (mut cluster, keys) = apart(4, 30);
+fn combining_loses_nothing_when_callers_are_paused_or_killed() {
+    // With this short timeout, a paused combiner makes the other processes time out.
+    let (mut cluster, keys) = with_node_processes(4, 30);
     let dir = cluster.path().to_owned();
     let load = Load::new(PROCESSES, seed()).keys(&keys).with("intent", 1).with("low", 1).with("high", 9);
     load.lasting(Duration::from_secs(6)).start(&mut cluster.hosts[0], 0, &dir);
@@ -51,9 +51,9 @@ fn a_crowd_loses_nothing_when_some_of_it_are_stopped_or_killed() {
     for round in 0..60 {
         let stopped: Vec<i32> = (0..4).map(|next| callers[(round * 5 + next) % PROCESSES] as i32).collect();
         stopped.iter().for_each(|caller| signal(*caller, libc::SIGSTOP));
-        // Longer than the others wait.
+        // Longer than the call timeout.
         std::thread::sleep(Duration::from_millis(75));
-        // Half of them do not live to see the end.
+        // Over all rounds this kills half of the processes.
         let killed = (round % 8 == 7).then_some(libc::SIGKILL);
         signal(stopped[0], killed.unwrap_or(libc::SIGCONT));
         stopped.iter().for_each(|caller| signal(*caller, libc::SIGCONT));

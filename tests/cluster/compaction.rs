@@ -1,4 +1,4 @@
-//! Counters keep their count over many takeovers, and the shares of departed owners are compacted.
+//! Counters keep their values over many owner restarts, while compaction removes the shares of former owners.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::support::host::Host;
 use crate::support::poll;
 
 #[test]
-fn counters_that_many_hosts_have_owned_keep_their_count_when_shares_are_compacted() {
+fn compaction_keeps_counts_after_many_owner_restarts() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.env.insert("EPHPM_KV_TEST_REMEMBER_MS".into(), "2000".into());
         spec.env.insert("EPHPM_KV_TEST_COMPARE_MS".into(), "300".into());
@@ -26,7 +26,7 @@ fn counters_that_many_hosts_have_owned_keep_their_count_when_shares_are_compacte
         for key in &keys {
             cluster.wait_value(key, due, Duration::from_secs(5));
         }
-        // In order or not: what it counted is with the others.
+        // The host's increments are replicated, so they survive both a graceful leave and a kill.
         let host = cluster.hosts.remove(turn % 3);
         let spec = host.spec.clone();
         if turn % 2 == 0 {
@@ -38,7 +38,7 @@ fn counters_that_many_hosts_have_owned_keep_their_count_when_shares_are_compacte
         cluster.wait_ready();
     }
     let specs: Vec<_> = cluster.hosts.iter().map(|host| host.spec.clone()).collect();
-    poll("shares are folded", Duration::from_secs(30), || {
+    poll("shares are compacted", Duration::from_secs(30), || {
         let log: String = specs.iter().map(|spec| spec.stderr()).collect();
         if log.contains("compacted the shares") { Ok(()) } else { Err("not yet".into()) }
     });

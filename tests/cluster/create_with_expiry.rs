@@ -1,4 +1,4 @@
-//! A counter made with a TTL always has an expiry, and never counts past it.
+//! A counter created with a TTL always has an expiry and never counts past it.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::support::{number, seed};
 
 const TTL_MS: u64 = 200;
 
-/// The kernel's tick, and as much again for a machine that is busy with twelve processes.
+/// One kernel tick, doubled because twelve processes keep the machine busy.
 const RESOLUTION_MS: u64 = 20;
 
 fn hammer(mix: &str, by: i64) -> (crate::support::checker::History, Cluster) {
@@ -26,12 +26,12 @@ fn hammer(mix: &str, by: i64) -> (crate::support::checker::History, Cluster) {
 }
 
 #[test]
-fn incr_ttl_never_leaves_a_key_without_its_expiry() {
+fn incr_ttl_never_leaves_a_key_without_expiry() {
     let (history, cluster) = hammer("incr_ttl,incr_ttl,pttl", 5);
-    let incarnations = history.incarnations(TTL_MS, RESOLUTION_MS).expect("windows");
-    println!("{} calls in {incarnations} windows", history.calls.len());
-    // Six keys that live 0.2 s each, for seconds.
-    assert!(incarnations as u64 >= 6 * 2 * number("EPHPM_KV_TEST_SECONDS", 3), "{incarnations} windows");
+    let incarnations = history.incarnations(TTL_MS, RESOLUTION_MS).expect("incarnations");
+    println!("{} calls in {incarnations} incarnations", history.calls.len());
+    // Each of the six keys expires every 0.2 s.
+    assert!(incarnations as u64 >= 6 * 2 * number("EPHPM_KV_TEST_SECONDS", 3), "{incarnations} incarnations");
     assert!(history.calls.iter().filter(|call| call.op == "pttl").count() > 100);
     cluster.quit();
 }
@@ -44,11 +44,11 @@ fn incr_then_expire_when_the_result_is_one_never_goes_back() {
         for call in calls {
             incarnations.entry(call.incarnation).or_default().push(call);
         }
-        assert!(incarnations.len() > 3, "{key}: {} windows", incarnations.len());
+        assert!(incarnations.len() > 3, "{key}: {} incarnations", incarnations.len());
     }
-    // Between the increment and its expire there is no deadline, so an incarnation may live longer than its TTL by as long
-    // as that takes, but never less, and each is one chain.
+    // A key has no expiry between `incr` and `expire`, so an incarnation may outlive its TTL by that gap. It must not
+    // end early, and its calls must form one chain.
     history.calls.retain(|call| call.op == "incr");
-    history.incarnations(TTL_MS, 1_000).expect("windows");
+    history.incarnations(TTL_MS, 1_000).expect("incarnations");
     cluster.quit();
 }

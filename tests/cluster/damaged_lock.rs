@@ -1,12 +1,12 @@
-//! A lock in the hosts' shared memory is overwritten while the node, a thread of PHP, holds it.
+//! PHP survives when a lock in the segment is overwritten while its node thread holds the lock.
 
 use std::time::Duration;
 
 use crate::support::cluster::Cluster;
 use crate::support::poll;
 
-/// Overwrites the pointers in the second of the header's locks, which is the node's, and the entry of a key. A lock is found
-/// by its kind, which stands there twice.
+/// Overwrites a key's entry and the pointers in the node's lock, the second one in the header. The script recognises a
+/// lock by its kind, which is stored twice.
 const SPOIL: &str = r#"
     foreach (scandir('/proc/self/fd') as $number) {
         if (str_contains(is_link($link = "/proc/self/fd/$number") ? readlink($link) : '', 'memfd:ephpm_kv')) {
@@ -20,7 +20,7 @@ const SPOIL: &str = r#"
         ['kind' => $kind, 'again' => $again] = unpack('x16/Vkind/x20/Vagain', $image, $at);
         if ($kind === 0x90 && $again === 0x90) { $locks[] = $at; }
     }
-    // The last: a call of it lies in the header.
+    // Take the last match: the header also holds the key, in a call cell.
     $entry = strrpos($image, 'key-to-be-spoilt');
     foreach ([[$locks[1] + 24, 16], [$entry - 64, 128]] as [$at, $len]) {
         fseek($memory, $at);
@@ -29,7 +29,7 @@ const SPOIL: &str = r#"
     echo 'spoilt';"#;
 
 #[test]
-fn a_process_whose_node_held_a_damaged_lock_lives_and_ends_in_order() {
+fn a_process_survives_damage_to_a_lock_that_its_node_holds() {
     let mut cluster = Cluster::new(2);
     let host = &mut cluster.hosts[0];
     host.incr("key-to-be-spoilt", 1);

@@ -1,12 +1,12 @@
-//! A process that often asks an owner asks it itself, past its own host's node.
+//! A process that calls an owner often connects to it directly and bypasses its own node.
 
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::{poll, signal};
 
-/// Two hosts whose nodes are processes of their own; the pid of host0's.
-fn apart() -> (Cluster, i32) {
+/// Starts two hosts whose nodes are separate processes. Also returns the pid of host0's node.
+fn with_node_processes() -> (Cluster, i32) {
     let mut cluster = Cluster::with(2, |spec| {
         spec.ini.insert("runtime".into(), "process".into());
         spec.ini.insert("timeout_ms".into(), "500".into());
@@ -16,10 +16,10 @@ fn apart() -> (Cluster, i32) {
 }
 
 #[test]
-fn an_owner_that_is_often_asked_answers_while_the_callers_node_stands_still() {
-    let (mut cluster, node) = apart();
+fn a_direct_connection_works_while_the_callers_node_is_paused() {
+    let (mut cluster, node) = with_node_processes();
     let key = cluster.keys_owned_by("host1", "direct", 1).remove(0);
-    // Long enough for connections on a busy machine, short enough for the lease, which outlives the node by a second.
+    // Retry, because connecting may be slow on a busy machine. Each pause is shorter than the lease (1 s).
     poll("an answer without the node", Duration::from_secs(30), || {
         let before = (0..20).map(|_| cluster.hosts[0].incr(&key, 1).0).last().expect("some");
         signal(node, libc::SIGSTOP);
@@ -34,15 +34,15 @@ fn an_owner_that_is_often_asked_answers_while_the_callers_node_stands_still() {
 }
 
 #[test]
-fn what_an_owner_did_not_answer_in_time_is_counted_once() {
-    let (mut cluster, _) = apart();
+fn a_direct_call_that_times_out_is_counted_once() {
+    let (mut cluster, _) = with_node_processes();
     let keys = cluster.keys_owned_by("host1", "silent", 2);
     let owner: i32 = cluster.hosts[1].run("echo ephpm_kv_info()['node_pid'];").parse().expect("a process");
     let (mut sum, mut degraded) = (0, 0);
     for round in 0..3 {
         (0..20).for_each(|_| assert!(!cluster.hosts[0].incr(&keys[0], 1).1, "round {round}"));
         signal(owner, libc::SIGSTOP);
-        // A limit, too: hits are the owner's to count, or nobody's.
+        // Also hit a rate limit: an unanswered hit is counted by the owner or not at all.
         cluster.hosts[0].run(&format!("ephpm_ratelimit('{}', 100, 60);", keys[1]));
         degraded += i64::from(cluster.hosts[0].incr(&keys[0], 5).1);
         signal(owner, libc::SIGCONT);

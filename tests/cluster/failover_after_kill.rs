@@ -1,4 +1,4 @@
-//! Failover when an owner is killed under load: calls go on, and the sums are exact to the last increment.
+//! When an owner is killed under load, calls keep returning in time and every increment is accounted for.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::support::{now_ns, number, poll, seed};
 
 const TIMEOUT: Duration = Duration::from_millis(50);
 
-/// What the dead owner may have acknowledged and not yet replicated: 10 ms and a round trip, on a busy machine.
+/// Upper bound of the killed owner's replication lag: 10 ms and a round trip, with slack for a busy machine.
 const LAG_MS: u64 = 250;
 
 #[test]
-fn takeover_after_a_kill_keeps_the_sums_exact() {
+fn failover_after_an_owner_is_killed_is_fast_and_accounts_for_every_increment() {
     let seed = seed();
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();
-    // Keys of every host; the victim's own processes count too, with each call announced before it is made.
+    // Use keys of every host. The victim's processes count too, so each call is logged before it is made.
     let mut keys = cluster.keys_owned_by("host2", "k", 4);
     keys.extend(cluster.keys_owned_by("host0", "k", 2));
     keys.extend(cluster.keys_owned_by("host1", "k", 2));
@@ -45,7 +45,7 @@ fn takeover_after_a_kill_keeps_the_sums_exact() {
     assert!(history.calls.iter().any(|call| call.host == "host2"), "the victim was counting");
     assert!(survivors().all(|call| call.ret.is_some()), "no call of a survivor failed");
 
-    // How long calls took, and what a thread that does nothing saw meanwhile.
+    // Compare call latencies with the scheduling delays of an idle control thread.
     println!("before the kill: {}", Latencies::of(survivors().filter(|call| call.end < killing_at)).line());
     let after_it = || survivors().filter(|call| call.end >= killing_at);
     let latencies = Latencies::of(after_it());
@@ -54,7 +54,7 @@ fn takeover_after_a_kill_keeps_the_sums_exact() {
     for call in after_it().filter(|call| call.end - call.start > TIMEOUT.as_nanos() as u64) {
         let (took, late) = (call.end - call.start, delays.worst_between(call.start, call.end));
         println!("  {:.1} ms; the control was up to {:.1} ms late then", took as f64 / 1e6, late as f64 / 1e6);
-        // The deadline and one wake-up of a waiting process are the kernel's to give.
+        // The scheduler may delay both the timer and the wake-up of the waiting process.
         unexplained += usize::from(took > TIMEOUT.as_nanos() as u64 + 2 * late + 5_000_000);
     }
     let share = latencies.within(TIMEOUT + Duration::from_millis(5));
@@ -70,8 +70,8 @@ fn takeover_after_a_kill_keeps_the_sums_exact() {
     println!("{} degraded answers, the last {phase_ms:.0} ms after the kill", degraded.len());
     assert!(phase_ms < 3_000.0, "degraded for {phase_ms:.0} ms");
 
-    // The sums, once nobody asks any more what became of the calls that were on their way to the dead owner. Its
-    // segment is known to be gone for good when another one has its name.
+    // Check the sums once the calls in flight at the kill are resolved. That needs a restart: a new segment under the
+    // same node id proves that the old one is gone.
     let successor = cluster.hosts[0].owner(&keys[0]);
     assert_ne!(successor, "host2");
     cluster.hosts.push(Host::start(&spec));
@@ -113,7 +113,7 @@ fn takeover_after_a_kill_keeps_the_sums_exact() {
     let lost: usize = accounts.iter().map(|account| account.lost.len()).sum();
     println!("{lost} acknowledged increments lost; unresolved calls dropped, by the metric: {dropped}");
 
-    // It is back under the same name and agrees.
+    // The restarted host has the same values.
     let values = cluster.settled(keys.iter().map(String::as_str));
     for (key, value) in values {
         let (next, degraded) = cluster.hosts[2].incr(&key, 1);

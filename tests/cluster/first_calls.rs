@@ -26,7 +26,7 @@ fn hosts_that_start_together_answer_no_call_degraded() {
 #[test]
 fn a_script_joins_its_own_host_without_a_seed() {
     let mut cluster = Cluster::with(1, |spec| {
-        // The script cannot attach, as one of another user.
+        // The script cannot attach to the segment, as if another user ran it.
         spec.ini.extend([("join".into(), String::new()), ("socket".into(), "off".into())]);
     });
     cluster.hosts[0].incr("jobs", 3);

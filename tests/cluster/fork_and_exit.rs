@@ -1,4 +1,4 @@
-//! Forks before and after the first use, the death of the process that runs the node, and clean ends.
+//! Counting survives forks and the death of the node's process, and an exit leaves no process or port behind.
 
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::process::CommandExt;
@@ -11,7 +11,7 @@ use crate::support::cluster::specs;
 use crate::support::host::{Host, Spec, php, root};
 use crate::support::poll;
 
-/// A host in a cluster of one: it joins nobody, so it owns everything.
+/// The spec of a single-host cluster, whose host owns every key.
 fn alone(dir: &TempDir) -> Spec {
     specs(1, dir.path()).remove(0)
 }
@@ -23,7 +23,7 @@ fn script(spec: &Spec, name: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// The numbers after RESULT; the script must have ended with 0.
+/// Asserts exit status 0 and returns the fields after `RESULT`.
 fn result(output: &Output) -> Vec<String> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -32,7 +32,7 @@ fn result(output: &Output) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// Nobody of a process group lives, and both ports can be had again.
+/// Waits until the process group is gone and the TCP and UDP ports are free.
 fn nothing_left(group: u32, port: u16) {
     poll("nothing is left", Duration::from_secs(5), || {
         // SAFETY: signal 0 only asks whether the group exists.
@@ -95,10 +95,10 @@ fn a_script_that_counts_ends_with_status_0_and_leaves_nothing() {
 }
 
 #[test]
-fn what_starts_no_request_starts_no_node() {
+fn php_starts_no_node_without_a_call() {
     let dir = TempDir::new().expect("a directory");
     let spec = alone(&dir);
-    // The port is taken: a node that started would have to say so.
+    // Occupy the port, so that a starting node would log an error.
     let _taken = TcpListener::bind(("127.0.0.1", spec.port)).expect("the port");
     for arguments in [["-m"].as_slice(), &["-i"], &["-r", "echo 1;"]] {
         let output = php(&spec).args(arguments).output().expect("php runs");
@@ -108,7 +108,7 @@ fn what_starts_no_request_starts_no_node() {
 }
 
 #[test]
-fn a_killed_worker_of_a_host_hurts_nobody() {
+fn counting_continues_after_workers_are_killed() {
     const KEYS: [&str; 3] = ["killed:0", "killed:1", "killed:2"];
     let dir = TempDir::new().expect("a directory");
     let mut host = Host::start(&alone(&dir));
@@ -121,7 +121,7 @@ fn a_killed_worker_of_a_host_hurts_nobody() {
             if now > before + 100 { Ok(()) } else { Err(format!("{now}")) }
         });
         for pid in pids[0].split(',') {
-            // SAFETY: the process is a child of our host that has not been waited for, so the number is still its own.
+            // SAFETY: the host has not reaped this child, so its pid cannot have been reused.
             unsafe { libc::kill(pid.parse().expect("a pid"), libc::SIGKILL) };
         }
         host.ask(&["wait"]);

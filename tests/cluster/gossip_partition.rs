@@ -1,4 +1,4 @@
-//! Hosts that disagree about the members: one is cut off from gossip (UDP), yet everybody is reachable on TCP.
+//! Counts stay exact during a partition that blocks one host's gossip (UDP) but not TCP.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn relayed() -> (Cluster, Vec<Relay>) {
     (cluster, relays)
 }
 
-/// Lets no datagram to or from host0 pass (or lets them pass again); TCP goes on.
+/// Blocks or unblocks all datagrams to and from host0. TCP is unaffected.
 fn cut(relays: &[Relay], ports: &[u16], on: bool) {
     for port in &ports[1..] {
         relays[0].deafen(*port, on);
@@ -41,7 +41,7 @@ fn ports(cluster: &Cluster) -> Vec<u16> {
     cluster.hosts.iter().map(|host| host.spec.port).collect()
 }
 
-/// After the heal: no call failed or took longer than its deadline, and every increment is in the sums exactly once.
+/// Heals the partition. Asserts that calls succeeded within their deadline and each increment counted once.
 fn heal_and_judge(mut cluster: Cluster, relays: &[Relay], ports: &[u16], control: Control) {
     cut(relays, ports, false);
     for host in &mut cluster.hosts {
@@ -52,8 +52,8 @@ fn heal_and_judge(mut cluster: Cluster, relays: &[Relay], ports: &[u16], control
     let history = history(cluster.path());
     let latencies = Latencies::of(history.calls.iter());
     println!("{}; the control was up to {} ms late", latencies.line(), delays.worst_between(0, u64::MAX) / 1_000_000);
-    // A call that goes round in a circle takes its whole deadline and more. Six busy processes share the machine, so
-    // single calls may wait for a processor, which the control (it only sleeps) need not see.
+    // A redirect loop would use up a call's deadline. Allow a few slow calls: six busy processes compete for the CPU,
+    // and the sleeping control thread may not see that delay.
     assert!(latencies.within(Duration::from_millis(60)) >= 0.999, "calls took longer than their deadline");
     assert!(latencies.quantile_ms(1.0) < 500.0, "a call took {} ms", latencies.quantile_ms(1.0));
     assert!(history.calls.iter().all(|call| call.ret.is_some()), "no call fails");
@@ -72,7 +72,7 @@ fn load(seed: u64) -> Load {
 }
 
 #[test]
-fn a_gossip_partition_breaks_no_count() {
+fn a_gossip_partition_loses_no_increment() {
     let (mut cluster, relays) = relayed();
     let (ports, dir) = (ports(&cluster), cluster.path().to_owned());
     let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));
@@ -89,11 +89,11 @@ fn a_gossip_partition_breaks_no_count() {
 }
 
 #[test]
-fn a_partial_gossip_partition_breaks_no_count() {
+fn a_join_during_a_gossip_partition_loses_no_increment() {
     let (mut cluster, relays) = relayed();
     let (ports, dir, seed) = (ports(&cluster), cluster.path().to_owned(), seed());
     let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));
-    // host2 leaves, and comes back while host0 hears nothing: host1 has it in its view, host0 has not.
+    // host2 leaves and rejoins while host0 is partitioned. Then host1 has host2 in its view, and host0 does not.
     let absent = cluster.hosts.pop().expect("host2");
     let spec = absent.spec.clone();
     assert!(absent.quit().success());

@@ -1,4 +1,4 @@
-//! The checker against an owner that is wrong on purpose: a run that it accepts would prove nothing.
+//! The checker detects faults that are injected into the owners of a real cluster.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::support::cluster::Cluster;
 use crate::support::load::{Load, history, wait};
 use crate::support::seed;
 
-/// The verdict on a run of which one in so many increments from other hosts is treated wrongly.
+/// Runs a load in which owners mishandle remote increments as `injection` says. Returns the checker's verdict.
 fn verdict(injection: &str) -> Result<(), String> {
     let seed = seed();
     let mut cluster = Cluster::with(3, |spec| {
@@ -24,7 +24,7 @@ fn verdict(injection: &str) -> Result<(), String> {
     assert_eq!(history.calls.len(), 18_000);
     let finals = cluster.settled(history.increments().into_keys());
     let degraded = history.calls.iter().filter(|call| call.degraded || call.ret.is_none()).count();
-    assert_eq!(degraded, 0, "the plant must be what the checker finds, not this");
+    assert_eq!(degraded, 0, "only the injected fault may fail the checker");
     history.one_count(&finals)
 }
 
@@ -41,6 +41,6 @@ fn an_owner_that_answers_twice_with_one_value_is_found() {
 }
 
 #[test]
-fn the_same_run_without_a_injection_passes() {
+fn the_same_run_without_fault_injection_passes() {
     verdict("").expect("one count");
 }

@@ -1,5 +1,4 @@
-//! A host that joins and leaves in order, again and again, while all count: nothing is lost, and only what must move
-//! moves.
+//! A host repeatedly joins and leaves gracefully under load. Handovers lose nothing and move only its keys.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,10 +12,10 @@ use crate::support::{number, poll, seed};
 /// Keys whose owners are compared.
 const KEYS: usize = 10_000;
 
-/// Beyond one part in N, of the keys: the slots are drawn by a hash.
-const POINTS: f64 = 0.02;
+/// The fraction of keys that may move in addition to 1/N, because hashing spreads slots unevenly.
+const MOVE_TOLERANCE: f64 = 0.02;
 
-/// What the rounds came to.
+/// Statistics over all rounds.
 #[derive(Default)]
 struct Figures {
     calls: usize,
@@ -49,7 +48,7 @@ fn owners(host: &mut Host) -> Vec<String> {
     host.run(&code).lines().map(str::to_owned).collect()
 }
 
-/// The owners once all hosts name the same, and the newcomer (or not) among them.
+/// Returns the owners once all hosts agree on them. `among` says whether host `with` must be one of them.
 fn settled_owners(hosts: &mut [Host], with: &str, among: bool) -> Vec<String> {
     poll("all know the owners", Duration::from_secs(10), || {
         let first = owners(&mut hosts[0]);
@@ -74,7 +73,7 @@ fn lost(host: &mut Host) -> f64 {
     ["window_ended", "memory_full", "unresolved"].iter().map(|reason| host.metric(&of(reason))).sum()
 }
 
-/// One join and one orderly leave, under load from beginning to end.
+/// Runs one join and one graceful leave under load.
 fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: &mut Figures) {
     let stop = dir.join("stop");
     let load = load.clone().with("stop", stop.display());
@@ -91,7 +90,7 @@ fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: 
     cluster.hosts.push(newcomer);
     let during = settled_owners(&mut cluster.hosts, &extra.name, true);
     let mut newcomer = cluster.hosts.pop().expect("the newcomer");
-    // It counts to the last moment, too.
+    // The newcomer also counts until it leaves.
     load.clone().with("calls", 300).start(&mut newcomer, members, dir);
     wait(&mut newcomer, Duration::from_secs(60));
     assert_eq!(lost(&mut newcomer), 0.0, "{}", extra.name);
@@ -108,14 +107,14 @@ fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: 
     assert_eq!(before, after, "who owned a key before owns it again");
     let strangers = before.iter().zip(&during).filter(|(one, two)| one != two && **two != extra.name).count();
     assert_eq!(strangers, 0, "keys moved between hosts that stayed");
-    let most = 1.0 / members as f64 + POINTS;
+    let most = 1.0 / members as f64 + MOVE_TOLERANCE;
     for (part, all) in [(moved(&before, &during), &mut figures.joined), (moved(&during, &after), &mut figures.left)] {
         assert!(part <= most, "{part} of the keys moved, {most} at most should have");
         all.push(part);
     }
 }
 
-/// Every increment of the round is in its counter exactly once, on every host.
+/// Asserts on every host that each increment of the round counted exactly once.
 fn account(cluster: &mut Cluster, dir: &Path, figures: &mut Figures) {
     let history = history(dir);
     let increments = history.increments();
@@ -134,7 +133,7 @@ fn account(cluster: &mut Cluster, dir: &Path, figures: &mut Figures) {
 }
 
 #[test]
-fn handovers_under_load_lose_nothing_and_move_little() {
+fn handovers_on_join_and_graceful_leave_lose_nothing_and_move_few_keys() {
     let seed = seed();
     let rounds = number("EPHPM_KV_JOINS", 3);
     let mut cluster = Cluster::new(3);

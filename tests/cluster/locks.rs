@@ -1,4 +1,4 @@
-//! `setnx` from two hosts at once has one winner, and an owner that is being cut off has none.
+//! Concurrent `setnx` calls have one winner, and an owner without a quorum grants no lock.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn racing(host: &str, rounds: u64, at: u64) -> String {
     format!(
         r#"for ($round = 0; $round < {rounds}; $round++) {{
             $begin = {at} + $round * {ROUND_NS};
-            // Asleep until shortly before, for the others' sake; then awake, so that both are there in time.
+            // Sleep to free the CPU, then spin so that both hosts start on time.
             $wait = intdiv($begin - hrtime(true), 1000) - 200;
             if ($wait > 0) {{ usleep($wait); }}
             while (hrtime(true) < $begin) {{}}
@@ -89,8 +89,8 @@ fn two_hosts_that_take_a_lock_at_once_have_one_winner() {
 }
 
 #[test]
-fn a_partitioned_owner_confirms_nothing_and_undoes_its_change() {
-    // It answers before it is known to be cut off.
+fn a_partitioned_owner_refuses_and_undoes_conditional_writes() {
+    // With this timeout the owner answers before it detects the partition.
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "50".into()));
     let keys = cluster.keys_owned_by("host0", "cut:", 4);
     let [lock, list, version, counter] = &keys[..] else { panic!("{keys:?}") };
@@ -109,7 +109,7 @@ fn a_partitioned_owner_confirms_nothing_and_undoes_its_change() {
     agreed(&mut cluster, r#"[null,"a;","v1"]"#);
 
     cluster.hosts[1..].iter().for_each(Host::stop);
-    // For a second more it holds the lease, as its count shows; then these are refused anyway.
+    // The owner holds the lease for another second, as the increment shows. Without it, it would refuse anyway.
     let code = format!(
         r#"set_error_handler(fn() => true);
         $told = [];
@@ -129,11 +129,11 @@ fn a_partitioned_owner_confirms_nothing_and_undoes_its_change() {
     }
     assert_eq!(
         told, "[[[false,true],[false,true],[false,true],false],true]",
-        "outcome and degraded of each; speaks; TTL"
+        "outcome and degraded of each; lease; TTL"
     );
     assert_eq!(known, r#"[null,"a;","v1"]"#);
 
-    // Nothing of it comes up again.
+    // The refused writes do not reappear.
     cluster.wait_ready();
     poll("somebody can have the lock", Duration::from_secs(10), || {
         match cluster.hosts[1].run(&format!("echo json_encode(ephpm_kv_setnx('{lock}', 'yours'));")) {

@@ -1,5 +1,4 @@
-//! Many small hosts, members and clients mixed: they form one cluster, count right, and go on when a third of them is
-//! killed at once.
+//! Many members and clients form one cluster, count correctly and survive when a third of them is killed at once.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,13 +16,13 @@ use crate::support::{now_ns, number, poll, seed};
 /// `ephpm_kv.replicas`.
 const REPLICAS: usize = 2;
 
-/// Up to this many members everyone has every counter.
+/// Up to this many members, every host has a copy of every counter.
 const COPY_ALL_MAX: usize = 16;
 
-/// What the dead may have acknowledged and not yet replicated: on a machine with many more nodes than cores.
+/// Upper bound of a killed host's replication lag, on a machine with many more nodes than cores.
 const LAG_MS: u64 = 1_000;
 
-/// Time for so many nodes to get somewhere on a small machine.
+/// Long enough for this many nodes to converge on a small machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Every third host is a client, which owns nothing.
@@ -38,7 +37,7 @@ fn small(count: usize, dir: &std::path::Path) -> Vec<Spec> {
         spec.ini.insert("join".into(), seeds.join(","));
         spec.ini.insert("memory".into(), "4M".into());
         spec.ini.insert("log_level".into(), "warn".into());
-        // Nothing here is about answers that come late.
+        // This test is not about timeouts.
         spec.ini.insert("timeout_ms".into(), "1000".into());
         if is_client(index) {
             spec.ini.insert("role".into(), "client".into());
@@ -70,7 +69,7 @@ fn cpu(pid: u32) -> f64 {
     (ticks(11) + ticks(12)) / 100.0
 }
 
-/// What the nodes cost while nobody calls.
+/// Prints the CPU and memory use of idle hosts.
 fn show_cost(hosts: &mut [Host]) {
     let time = Duration::from_secs(3);
     let before: Vec<f64> = hosts.iter().map(|host| cpu(host.pid())).collect();
@@ -109,7 +108,7 @@ fn agreed(hosts: &mut [Host], keys: &[String]) -> BTreeMap<String, i64> {
     keys.iter().cloned().zip(values).collect()
 }
 
-/// The keys of which a survivor has a copy: with many members only the owner and its replicas do.
+/// Returns the keys that a surviving member stores. In a large cluster only the owner and replicas store a key.
 fn survive(keys: Vec<String>, members: &[&str], dead: impl Fn(&str) -> bool) -> Vec<String> {
     let holders = if members.len() <= COPY_ALL_MAX { members.len() } else { 1 + REPLICAS };
     let lives = |key: &String| {
@@ -124,7 +123,7 @@ fn sum(hosts: &mut [Host], metric: &str) -> i128 {
 }
 
 #[test]
-fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
+fn failover_accounts_for_every_increment_when_a_third_of_many_hosts_is_killed() {
     let seed = seed();
     let count = number("EPHPM_KV_NODES", 12) as usize;
     let dir = TempDir::new().expect("a directory");
@@ -160,7 +159,7 @@ fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
     std::thread::sleep(Duration::from_secs(3));
     let (victims, mut hosts): (Vec<Host>, Vec<Host>) = hosts.into_iter().partition(|host| dead(&host.spec.name));
     println!("killed: {}", victims.iter().map(|host| host.spec.name.as_str()).collect::<Vec<_>>().join(" "));
-    // The end of one can delay the signal to the next, which would go on counting after this moment.
+    // Pause them first: one host's exit can delay the kill of the next, which would count past `killed_at`.
     victims.iter().for_each(|host| host.signal(libc::SIGSTOP));
     let killed_at = now_ns();
     let specs = Host::kill_all(victims);
@@ -176,7 +175,7 @@ fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
     }
     agreed(&mut hosts, &keys);
 
-    // What became of the calls that were on their way to them is certain once they are back under their names.
+    // The calls in flight at the kill are resolved once the hosts restart under the same node ids.
     hosts.extend(specs.iter().map(Host::start));
     wait_ready(&mut hosts);
     poll("no call is unresolved", TIMEOUT, || match sum(&mut hosts, "ephpm_kv_unresolved") {
@@ -208,6 +207,6 @@ fn many_small_hosts_count_right_and_survive_a_third_of_them_killed_at_once() {
         let host = &mut hosts[turn % count];
         assert_eq!(host.incr(key, 1), (values[key] + 1, false), "{key} on {}", host.spec.name);
     }
-    // All at once: in order, one after the other, each would hand its slots to the next.
+    // Kill them: with graceful leaves each host would hand its slots over to the next.
     Host::kill_all(hosts);
 }

@@ -1,4 +1,4 @@
-//! Three hosts of four processes each are one counter.
+//! Increments from three hosts with four processes each are linearizable: gapless and in real-time order.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::support::load::{Latencies, Load, history, wait};
 use crate::support::{number, seed};
 
 #[test]
-fn three_hosts_of_four_processes_are_one_count() {
+fn increments_of_three_hosts_are_linearizable() {
     let seed = seed();
     let calls = number("EPHPM_KV_TEST_CALLS", 60_000) / 12;
     let mut cluster = Cluster::new(3);

@@ -1,4 +1,4 @@
-//! The processes of one host in a cluster of several: children, grandchildren, signals, and orderly ends.
+//! A host in a cluster keeps counting while its processes fork, receive signals and exit.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::support::cluster::Cluster;
 use crate::support::host::Host;
 use crate::support::poll;
 
-/// A key of host0's own and one of another host's.
+/// Returns one key that host0 owns and one that host1 owns.
 fn keys(cluster: &mut Cluster, prefix: &str) -> [String; 2] {
     ["host0", "host1"].map(|owner| cluster.keys_owned_by(owner, prefix, 1).remove(0))
 }
@@ -43,10 +43,10 @@ fn children_and_their_children_count_with_their_host() {
 }
 
 #[test]
-fn the_end_of_a_child_ends_no_node() {
+fn the_node_survives_the_exit_of_a_child() {
     let mut cluster = Cluster::new(3);
     let [own, others] = keys(&mut cluster, "ends");
-    // Through PHP's own end, a fatal error, an exception that nobody catches, and killed in a shutdown function.
+    // The child ends by exit, a fatal error, an uncaught exception, or a kill in a shutdown function.
     let ends = [
         "exit(0);",
         "trigger_error('end', E_USER_ERROR);",
@@ -83,7 +83,7 @@ fn the_end_of_a_child_ends_no_node() {
 }
 
 #[test]
-fn a_child_forked_while_the_node_starts_gets_ready_and_leaves_a_host_that_does() {
+fn parent_and_child_become_ready_after_a_fork_during_node_start() {
     let mut cluster = Cluster::new(3);
     let [own, others] = keys(&mut cluster, "early");
     for round in 1..=3_i64 {
@@ -91,8 +91,8 @@ fn a_child_forked_while_the_node_starts_gets_ready_and_leaves_a_host_that_does()
         let spec = host.spec.clone();
         assert!(host.quit().success());
         let mut host = Host::start(&spec);
-        // The first call starts the node; the fork follows at once. Either of the two may win the claim: if it is the
-        // child, its end is an orderly leave, and the parent starts the next node.
+        // The first call starts the node, and the fork follows at once. Either process may win the claim. If the child
+        // wins, it leaves gracefully on exit and the parent starts the next node.
         let code = "ephpm_kv_get('warm'); echo in_child(function () {
                 for ($until = microtime(true) + 10; microtime(true) < $until; usleep(2000)) {
                     ephpm_kv_get('warm');
@@ -114,7 +114,7 @@ fn a_child_forked_while_the_node_starts_gets_ready_and_leaves_a_host_that_does()
 }
 
 #[test]
-fn signals_during_remote_calls_cost_nothing() {
+fn signals_do_not_disturb_remote_calls() {
     let mut cluster = Cluster::new(3);
     let [_, others] = keys(&mut cluster, "signal");
     let code = format!(
@@ -132,7 +132,7 @@ fn signals_during_remote_calls_cost_nothing() {
          echo json_encode([$wrong, $degraded, $handled > 100, $n > 100]);"
     );
     assert_eq!(cluster.hosts[0].run(&code), "[0,0,true,true]");
-    // The same in a child, whose way to the node is a socket.
+    // Repeat in a child, which reaches the node through a socket.
     let [_, others_too] = keys(&mut cluster, "signal:child");
     let code = code.replace(&others, &others_too);
     assert_eq!(cluster.hosts[0].run_in_child(&code), "[0,0,true,true]");
@@ -140,7 +140,7 @@ fn signals_during_remote_calls_cost_nothing() {
 }
 
 #[test]
-fn a_host_told_to_end_by_a_signal_handler_leaves_in_order() {
+fn exit_in_a_signal_handler_is_a_graceful_leave() {
     let mut cluster = Cluster::new(3);
     let [own, _] = keys(&mut cluster, "term");
     assert_eq!(cluster.hosts[0].incr(&own, 7), (7, false));
@@ -150,13 +150,13 @@ fn a_host_told_to_end_by_a_signal_handler_leaves_in_order() {
     let status = leaver.quit();
     assert!(status.success(), "{status}");
     cluster.wait_ready();
-    // Nothing was lost, and the successor was told: no call is degraded.
+    // The handover lost nothing, and the call is not degraded.
     assert_eq!(cluster.hosts[0].incr(&own, 1), (8, false));
     cluster.quit();
 }
 
 #[test]
-fn the_thread_and_the_descriptors_of_a_host_stay_the_same_over_restarts_of_a_peer() {
+fn peer_restarts_leak_no_threads_or_descriptors() {
     let mut cluster = Cluster::new(2);
     let mut seen = Vec::new();
     for _ in 0..4 {

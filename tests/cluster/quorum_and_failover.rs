@@ -1,4 +1,4 @@
-//! Which hosts count for a quorum: new names replace dead ones, a minority waits for an operator, and two hosts choose.
+//! The voters follow the cluster: new hosts replace dead ones, a minority needs an operator, and two hosts fail over.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ fn locks(host: &mut Host) -> String {
     host.run(&format!("$n = 0; for ($i = 0; $i < 30; $i++) $n += ephpm_kv_setnx(\"{id}:$i\", 'x', 60); echo $n;"))
 }
 
-fn wait_whole(hosts: &mut [Host], limit: Duration) {
+fn wait_for_quorum(hosts: &mut [Host], limit: Duration) {
     poll("every host gets its locks", limit, || {
         let said: Vec<_> = hosts.iter_mut().map(|host| (locks(host), host.info().reason)).collect();
         if said.iter().all(|(locks, reason)| locks == "30" && reason.is_empty()) {
@@ -35,13 +35,13 @@ fn hosts_with_new_names_replace_dead_ones() {
         let join: Vec<String> = cluster.hosts.iter().map(|host| format!("127.0.0.1:{}", host.spec.port)).collect();
         let (name, port) = (format!("pod{round}"), ports::free_ports(1)[0]);
         cluster.hosts.push(Host::start(&Spec { ini: settings(port, &name, &join.join(",")), name, port, ..dead }));
-        wait_whole(&mut cluster.hosts, Duration::from_secs(10));
+        wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
     }
     cluster.quit();
 }
 
 #[test]
-fn a_minority_goes_on_only_when_an_operator_forgets_the_dead() {
+fn a_minority_regains_a_quorum_only_when_an_operator_forgets_dead_voters() {
     let remember = Duration::from_secs(3);
     let mut cluster = Cluster::with(3, |spec| {
         spec.env.insert("EPHPM_KV_TEST_REMEMBER_MS".into(), remember.as_millis().to_string());
@@ -58,38 +58,38 @@ fn a_minority_goes_on_only_when_an_operator_forgets_the_dead() {
         assert!(said.contains(why) && said.ends_with("false"), "{said}");
     }
     assert_eq!(forget(host, "'host1', 'host2'"), "true");
-    wait_whole(&mut cluster.hosts, Duration::from_secs(5));
+    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(5));
     cluster.hosts.extend(dead.iter().map(Host::start));
-    wait_whole(&mut cluster.hosts, Duration::from_secs(10));
+    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
     cluster.quit();
 }
 
 #[test]
-fn with_failover_either_of_two_hosts_may_die() {
+fn two_host_failover_survives_the_kill_of_either_host() {
     let mut cluster = Cluster::with(2, |spec| _ = spec.ini.insert("two_host_failover".into(), "1".into()));
     for round in 0..2 {
         let take =
             format!("$n = 0; for ($i = 0; $i < 20; $i++) $n += ephpm_kv_setnx(\"job{round}:$i\", 'x'); echo $n;");
         assert_eq!(cluster.hosts[0].run(&take), "20");
         let dead = cluster.hosts.remove(0).kill();
-        wait_whole(&mut cluster.hosts, Duration::from_secs(5));
+        wait_for_quorum(&mut cluster.hosts, Duration::from_secs(5));
         assert_eq!(cluster.hosts[0].run(&take), "0", "the survivor knows the locks of the dead host");
-        // Under a new name, which takes the place of the dead one.
+        // A host with a new node id replaces the dead voter.
         let mut new = dead;
         new.ini.insert("node_id".into(), format!("pod{round}"));
         cluster.hosts.push(Host::start(&new));
         cluster.wait_ready();
     }
     let dead = Host::kill_all(std::mem::take(&mut cluster.hosts));
-    wait_whole(&mut [Host::start(&dead[1])], Duration::from_secs(5));
+    wait_for_quorum(&mut [Host::start(&dead[1])], Duration::from_secs(5));
 }
 
 #[test]
-fn the_last_host_is_whole_after_the_others_have_left() {
+fn the_last_host_has_a_quorum_after_graceful_leaves() {
     let mut cluster = Cluster::new(4);
     for host in cluster.hosts.drain(..3) {
         assert!(host.quit().success());
     }
-    wait_whole(&mut cluster.hosts, Duration::from_secs(10));
+    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
     cluster.quit();
 }

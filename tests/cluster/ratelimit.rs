@@ -1,4 +1,4 @@
-//! One limit for all hosts: together they allow no more than it says, and each host caches a denial.
+//! All hosts together never allow more than a rate limit, and each host caches the owner's denials.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ const POLICIES: [&str; 3] = ["fixed", "sliding", "gcra"];
 const CALLS: [u64; 3] = [67, 67, 66];
 const LIMIT: u64 = 50;
 
-/// Makes its calls, key after key and then again, so that all hosts are at the same key at about the same time. How many of
-/// each key were allowed, and how many calls were degraded.
+/// Hits the keys round-robin from time `at`, so that the hosts contend for each key. Returns the allowed hits per key
+/// and the number of degraded calls.
 fn hits(host: &mut Host, keys: &[String], calls: u64, policy: &str, at: u64) -> (Vec<u64>, u64) {
     let code = format!(
         r#"$keys = {keys:?}; $allowed = array_fill(0, count($keys), 0); $degraded = 0;
@@ -67,7 +67,7 @@ fn two_hundred_calls_at_once_are_allowed_fifty_times() {
 #[test]
 fn several_limits_count_a_hit_together_or_not_at_all() {
     let mut cluster = Cluster::new(3);
-    // One owner for both, and (surely, in one of so many) several.
+    // Keys with a hash tag share an owner. Some of the untagged pairs almost certainly do not.
     for (round, tag) in ["{one}", "{two}", "", "", "", "", "", ""].iter().enumerate() {
         let (wide, narrow) = (format!("{tag}wide:{round}"), format!("{tag}narrow:{round}"));
         let code = format!(
@@ -93,9 +93,9 @@ fn several_limits_count_a_hit_together_or_not_at_all() {
     cluster.quit();
 }
 
-/// Windows of 0.2 s under the calls of three hosts: none allows more than it may, and none lasts for ever.
+/// Three hosts hit windows of 0.2 s. Each window keeps its limit and expires.
 #[test]
-fn short_windows_end_and_begin_again_under_load() {
+fn short_windows_keep_their_limit_and_expiry_under_load() {
     const WINDOW_MS: u64 = 200;
     let seconds = number("EPHPM_KV_TEST_SECONDS", 3);
     let mut cluster = Cluster::new(3);
@@ -133,7 +133,7 @@ fn short_windows_end_and_begin_again_under_load() {
 }
 
 #[test]
-fn a_limit_outlives_its_owner() {
+fn a_rate_limit_survives_failover() {
     let mut cluster = Cluster::new(3);
     let owner = cluster.hosts[0].spec.name.clone();
     let keys = POLICIES.map(|policy| (policy, cluster.keys_owned_by(&owner, policy, 1).remove(0)));
@@ -167,7 +167,7 @@ fn a_limit_outlives_its_owner() {
     cluster.quit();
 }
 
-/// `allowed` and `remaining` of one call, which must not be degraded.
+/// Makes one call, asserts that it is not degraded, and returns `allowed` and `remaining`.
 fn ask(host: &mut Host, call: &str) -> (bool, i64) {
     let printed = host.run(&format!("$said = {call}; echo json_encode($said);"));
     assert!(printed.contains(r#""degraded":false"#), "{}: {call}: {printed}", host.spec.name);
@@ -176,7 +176,7 @@ fn ask(host: &mut Host, call: &str) -> (bool, i64) {
 }
 
 #[test]
-fn a_host_remembers_a_no_until_there_is_news() {
+fn a_host_caches_a_denial_until_the_limit_changes() {
     let mut cluster = Cluster::new(3);
     let owner = cluster.hosts[0].spec.name.clone();
     for policy in POLICIES {
@@ -190,15 +190,15 @@ fn a_host_remembers_a_no_until_there_is_news() {
         let code =
             format!("for ($i = $no = 0; $i < 2000; $i++) {{ $no += (int)!{}['allowed']; }} echo $no;", call(1, 1));
         assert_eq!(two.run(&code), "2000", "{policy}");
-        // Once a second it is.
+        // The host asks the owner only once a second.
         assert!(asked(two) - before < 100.0, "{policy}: the owner is asked again and again");
-        // Another rule, or a smaller cost, is another question.
+        // The cached denial does not apply to another rule or a smaller cost.
         assert_eq!(ask(two, &call(2, 1)), (true, 0), "{policy}: a raised limit");
         assert_eq!(ask(two, &call(2, 2)), (false, 0), "{policy}");
         assert_eq!(ask(two, &call(2, 0)), (true, 0), "{policy}: nothing asked for");
         assert_eq!(ask(two, &call(2, -1)), (true, 1), "{policy}: given back");
         assert_eq!([ask(two, &call(2, 1)), ask(two, &call(2, 1))], [(true, 0), (false, 0)], "{policy}");
-        // A reset elsewhere is heard.
+        // A reset on another host clears the cached denial.
         assert_eq!(three.run(&format!("var_dump(ephpm_ratelimit_reset('{key}'));")).trim(), "bool(true)");
         poll("the reset is heard of", Duration::from_secs(2), || match ask(two, &call(2, 1)) {
             (true, 1) => Ok(()),

@@ -1,4 +1,4 @@
-//! Deletes stay deleted: for hosts that were there, and for one that was away for longer than deletes are remembered.
+//! Tombstones expire, yet deleted keys stay deleted when a host rejoins after a long isolation.
 
 use std::time::{Duration, Instant};
 
@@ -6,8 +6,8 @@ use crate::support::cluster::Cluster;
 use crate::support::host::{Host, Spec, Value};
 use crate::support::{number, poll};
 
-/// Members are remembered for seconds instead of minutes, and tombstones kept no longer.
-fn forgetful(spec: &mut Spec, remember_ms: u64, grace_ms: u64) {
+/// Sets how long nodes remember absent members and keep tombstones.
+fn set_retention(spec: &mut Spec, remember_ms: u64, grace_ms: u64) {
     spec.env.insert("EPHPM_KV_TEST_REMEMBER_MS".into(), remember_ms.to_string());
     spec.env.insert("EPHPM_KV_TEST_GRACE_MS".into(), grace_ms.to_string());
     spec.ini.insert("sweep_interval".into(), "1".into());
@@ -23,8 +23,8 @@ fn churn(host: &mut Host, prefix: &str, count: usize) {
 }
 
 #[test]
-fn a_storm_of_deletes_does_not_fill_the_memory() {
-    let mut cluster = Cluster::with(3, |spec| forgetful(spec, 600_000, 500));
+fn tombstone_expiry_bounds_memory_under_many_deletes() {
+    let mut cluster = Cluster::with(3, |spec| set_retention(spec, 600_000, 500));
     let rounds = number("EPHPM_KV_TEST_ROUNDS", 12);
     let mut used = Vec::new();
     for round in 0..rounds {
@@ -46,7 +46,7 @@ fn a_storm_of_deletes_does_not_fill_the_memory() {
     cluster.quit();
 }
 
-/// Whether no host has any of these keys.
+/// Fails if a host has one of these keys.
 fn none_left(cluster: &mut Cluster, keys: &[String]) -> Result<(), String> {
     for host in &mut cluster.hosts {
         for key in keys {
@@ -60,9 +60,9 @@ fn none_left(cluster: &mut Cluster, keys: &[String]) -> Result<(), String> {
 }
 
 #[test]
-fn a_long_isolated_host_drops_its_copies() {
-    let mut cluster = Cluster::with(3, |spec| forgetful(spec, 4_000, 500));
-    // Of every owner, that of the one to be away included.
+fn a_host_isolated_past_tombstone_expiry_drops_its_copies() {
+    let mut cluster = Cluster::with(3, |spec| set_retention(spec, 4_000, 500));
+    // The keys cover all owners, including the host that will be paused.
     let gone: Vec<String> = (0..60).map(|number| format!("gone:{number}")).collect();
     let kept: Vec<String> = (0..60).map(|number| format!("kept:{number}")).collect();
     for key in gone.iter().chain(&kept) {
@@ -79,14 +79,14 @@ fn a_long_isolated_host_drops_its_copies() {
     for key in &gone {
         poll(&format!("{key} is deleted"), Duration::from_secs(5), || {
             let answer = cluster.hosts[0].call("ephpm_kv_del", &[Value::text(key)]);
-            // A first try may be degraded: then the owner says, after the replay, that nothing is left to delete.
+            // The first attempt may be degraded. After its replay the owner reports that the key is already gone.
             if answer.degraded { Err(format!("{answer:?}")) } else { Ok(()) }
         });
     }
     for key in &kept {
         assert_eq!(cluster.hosts[1].incr(key, 1), (11, false));
     }
-    // The two have forgotten the third, and all that was deleted.
+    // Wait until the two hosts have forgotten the third one and dropped the tombstones.
     std::thread::sleep(Duration::from_secs(7).saturating_sub(stopped_at.elapsed()));
     cluster.hosts[2].signal(libc::SIGCONT);
     cluster.wait_ready();
@@ -103,8 +103,8 @@ fn a_long_isolated_host_drops_its_copies() {
 }
 
 #[test]
-fn a_cluster_that_slept_as_a_whole_keeps_everything() {
-    let mut cluster = Cluster::with(3, |spec| forgetful(spec, 3_000, 500));
+fn pausing_the_whole_cluster_loses_nothing() {
+    let mut cluster = Cluster::with(3, |spec| set_retention(spec, 3_000, 500));
     for number in 0..60 {
         assert_eq!(cluster.hosts[number % 3].incr(&format!("sleep:{number}"), 10), (10, false));
     }

@@ -1,4 +1,4 @@
-//! A host with the released module and hosts with today's are one cluster. `scripts/released.sh` builds that module.
+//! The released module and the current one form one cluster. `scripts/released.sh` builds the released module.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Visitor {
         assert_eq!(host.incr(&format!("count:{{{id}}}"), 1), (*requests, false), "the count on {}", host.spec.name);
     }
 
-    /// A request on `waiter` waits for one on `holder`, and sees what that wrote.
+    /// Asserts that a request on `waiter` waits for one on `holder` and then sees its write.
     fn contend(&mut self, holder: &mut Host, waiter: &mut Host) {
         self.open(holder);
         std::thread::scope(|scope| {
@@ -43,7 +43,7 @@ impl Visitor {
                 self.open(waiter);
                 now_ns()
             });
-            // The page's work. It lasts longer than the lock of a killed worker would.
+            // Simulate a page that runs longer than a killed worker's lock would last.
             let closing = holder.run("usleep(150_000); echo hrtime(true); session_write_close();");
             assert!(waiting.join().expect("the waiting request") > closing.parse().expect(&closing));
         });
@@ -58,7 +58,7 @@ impl Visitor {
 }
 
 /// Waits until the hosts agree on the visitors' owners and reach them.
-fn wait_whole(cluster: &mut Cluster, visitors: &[Visitor]) {
+fn wait_for_owners(cluster: &mut Cluster, visitors: &[Visitor]) {
     cluster.wait_ready();
     for Visitor { id, .. } in visitors {
         let key = format!("probe:{{{id}}}");
@@ -77,13 +77,13 @@ fn wait_whole(cluster: &mut Cluster, visitors: &[Visitor]) {
 /// Every visitor moves between the first two hosts, both ways.
 fn visit(stage: &str, cluster: &mut Cluster, visitors: &mut [Visitor]) {
     println!("{stage}");
-    wait_whole(cluster, visitors);
+    wait_for_owners(cluster, visitors);
     let [one, other, ..] = &mut cluster.hosts[..] else { panic!("two hosts") };
     for visitor in visitors.iter_mut() {
         visitor.contend(one, other);
         visitor.contend(other, one);
     }
-    // A killed host takes with it what it has not replicated.
+    // Wait for replication, because the next stage may kill a host.
     for Visitor { id, requests } in visitors {
         cluster.wait_value(&format!("count:{{{id}}}"), *requests, LIMIT);
         for host in &mut cluster.hosts {
@@ -96,7 +96,7 @@ fn visit(stage: &str, cluster: &mut Cluster, visitors: &mut [Visitor]) {
     }
 }
 
-/// Sets up sessions, and checks which module the host runs: only today's is built for tests.
+/// Sets up sessions and checks which module the host runs. Only the current module has the test functions.
 fn prepare(host: &mut Host, released: bool) {
     let found = host.run("use_sessions(); echo json_encode(!function_exists('ephpm_kv_test_incarnation'));");
     assert_eq!(found, released.to_string(), "whether {} runs the released module", host.spec.name);

@@ -1,4 +1,4 @@
-//! Every function on keys that another host owns: the same answers as at the owner, refusals and warnings included.
+//! Every function gives the same results, refusals and warnings for remote keys as for local keys.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use crate::support::cluster::Cluster;
 use crate::support::host::{Host, Value};
 use crate::support::poll;
 
-/// Runs `code` with `$k` set to a key of the host's own, to keys of others, and in a forked child; each must print
-/// `expected`, wherever KEY stands for the key.
+/// Runs `code` on every host, directly and in a forked child, with `$k` set to a key of each owner. Each run must print
+/// `expected`, in which KEY stands for the key.
 fn same_everywhere(cluster: &mut Cluster, prefix: &str, code: &str, expected: &str) {
     let names: Vec<String> = cluster.hosts.iter().map(|host| host.spec.name.clone()).collect();
     for (caller, name) in names.iter().enumerate() {
@@ -102,7 +102,7 @@ fn every_function_reads_its_own_writes_wherever_the_key_is_owned() {
         $see(ephpm_kv_set($k, '7'), ephpm_kv_ttl($k), ephpm_kv_incr($k, 0));
         $see(ephpm_kv_del($k), ephpm_kv_incr_ttl($k, 5, 60), ephpm_kv_ttl($k), ephpm_kv_incr_ttl($k, 5, 600), ephpm_kv_ttl($k));
         $see(ephpm_kv_expire($k, 0.05), ephpm_kv_pttl($k) <= 60, ephpm_kv_get($k));
-        // Two hosts' clocks tick apart: it is over once its owner says so, too.
+        // The hosts' clocks tick at different moments, so wait until the key has also expired at its owner.
         $there = fn() => ephpm_kv_exists($k) || ephpm_kv_expire($k, 0.001);
         for ($until = microtime(true) + 5; $there() && microtime(true) < $until; usleep(20_000));
         $see(ephpm_kv_get($k), ephpm_kv_ttl($k), ephpm_kv_expire($k, 5), ephpm_kv_del($k), ephpm_kv_incr_ttl($k, 3, 9), ephpm_kv_ttl($k));
@@ -118,7 +118,7 @@ fn every_function_reads_its_own_writes_wherever_the_key_is_owned() {
 }
 
 #[test]
-fn what_one_host_writes_every_other_reads_soon() {
+fn writes_replicate_to_every_host() {
     let mut cluster = Cluster::new(3);
     for owner in ["host0", "host1", "host2"] {
         for writer in 0..3 {
@@ -150,7 +150,7 @@ fn what_one_host_writes_every_other_reads_soon() {
 }
 
 #[test]
-fn keys_of_any_bytes_travel() {
+fn binary_keys_work_across_hosts() {
     let mut cluster = Cluster::new(3);
     let code = r#"
         $keys = ["\0", "a\0b", "\xff\xfe", "\xc3\x28", str_repeat("\xf0", 1024), "{}x", "{tag}\0", "\n", "\xc3\xa9"];
@@ -190,7 +190,7 @@ fn a_value_of_1_mib_is_set_from_anywhere_and_read_everywhere() {
                     seen => Err(seen),
                 });
             }
-            // Not left there, so that all of them fit.
+            // Delete the value to make room for the next ones.
             assert_eq!(cluster.hosts[writer].run(&format!("echo ephpm_kv_del('{key}');")), "1");
         }
     }
@@ -198,7 +198,7 @@ fn a_value_of_1_mib_is_set_from_anywhere_and_read_everywhere() {
 }
 
 #[test]
-fn namespaces_are_kept_apart_and_flushed_apart_between_hosts() {
+fn namespaces_count_and_flush_separately_across_hosts() {
     let mut cluster = Cluster::with(3, |spec| {
         let namespace = if spec.name == "host2" { "other:" } else { "shop:" };
         spec.ini.insert("namespace".into(), namespace.into());
@@ -246,7 +246,7 @@ fn incr_multi_counts_keys_of_all_owners_in_order() {
             assert_eq!(printed, expected, "round {round} on host{host}");
         }
     }
-    // One that is refused by its owner is false, with a warning; the others count.
+    // A key that its owner refuses yields false and a warning. The other keys still count.
     let (text, count) = (&keys[0], &keys[1]);
     let code =
         format!("ephpm_kv_set('{text}', 'abc'); var_dump(ephpm_kv_incr_multi(['{text}' => 1, '{count}' => 1]));");
@@ -259,7 +259,7 @@ fn incr_multi_counts_keys_of_all_owners_in_order() {
     cluster.quit();
 }
 
-/// Counters with and without a deadline and values of all owners.
+/// Creates values, and counters with and without expiry, on all owners. Waits for the copies and returns the keys.
 fn fill(cluster: &mut Cluster) -> Vec<String> {
     let mut keys = Vec::new();
     for owner in ["host0", "host1", "host2"] {
@@ -284,7 +284,7 @@ fn fill(cluster: &mut Cluster) -> Vec<String> {
 }
 
 #[test]
-fn a_flush_from_any_host_ends_every_key() {
+fn a_flush_from_any_host_deletes_every_key() {
     let mut cluster = Cluster::new(3);
     for (caller, in_child) in [(2, false), (0, true), (1, false)] {
         let keys = fill(&mut cluster);
@@ -293,7 +293,7 @@ fn a_flush_from_any_host_ends_every_key() {
         let host = &mut cluster.hosts[caller];
         let printed = if in_child { host.run_in_child(code) } else { host.run(code) };
         assert_eq!(printed, "[true,false]", "host{caller}");
-        // Every owner starts a new counter, for every caller.
+        // Every counter restarts from zero, on every host.
         for (number, key) in keys.iter().enumerate() {
             let asked = &mut cluster.hosts[number % 3];
             assert_eq!(asked.incr(key, 3), (3, false), "{key}");
@@ -311,7 +311,7 @@ fn a_flush_from_any_host_ends_every_key() {
 }
 
 #[test]
-fn a_flush_that_an_owner_missed_says_so() {
+fn a_flush_that_misses_an_owner_returns_false() {
     let mut cluster = Cluster::new(3);
     fill(&mut cluster);
     cluster.hosts[2].stop();
@@ -327,7 +327,7 @@ fn a_flush_that_an_owner_missed_says_so() {
 }
 
 #[test]
-fn a_cluster_full_of_live_counters_refuses_new_ones_and_counts_on() {
+fn full_memory_refuses_new_counters_without_eviction() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("memory".into(), "4M".into());
     });
@@ -345,7 +345,7 @@ fn a_cluster_full_of_live_counters_refuses_new_ones_and_counts_on() {
     let made: i64 = made.parse().expect("a number");
     assert!((1_000..200_000).contains(&made), "{printed}");
     assert_eq!(message, format!("ephpm_kv_incr(): key \"full:{made}\": memory is full (ephpm_kv.memory)"));
-    // What is there counts on, wherever it is asked and owned.
+    // Existing counters still count, for every caller and owner.
     let mut degraded = 0;
     for (number, index) in (0..made).step_by(made as usize / 300).enumerate() {
         let (value, flagged) = cluster.hosts[number % 3].incr(&format!("full:{index}"), 1);
@@ -392,7 +392,7 @@ fn metrics_tell_local_remote_and_degraded_apart() {
     assert!(host.metric("ephpm_kv_remote_seconds_sum") > 0.0);
     assert_eq!(host.metric("ephpm_kv_degraded_total"), flagged);
     assert_eq!(host.metric("ephpm_kv_members"), 3.0);
-    // Without its owner the increment is degraded and pending, until the next owner merges it.
+    // Without the owner the call is degraded. Its share is pending until hinted handoff reaches the next owner.
     let spec = cluster.hosts.remove(1).kill();
     let (_, flag) = cluster.hosts[0].incr(&there, 1);
     assert!(flag);
@@ -400,13 +400,13 @@ fn metrics_tell_local_remote_and_degraded_apart() {
     assert!(cluster.hosts[0].metric("ephpm_kv_degraded_total") > flagged);
     cluster.hosts.insert(1, Host::start(&spec));
     cluster.wait_ready();
-    poll("the share is home", Duration::from_secs(10), || {
+    poll("the share reaches its owner", Duration::from_secs(10), || {
         let pending = cluster.hosts[0].metric("ephpm_kv_shares_pending");
         if pending == 0.0 { Ok(()) } else { Err(format!("{pending} pending")) }
     });
     for host in &mut cluster.hosts {
         let name = host.spec.name.clone();
-        poll(&format!("{name} lags not"), Duration::from_secs(5), || {
+        poll(&format!("{name} has no lag"), Duration::from_secs(5), || {
             let lag = host.metric("ephpm_kv_replication_lag_seconds");
             if lag < 1.0 { Ok(()) } else { Err(format!("{lag} s")) }
         });
@@ -415,7 +415,7 @@ fn metrics_tell_local_remote_and_degraded_apart() {
 }
 
 #[test]
-fn info_names_the_members_their_addresses_and_who_owns_how_much() {
+fn info_lists_members_addresses_and_slot_counts() {
     let mut cluster = Cluster::new(3);
     let code = r#"
         $info = ephpm_kv_info();
@@ -442,7 +442,7 @@ fn info_names_the_members_their_addresses_and_who_owns_how_much() {
         cluster.hosts[1].run("ob_start(); phpinfo(INFO_MODULES); echo strstr(ob_get_clean(), \"\\nephpm_kv\\n\");");
     assert_eq!(info.matches("\nMember => host").count(), 3, "{info}");
     assert!(info.contains("\nState => ready"), "{info}");
-    // A dead member is shown as dead, not as if it owned something for good.
+    // A dead member is shown as dead, and live members own all slots.
     cluster.hosts.pop().expect("host2").kill();
     let host = &mut cluster.hosts[0];
     poll("host2 is dead and its slots have new owners", Duration::from_secs(10), || {
@@ -456,7 +456,8 @@ fn info_names_the_members_their_addresses_and_who_owns_how_much() {
     cluster.quit();
 }
 
-/// Writes of every kind on keys whose owner has just gone, one way or another; then the hosts must agree.
+/// Removes an owner with `go`, makes every kind of write to its keys, and restores it with `back`. Then the hosts must
+/// agree.
 fn writes_without_an_owner(go: impl FnOnce(&mut Cluster), back: impl FnOnce(&mut Cluster)) {
     let mut cluster = Cluster::new(3);
     let keys = cluster.keys_owned_by("host2", "orphan", 5);
@@ -482,7 +483,7 @@ fn writes_without_an_owner(go: impl FnOnce(&mut Cluster), back: impl FnOnce(&mut
     assert_eq!(cluster.hosts[0].run(&code), "[6,true,true,true,1,true,true,true,6,true]");
     back(&mut cluster);
     cluster.wait_ready();
-    // Increments are never lost, and nobody else wrote: the other changes were made, too, on every host.
+    // Increments are never lost. No other host wrote, so the replays of the diverged writes succeed too.
     for key in [&keys[0], &keys[4]] {
         cluster.wait_value(key, 6, Duration::from_secs(5));
     }
@@ -496,7 +497,7 @@ fn writes_without_an_owner(go: impl FnOnce(&mut Cluster), back: impl FnOnce(&mut
 }
 
 #[test]
-fn after_writes_without_an_owner_that_was_killed_all_hosts_agree() {
+fn diverged_writes_are_replayed_after_an_owner_restart() {
     let spec = std::cell::Cell::new(None);
     writes_without_an_owner(
         |cluster| spec.set(Some(cluster.hosts.pop().expect("host2").kill())),
@@ -505,11 +506,11 @@ fn after_writes_without_an_owner_that_was_killed_all_hosts_agree() {
 }
 
 #[test]
-fn after_writes_without_an_owner_that_was_only_slow_all_hosts_agree() {
+fn diverged_writes_are_replayed_after_an_owner_pause() {
     writes_without_an_owner(
         |cluster| {
             cluster.hosts[2].stop();
-            // Three calls that time out open the breaker: from then on nothing is sent to the owner.
+            // Three timeouts open the circuit breaker. After that the node sends nothing to the owner.
             let keys = cluster.keys_owned_by("host2", "breaker", 3);
             for key in &keys {
                 assert!(cluster.hosts[0].incr(key, 1).1, "degraded");

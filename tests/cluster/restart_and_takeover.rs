@@ -1,4 +1,4 @@
-//! Hosts that leave, come back, or claim a name that is taken.
+//! Counts and the quorum stay correct when hosts leave, restart, join a minority or use a duplicate node id.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ fn a_graceful_leave_loses_nothing() {
     let dir = cluster.path().to_owned();
     let load = Load::new(2, seed).with("prefix", "leave").with("keys", 30).with("mix", "incr");
     let load = load.with("low", 1).with("high", 9).with("pause_us", 200);
-    // The one that leaves counts to the last moment; the others go on.
+    // The leaving host counts until it exits. The others continue.
     let mut leaver = cluster.hosts.pop().expect("host2");
     load.clone().with("calls", 2_000).start(&mut leaver, 2, &dir);
     load.lasting(Duration::from_secs(4)).start_all(&mut cluster.hosts, &dir);
@@ -41,7 +41,7 @@ fn a_graceful_leave_loses_nothing() {
 }
 
 #[test]
-fn a_leave_right_after_a_partition_hands_off_the_shares() {
+fn a_graceful_leave_right_after_a_partition_completes_hinted_handoff() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("leave_timeout_ms".into(), "10000".into());
     });
@@ -52,19 +52,19 @@ fn a_leave_right_after_a_partition_hands_off_the_shares() {
     for host in &cluster.hosts[..2] {
         host.stop();
     }
-    let apart = &mut cluster.hosts[2];
-    poll("it is alone", Duration::from_secs(10), || match apart.info().members {
+    let isolated = &mut cluster.hosts[2];
+    poll("it is alone", Duration::from_secs(10), || match isolated.info().members {
         1 => Ok(()),
         members => Err(format!("{members} members")),
     });
     for name in &names {
-        assert!(apart.incr(name, 10).1, "{name} is counted without the others");
+        assert!(isolated.incr(name, 10).1, "{name} is counted without the others");
     }
-    let apart = cluster.hosts.pop().expect("host2");
+    let isolated = cluster.hosts.pop().expect("host2");
     for host in &cluster.hosts {
         host.signal(libc::SIGCONT);
     }
-    assert!(apart.quit().success());
+    assert!(isolated.quit().success());
     for name in &names {
         cluster.wait_value(name, 11, Duration::from_secs(10));
     }
@@ -72,7 +72,7 @@ fn a_leave_right_after_a_partition_hands_off_the_shares() {
 }
 
 #[test]
-fn a_leaving_host_resolves_its_calls_first() {
+fn a_graceful_leave_waits_for_unresolved_calls() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("leave_timeout_ms".into(), "10000".into());
     });
@@ -97,7 +97,7 @@ fn a_leaving_host_resolves_its_calls_first() {
 }
 
 #[test]
-fn a_counter_survives_a_rolling_restart() {
+fn counters_survive_takeovers_in_a_rolling_restart() {
     let mut cluster = Cluster::new(3);
     let keys: Vec<String> = (0..20).map(|number| format!("turn:{number}")).collect();
     for key in &keys {
@@ -114,7 +114,7 @@ fn a_counter_survives_a_rolling_restart() {
         } else {
             host.kill();
         }
-        // Back at once, under the same node id.
+        // Restart at once, under the same node id.
         cluster.hosts.insert(turn, Host::start(&spec));
         cluster.wait_ready();
         for key in &keys {
@@ -128,9 +128,9 @@ fn a_counter_survives_a_rolling_restart() {
     cluster.quit();
 }
 
-/// Nothing is written, so nothing but the joining itself makes the members tell the new one what they hold.
+/// There are no writes, so the join alone must make the members send their state.
 #[test]
-fn each_restart_in_an_idle_cluster_becomes_ready() {
+fn a_host_becomes_ready_after_each_restart_in_an_idle_cluster() {
     let mut cluster = Cluster::new(3);
     for turn in 0..8 {
         let host = cluster.hosts.pop().expect("host2");
@@ -140,7 +140,7 @@ fn each_restart_in_an_idle_cluster_becomes_ready() {
         } else {
             host.kill();
         }
-        // The others try to reach it again and again: let them do so before, while and after it joins.
+        // Vary the delay, so that the peers' reconnects come before, during and after the join.
         std::thread::sleep(Duration::from_millis(150 * turn));
         cluster.hosts.push(Host::start(&spec));
         cluster.wait_ready();
@@ -148,10 +148,10 @@ fn each_restart_in_an_idle_cluster_becomes_ready() {
     cluster.quit();
 }
 
-/// With it that side would be half of the members, with the lowest name, while the others, who have never heard of it, still
-/// are a majority.
+/// With the new host, the minority would have half of the members and the lowest node id, which is a quorum. The other
+/// side does not know the new host and would still be a majority.
 #[test]
-fn a_new_host_gives_a_minority_partition_no_quorum() {
+fn a_new_host_gives_no_quorum_to_the_minority_of_a_partition() {
     let mut cluster = Cluster::new(3);
     let mut spec = cluster.hosts[0].spec.clone();
     (spec.name, spec.port) = ("host3".into(), free_port());
@@ -193,7 +193,7 @@ fn a_new_host_gives_a_minority_partition_no_quorum() {
 }
 
 #[test]
-fn a_second_host_with_a_name_that_is_taken_is_refused() {
+fn a_duplicate_node_id_is_refused() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.hosts[0].incr("name", 1), (1, false));
     let mut spec = cluster.hosts[1].spec.clone();
@@ -209,7 +209,7 @@ fn a_second_host_with_a_name_that_is_taken_is_refused() {
     });
     println!("{info:?}");
     let (_, degraded) = twin.incr("name", 1);
-    assert!(degraded, "a refused host speaks for nobody");
+    assert!(degraded, "a refused host holds no lease");
     for host in &mut cluster.hosts {
         host.wait_ready(3);
         let (_, degraded) = host.incr("other", 1);

@@ -1,5 +1,5 @@
-//! Hosts that are updated one by one to the next protocol are one cluster all the time; one that is further off is not
-//! let in, and nobody is deceived about that.
+//! A rolling upgrade to the next protocol version keeps one cluster. A host that is two versions ahead is refused, and
+//! both sides report it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::support::host::{Host, Value};
 use crate::support::load::{Load, history, wait};
 use crate::support::{poll, seed};
 
-/// What the build announces, and the next one.
+/// This build's protocol version and the next one.
 const PROTOCOLS: [u16; 2] = [ephpm_kv::wire::hello::PROTOCOL, ephpm_kv::wire::hello::PROTOCOL + 1];
 
 /// The protocol that a host says it speaks.
@@ -20,7 +20,7 @@ fn protocol(host: &mut Host) -> String {
 }
 
 #[test]
-fn hosts_updated_one_by_one_under_load_are_one_cluster() {
+fn a_rolling_upgrade_under_load_loses_nothing() {
     let seed = seed();
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();
@@ -44,7 +44,7 @@ fn hosts_updated_one_by_one_under_load_are_one_cluster() {
             assert_eq!(protocol(host), PROTOCOLS[usize::from(index < turn)].to_string());
         }
         cluster.wait_ready();
-        // Old and new, each as a caller of every owner.
+        // Old and new hosts each call every owner.
         for number in 0..30 {
             let key = format!("mixed:{turn}:{number}");
             for index in 0..3 {
@@ -60,7 +60,7 @@ fn hosts_updated_one_by_one_under_load_are_one_cluster() {
     }
     let degraded = history.calls.iter().filter(|call| call.degraded).count();
     println!("{} calls, {degraded} degraded", history.calls.len());
-    // An orderly restart costs a moment while slots move.
+    // A graceful restart may degrade a few calls during the handover.
     assert!(degraded * 20 < history.calls.len(), "{degraded} of {} degraded", history.calls.len());
     let log: String = cluster.hosts.iter().map(|host| host.spec.stderr()).collect();
     assert!(!log.contains("protocol versions"), "nobody was refused");
@@ -100,7 +100,7 @@ fn a_live_host_two_protocols_away_is_refused_and_makes_answers_degraded() {
         let logs: String = specs.iter().map(|spec| spec.stderr()).collect();
         if logs.contains("protocol versions") { Ok(()) } else { Err(logs) }
     });
-    // What the stranger has counted cannot come along: it is killed, as if it were put back to the right release.
+    // Kill the incompatible host, as a rollback would. Its increments cannot reach the cluster.
     stranger.kill();
     for host in &mut hosts {
         poll(&format!("{} is whole again", host.spec.name), Duration::from_secs(15), || match host.incr("after", 1) {

@@ -1,4 +1,4 @@
-//! Hosts with a secret: nobody else reads, writes or joins, also not with what was recorded.
+//! Without the secret a peer cannot read, write or join, not even by resending recorded traffic.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
@@ -12,7 +12,7 @@ use crate::support::ports::free_port;
 use crate::support::relay::{Record, Relay};
 
 #[test]
-fn who_lacks_the_secret_counts_alone_and_is_told_of_once() {
+fn a_host_without_the_secret_cannot_join_and_is_logged_once() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("secret".into(), "hush".into());
     });
@@ -49,7 +49,7 @@ fn who_lacks_the_secret_counts_alone_and_is_told_of_once() {
     cluster.quit();
 }
 
-/// Sends everything to `port` once more, as it was.
+/// Resends the recorded traffic to `port`.
 fn replay(record: &Record, port: u16) {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     for datagram in &record.datagrams {
@@ -58,7 +58,7 @@ fn replay(record: &Record, port: u16) {
     for bytes in record.connections.values() {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
-        // It may be closed half-way.
+        // The node may close the connection during the write.
         let _ = stream.write_all(bytes);
         let mut answered = Vec::new();
         let _ = stream.read_to_end(&mut answered);
@@ -67,7 +67,7 @@ fn replay(record: &Record, port: u16) {
 }
 
 #[test]
-fn what_was_recorded_says_nothing_and_changes_nothing() {
+fn recorded_traffic_is_unreadable_and_resending_it_changes_nothing() {
     let (port, mut relay) = (free_port(), None);
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("secret".into(), "hush".into());
@@ -115,7 +115,7 @@ fn what_was_recorded_says_nothing_and_changes_nothing() {
     unchanged(&mut cluster, "to the same node");
     let host = cluster.hosts.remove(1);
     let spec = host.kill();
-    // The others must not bring it what it had before the records are played.
+    // Repeat against a restarted node, which does not remember the earlier traffic.
     cluster.hosts.insert(1, Host::start(&spec));
     cluster.wait_ready();
     unchanged(&mut cluster, "to one that was started since");

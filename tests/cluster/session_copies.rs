@@ -1,4 +1,4 @@
-//! Which members keep the bytes of a session that is longer than `small_value_max`.
+//! Every member stores sessions longer than `small_value_max`. If memory is short, only owner and replicas do.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const SESSIONS: usize = 40;
 
 /// Writes sessions on one of five hosts. Returns how many of them the last host opens while the others are paused.
 fn opened_in_isolation(mut cluster: Cluster) -> usize {
-    // Not through the session handler: soon after a join it sends each write to all members by itself.
+    // Bypass the session handler: soon after a join it sends each write to all members itself.
     let ids = cluster.hosts[0].run(&format!(
         "for ($i = 0; $i < {SESSIONS}; $i++) {{ $ids[] = $id = md5('visitor' . $i);
          ephpm_kv_set('session:{{' . $id . '}}', 'cart|' . serialize(str_repeat('x', 3000)), 600); }} echo json_encode($ids);"

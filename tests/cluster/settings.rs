@@ -1,4 +1,4 @@
-//! Settings that change how a host runs: where it logs, where its node runs, how long it waits.
+//! The log and timeout settings take effect.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -38,7 +38,7 @@ fn every_host_logs_to_its_file_by_its_level() {
     cluster.quit();
 }
 
-/// `/dev/log`, if nobody has it; gone with the value.
+/// A socket bound to `/dev/log` if that path is free. Removed on drop.
 struct DevLog(UnixDatagram);
 
 impl DevLog {
@@ -56,7 +56,7 @@ impl Drop for DevLog {
 }
 
 #[test]
-fn syslog_gets_whole_lines_and_the_lack_of_it_stops_nobody() {
+fn syslog_gets_whole_lines_and_may_be_absent() {
     let dir = TempDir::new().expect("a directory");
     let mut spec = specs(1, dir.path()).remove(0);
     spec.ini.insert("log".into(), "syslog".into());
@@ -67,7 +67,7 @@ fn syslog_gets_whole_lines_and_the_lack_of_it_stops_nobody() {
         assert!(host.quit().success());
     }
     let Some(log) = DevLog::take() else {
-        // The test cannot read that log, so it checks only that nothing fails.
+        // `/dev/log` is not available to the test, so only check that the host works.
         let mut host = Host::start(&spec);
         assert_eq!(host.incr("syslog", 1), (1, true));
         assert!(host.quit().success());
@@ -91,7 +91,7 @@ fn syslog_gets_whole_lines_and_the_lack_of_it_stops_nobody() {
 }
 
 #[test]
-fn a_short_deadline_is_kept_and_a_long_one_is_used() {
+fn a_call_waits_for_a_paused_owner_up_to_its_timeout() {
     for (timeout_ms, stopped_ms) in [(20_u64, 300_u64), (3_000, 300)] {
         let mut cluster = Cluster::with(2, |spec| {
             spec.ini.insert("timeout_ms".into(), timeout_ms.to_string());
@@ -119,7 +119,7 @@ fn a_short_deadline_is_kept_and_a_long_one_is_used() {
 }
 
 #[test]
-fn degraded_answers_are_worth_a_warning_and_a_start_is_not() {
+fn degraded_calls_log_a_warning_and_a_normal_start_does_not() {
     let dir = TempDir::new().expect("a directory");
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("log".into(), dir.path().join(&spec.name).display().to_string());

@@ -1,4 +1,4 @@
-//! The one-count load for half an hour (`make soak`), with memory, descriptors and threads of every process sampled.
+//! Memory, descriptors and threads stay flat during half an hour of increments (`make soak`).
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use crate::support::{number, seed};
 
 const SAMPLE: Duration = Duration::from_secs(10);
 
-/// KiB that a process's resident memory may differ by between the second fifth of the run (pages are touched when
-/// first used) and the last.
+/// Allowed growth of a process's resident memory from the second fifth of the run to the last. The first fifth is
+/// warm-up, in which pages are first touched.
 const SLACK_KIB: u64 = 2_048;
 
 #[test]
@@ -46,7 +46,7 @@ fn memory_descriptors_and_threads_stay_flat() {
         );
         samples.push(sample);
     }
-    // Single samples catch passing states, so the most of a stretch is compared with the most of another.
+    // Single samples catch transient states, so compare the maxima of two periods.
     let parts = samples.len() / 5;
     assert!(parts > 0, "too short to judge");
     let (warm, last) = (&samples[parts..2 * parts], &samples[samples.len() - parts..]);
@@ -64,7 +64,7 @@ fn memory_descriptors_and_threads_stay_flat() {
     }
     for host in &mut cluster.hosts {
         crate::support::load::wait(host, Duration::from_secs(60));
-        // On a machine that does other work meanwhile some calls miss their deadline: that is not what this is about.
+        // On a busy machine some calls miss their deadline, so degraded calls are only reported.
         let ops = |path: &str| format!("ephpm_kv_ops_total{{op=\"incr\",path=\"{path}\"}}");
         let [local, remote, degraded] = ["local", "remote", "degraded"].map(|path| host.metric(&ops(path)));
         println!("{}: {local} local, {remote} remote, {degraded} degraded increments", host.spec.name);

@@ -1,4 +1,4 @@
-//! A late reply never answers another call, and its increment counts exactly once.
+//! A call that times out is counted exactly once, and its late answer never goes to another call.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -57,18 +57,18 @@ fn judge(cluster: &mut Cluster, keys: &[String], one_owner: bool) {
     let count =
         |cluster: &mut Cluster, name: &str| -> f64 { cluster.hosts.iter_mut().map(|host| host.metric(name)).sum() };
     assert_eq!(count(cluster, "ephpm_kv_lost_total{reason=\"unresolved\"}"), 0.0, "everybody was there to ask");
-    assert_eq!(count(cluster, "ephpm_kv_shares_pending"), 0.0, "every share has come home");
+    assert_eq!(count(cluster, "ephpm_kv_shares_pending"), 0.0, "every share has reached its owner");
 }
 
 #[test]
-fn late_replies_count_once_and_answer_no_other_call() {
+fn answers_delayed_past_the_deadline_are_counted_once_and_never_given_to_another_call() {
     let seed = seed();
     let (mut cluster, relay) = behind_a_relay();
     let keys = cluster.keys_owned_by("host2", "late", PRIMES.len());
     let dir = cluster.path().to_owned();
     let time = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));
     load(&keys, seed).lasting(time).start_all(&mut cluster.hosts[..2], &dir);
-    // Late now and then, in both directions: a request that arrives late, an answer that does.
+    // Alternate between delayed answers and delayed requests.
     let end = Instant::now() + time;
     let mut round = 0;
     while Instant::now() < end {
@@ -87,14 +87,14 @@ fn late_replies_count_once_and_answer_no_other_call() {
 }
 
 #[test]
-fn calls_to_a_paused_owner_count_once() {
+fn calls_to_a_stopped_owner_count_once_across_pause_and_takeover() {
     let seed = seed();
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "50".into()));
     let keys = cluster.keys_owned_by("host2", "stop", PRIMES.len());
     let dir = cluster.path().to_owned();
     let time = Duration::from_secs(8);
     load(&keys, seed).lasting(time).start_all(&mut cluster.hosts, &dir);
-    // Short enough to be tolerated, then long enough to be taken for dead.
+    // The cluster tolerates the first pause. The second one causes a takeover.
     for stopped_ms in [150, 3_000] {
         std::thread::sleep(Duration::from_millis(1_000));
         cluster.hosts[2].signal(libc::SIGSTOP);
@@ -110,7 +110,7 @@ fn calls_to_a_paused_owner_count_once() {
 }
 
 #[test]
-fn the_owners_value_returns_after_a_diverged_write_expires() {
+fn the_owners_value_reappears_after_the_expiry_of_a_diverged_write() {
     let (mut cluster, relay) = behind_a_relay();
     let begun = Instant::now();
     let key = cluster.keys_owned_by("host2", "hidden", 1).remove(0);
@@ -127,9 +127,9 @@ fn the_owners_value_returns_after_a_diverged_write_expires() {
         });
     };
     sees(&mut cluster, Value::text("lasting"));
-    // No replay is answered in time, no link breaks.
+    // This delay makes every replay time out but breaks no link.
     relay.faults.request_delay_ms.store(1_500, Ordering::Relaxed);
-    // Comparisons of whole slots, ten seconds apart, are no help by then: they are close only after links have come up.
+    // Anti-entropy must not do the repair. It runs often after links come up, so wait until it runs only every 10 s.
     std::thread::sleep(Duration::from_secs(7).saturating_sub(begun.elapsed()));
     assert!(set(&mut cluster, 0, "apart", 700).degraded);
     assert_eq!(get(&mut cluster), Value::text("apart"));

@@ -1,8 +1,8 @@
-//! Who is on the network but not of the cluster: connections that say nothing, or little, and floods of datagrams. No call
-//! is degraded by them, and what they can make a node hold is bounded.
+//! Silent connections, slow connections and datagram floods from unauthenticated peers degrade no call and use bounded
+//! memory.
 //!
-//! `EPHPM_KV_STRANGERS=10000` is the full size: so many silent connections, a tenth of them that send one byte a second,
-//! and a hundred thousand bytes of datagrams for each.
+//! `EPHPM_KV_STRANGERS=N` sets the size (full: 10000): N silent connections, N/10 connections that send one byte a
+//! second, and N times 100,000 bytes of datagrams.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
@@ -14,7 +14,7 @@ use crate::support::cluster::Cluster;
 use crate::support::host::Host;
 use crate::support::number;
 
-/// What PHP saw of its calls to another host.
+/// Statistics of remote calls, measured in PHP.
 struct Calls {
     count: u64,
     degraded: u64,
@@ -48,7 +48,7 @@ fn calls(host: &mut Host, keys: &[String]) -> Calls {
     Calls { count: numbers[0], degraded: numbers[1], p50_us: numbers[2], p99_us: numbers[3] }
 }
 
-/// Work of strangers, each in a thread of its own, until it is dropped.
+/// Threads that generate unauthenticated traffic until this value is dropped.
 struct Strangers {
     stop: Arc<AtomicBool>,
     threads: Vec<std::thread::JoinHandle<()>>,
@@ -59,7 +59,7 @@ impl Strangers {
         Self { stop: Arc::default(), threads: Vec::new() }
     }
 
-    /// Repeats `turn` until the end.
+    /// Repeats `turn` in a new thread.
     fn repeat(&mut self, mut turn: impl FnMut() + Send + 'static) {
         let stop = self.stop.clone();
         self.threads.push(std::thread::spawn(move || {
@@ -84,8 +84,7 @@ fn has_ended(stream: &mut TcpStream) -> bool {
     }
 }
 
-/// Keeps `count` connections to `port` open, made anew whenever they are closed, and has each send a byte a second if it
-/// is to `speak`.
+/// Keeps `count` connections to `port` open and reopens closed ones. With `speak`, each sends one byte a second.
 fn connections(port: u16, count: usize, speak: bool) -> impl FnMut() + Send {
     let mut open: Vec<TcpStream> = Vec::new();
     move || {
@@ -100,7 +99,7 @@ fn connections(port: u16, count: usize, speak: bool) -> impl FnMut() + Send {
 }
 
 #[test]
-fn strangers_degrade_no_call_and_take_little() {
+fn unauthenticated_traffic_degrades_no_call_and_uses_bounded_memory() {
     let size = number("EPHPM_KV_STRANGERS", 300);
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("secret".into(), "hush".into());
@@ -115,7 +114,7 @@ fn strangers_degrade_no_call_and_take_little() {
     for (what, count, speak) in [("silent connections", size, false), ("slow ones", size / 10, true)] {
         let mut strangers = Strangers::new();
         strangers.repeat(connections(port, count as usize, speak));
-        // Long enough for all to have come, and for the first to have been cut off.
+        // Long enough for all connections to open and for the node to close the first ones.
         let until = Instant::now() + Duration::from_secs(3);
         while Instant::now() < until {
             told.push((what, calls(&mut cluster.hosts[0], &keys)));

@@ -6,8 +6,8 @@ use crate::support::cluster::Cluster;
 use crate::support::poll;
 
 #[test]
-fn a_change_after_the_timeout_is_undone() {
-    // The owner takes a call that is as late as this one will be.
+fn a_conditional_write_applied_after_its_timeout_is_undone() {
+    // Only the caller has a short timeout, so the owner still accepts the late call.
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
             spec.ini.insert("timeout_ms".into(), "100".into());

@@ -1,4 +1,4 @@
-//! Values of any size: who keeps them, who reads them, and that nobody ever reads a stale one.
+//! Every host reads values of any size, and no stale copy remains after writes, expiry, eviction or failover.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(5);
 /// Longer than `small_value_max`.
 const LARGE: usize = 20_000;
 
-/// A cluster whose calls have more time than usual: a megabyte takes a while on a machine that does other things too.
+/// Starts a cluster with a call timeout of 1 s, because a megabyte takes a while on a busy machine.
 fn cluster(count: usize, settings: &[(&str, &str)]) -> Cluster {
     Cluster::with(count, |spec| {
         spec.ini.insert("timeout_ms".into(), "1000".into());
@@ -30,8 +30,7 @@ fn set(host: &mut Host, key: &str, byte: char, len: usize, ttl: f64) {
     assert_eq!(host.run(&code), "[true,false]", "{}: set {key}", host.spec.name);
 }
 
-/// What a host reads of a key: "`len` `byte`" if it is all the same byte, "absent", or what else it is; and whether it
-/// was degraded.
+/// Reads a key. Returns "`len` `byte`" if all bytes are equal, "mixed" or "absent", and whether the read was degraded.
 fn read(host: &mut Host, key: &str) -> (String, bool) {
     let code = format!(
         "$value = ephpm_kv_get('{key}'); $degraded = (int)ephpm_kv_degraded();
@@ -42,7 +41,7 @@ fn read(host: &mut Host, key: &str) -> (String, bool) {
     (text[1..].to_owned(), text.starts_with('1'))
 }
 
-/// Waits until every host reads this of the key, not degraded.
+/// Waits until [`read`] returns `expected` on every host, not degraded.
 fn wait_read(cluster: &mut Cluster, key: &str, expected: &str) {
     poll(&format!("{key} is {expected} everywhere"), SOON, || {
         for host in &mut cluster.hosts {
@@ -55,7 +54,7 @@ fn wait_read(cluster: &mut Cluster, key: &str, expected: &str) {
     });
 }
 
-/// Waits until no host has to ask another for what it does not know.
+/// Waits until every host knows all keys, so that a miss needs no remote call.
 fn wait_complete(cluster: &mut Cluster) {
     for host in &mut cluster.hosts {
         let name = host.spec.name.clone();
@@ -103,7 +102,7 @@ fn every_host_reads_a_large_value_and_only_its_replicas_keep_it() {
 }
 
 #[test]
-fn a_megabyte_with_a_deadline_is_gone_everywhere_on_time_and_expire_extends_it_everywhere() {
+fn expiry_of_a_large_value_applies_on_every_host() {
     for count in [3, 5] {
         let mut cluster = cluster(count, &[("memory", "32M")]);
         wait_complete(&mut cluster);
@@ -113,7 +112,7 @@ fn a_megabyte_with_a_deadline_is_gone_everywhere_on_time_and_expire_extends_it_e
         expire(&mut cluster.hosts[2], "longer", 60.0);
         wait_read(&mut cluster, "longer", "1048576 l");
         std::thread::sleep(Duration::from_millis(1_000).saturating_sub(begun.elapsed()));
-        // A replica's clock starts when the copy comes: by the age of the copy it may be late.
+        // A replica's TTL starts when the copy arrives, so the copy may expire late by its transit time.
         std::thread::sleep(Duration::from_millis(200));
         for host in &mut cluster.hosts {
             assert_eq!(read(host, "short"), ("absent".into(), false), "{}", host.spec.name);
@@ -125,10 +124,10 @@ fn a_megabyte_with_a_deadline_is_gone_everywhere_on_time_and_expire_extends_it_e
             }
         }
         assert!(begun.elapsed() < Duration::from_secs(40));
-        // Without a deadline, and with one again.
+        // Remove the expiry, then set one again.
         expire(&mut cluster.hosts[0], "longer", 0.0);
         let last = cluster.hosts.len() - 1;
-        poll("no deadline anywhere", SOON, || {
+        poll("no expiry anywhere", SOON, || {
             let ttls: Vec<Value> = cluster
                 .hosts
                 .iter_mut()
@@ -143,7 +142,7 @@ fn a_megabyte_with_a_deadline_is_gone_everywhere_on_time_and_expire_extends_it_e
 }
 
 #[test]
-fn what_grows_shrinks_or_goes_leaves_no_stale_copy() {
+fn resizing_or_deleting_a_value_leaves_no_stale_copy() {
     for count in [3, 5] {
         let mut cluster = cluster(count, &[]);
         wait_complete(&mut cluster);
@@ -157,7 +156,7 @@ fn what_grows_shrinks_or_goes_leaves_no_stale_copy() {
                 assert_eq!(read(&mut cluster.hosts[(number + turn) % count], &key), (expected.clone(), false));
                 wait_read(&mut cluster, &key, &expected);
             }
-            // A counter, too, and back.
+            // Turn the key into a counter and back.
             let counter = cluster.hosts[number % count].call("ephpm_kv_set", &[Value::text(&key), Value::text("7")]);
             assert_eq!(counter.value, Value::Bool(true));
             assert_eq!(cluster.hosts[(number + 1) % count].incr(&key, 1), (8, false));
@@ -254,7 +253,7 @@ fn set_owned(cluster: &mut Cluster, owner: &str, prefix: &str, count: usize) -> 
 }
 
 #[test]
-fn a_large_value_survives_the_kill_of_its_owner_and_an_orderly_leave() {
+fn a_large_value_survives_takeover_and_handover() {
     for count in [3, 5] {
         let mut cluster = cluster(count, &[]);
         wait_complete(&mut cluster);
@@ -268,7 +267,7 @@ fn a_large_value_survives_the_kill_of_its_owner_and_an_orderly_leave() {
                 _ => Ok(()),
             });
         }
-        // Back again; then it leaves in order.
+        // The host restarts, then leaves gracefully.
         cluster.hosts.push(Host::start(&spec));
         cluster.wait_ready();
         for key in &keys {
@@ -308,7 +307,7 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
     let complete: f64 = cluster.hosts.iter_mut().map(|host| host.metric("ephpm_kv_complete")).sum();
     assert_eq!(complete, 0.0);
 
-    // An owner is killed: what its replica had acknowledged is there.
+    // Kill an owner. The writes that its replica acknowledged survive.
     std::thread::sleep(Duration::from_millis(300));
     let spec = cluster.hosts.remove(2).kill();
     for number in 0..40 {
@@ -318,7 +317,7 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
     for number in 0..40 {
         assert_eq!(cluster.hosts[number % 3].incr(&format!("count:{number}"), 1), (9, false));
     }
-    // It joins again, and another leaves in order.
+    // It rejoins, and another host leaves gracefully.
     cluster.hosts.insert(2, Host::start(&spec));
     cluster.wait_ready();
     for number in 0..40 {
@@ -335,7 +334,7 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
 }
 
 #[test]
-fn more_replicas_than_hosts_are_all_hosts() {
+fn with_more_replicas_than_hosts_every_host_stores_the_value() {
     let mut cluster = cluster(3, &[("replicas", "10")]);
     wait_complete(&mut cluster);
     let before = memory(&mut cluster);
@@ -351,7 +350,7 @@ fn more_replicas_than_hosts_are_all_hosts() {
 }
 
 #[test]
-fn a_value_of_one_byte_too_many_is_refused_and_changes_nothing() {
+fn a_value_above_value_max_is_refused_and_changes_nothing() {
     let mut cluster = cluster(3, &[("value_max", "64K")]);
     for number in 0..6 {
         let key = format!("limit:{number}");
@@ -366,7 +365,7 @@ fn a_value_of_one_byte_too_many_is_refused_and_changes_nothing() {
     cluster.quit();
 }
 
-/// Fills `host` with counters, which never give way.
+/// Fills `host` with counters, which are never evicted.
 fn fill(host: &mut Host, count: usize) {
     let code = format!(
         "$ok = 0; for ($i = 0; $i < {count}; $i++) {{ $ok += (int)(ephpm_kv_incr(\"fill:$i\") === 1); }} echo $ok;"
@@ -375,7 +374,7 @@ fn fill(host: &mut Host, count: usize) {
 }
 
 #[test]
-fn a_host_too_small_for_what_its_peers_hold_says_so_and_its_calls_are_right() {
+fn a_host_without_memory_for_copies_stays_joining_and_calls_the_owners() {
     let dir = TempDir::new().expect("a directory");
     let mut specs: Vec<Spec> = specs(3, dir.path());
     specs.iter_mut().for_each(|spec| {
@@ -452,8 +451,8 @@ fn a_client_reads_large_values_of_the_owners() {
     }
 }
 
-/// Starts a child of `host` that reads `keys` until `stop` exists, and then writes to `report` how many reads it made,
-/// how many were degraded, and how many gave something else than `expected` although they were not.
+/// Forks a child of `host` that reads `keys` until the file `stop` exists. It writes the numbers of all, degraded and
+/// wrong reads to `report`. A read is wrong unless it returns `expected` bytes or is a degraded miss.
 fn read_on(host: &mut Host, keys: &[String], expected: &str, stop: &std::path::Path, report: &std::path::Path) {
     let code = format!(
         "$pid = pcntl_fork();
@@ -486,7 +485,7 @@ fn read_on(host: &mut Host, keys: &[String], expected: &str, stop: &std::path::P
 }
 
 #[test]
-fn no_read_is_wrong_while_owners_change_by_kills_leaves_and_joins() {
+fn reads_stay_correct_during_takeovers_and_handovers() {
     for copy_all_max in ["16", "3"] {
         let mut cluster = cluster(4, &[("copy_all_max", copy_all_max), ("timeout_ms", "200")]);
         let keys: Vec<String> = (0..40).map(|number| format!("steady:{number}")).collect();
@@ -538,7 +537,7 @@ fn no_read_is_wrong_while_owners_change_by_kills_leaves_and_joins() {
 }
 
 #[test]
-fn an_owner_killed_while_it_takes_large_values_leaves_each_old_new_or_absent_and_all_agree() {
+fn failover_during_large_writes_leaves_no_torn_value() {
     let seed = seed();
     let mut cluster = cluster(3, &[("timeout_ms", "200")]);
     let keys = cluster.keys_owned_by("host2", "torn", 30);
@@ -571,7 +570,7 @@ fn an_owner_killed_while_it_takes_large_values_leaves_each_old_new_or_absent_and
         if dir.join("done").exists() { Ok(()) } else { Err("not yet".to_owned()) }
     });
     for key in &keys {
-        // Bytes that only the killed host had are waited for, for half a minute.
+        // If only the killed host had the bytes, the new owner waits 30 s for them.
         poll(&format!("{key} is the same everywhere"), Duration::from_secs(45), || {
             let found: Vec<(String, bool)> = cluster.hosts.iter_mut().map(|host| read(host, key)).collect();
             let whole = found[0].0 != "mixed";
@@ -582,10 +581,10 @@ fn an_owner_killed_while_it_takes_large_values_leaves_each_old_new_or_absent_and
 }
 
 #[test]
-fn hosts_whose_memory_is_full_of_values_still_agree_about_each() {
+fn hosts_agree_on_every_value_after_eviction() {
     let mut cluster = cluster(3, &[("memory", "4M")]);
     wait_complete(&mut cluster);
-    // Many times what fits.
+    // Write much more than fits.
     for (index, host) in cluster.hosts.iter_mut().enumerate() {
         let code = format!(
             "set_error_handler(fn() => true); $refused = 0;
@@ -624,7 +623,7 @@ fn hosts_whose_memory_is_full_of_values_still_agree_about_each() {
     cluster.quit();
 }
 
-/// A counter that lives through all of it.
+/// Creates a counter that must survive the evictions.
 fn fill_counter(host: &mut Host, index: usize) {
     let code = format!("for ($i = 0; $i < 500; $i++) {{ $last = ephpm_kv_incr(\"counter:{index}\"); }} echo $last;");
     assert_eq!(host.run(&code), "500");

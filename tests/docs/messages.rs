@@ -10,9 +10,9 @@ const PAGE: &str = "docs/LOG.md";
 const SAY: [&str; 13] = [
     "LOG_WARNING,\n            format_args!(",
     "|why| StackText::new(format_args!(",
-    "log(libc::LOG_NOTICE, format_args!(",
+    "LOG_NOTICE,\n                format_args!(",
     "log(libc::LOG_WARNING, format_args!(",
-    "log_rarely(&TOLD, format_args!(",
+    "log_throttled(&THROTTLE, format_args!(",
     "tracing::error!(",
     "tracing::warn!(",
     "tracing::info!(",

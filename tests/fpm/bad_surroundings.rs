@@ -1,4 +1,4 @@
-//! Surroundings in which a host cannot be whole: PHP serves, counting works, and the log says why.
+//! With an unusable host socket or too few descriptors, PHP still serves and counts, and the log gives the reason.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use crate::shared::poll;
 use crate::support::fpm::{Fpm, Plan, Pool};
 use crate::support::{is_root, plans, ready};
 
-/// A path for the host socket that everybody may write to.
+/// Returns a host socket path in a world-writable directory.
 fn socket_path(dir: &TempDir) -> PathBuf {
     fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).expect("permissions");
     dir.path().join("host.sock")
@@ -23,7 +23,7 @@ fn at(path: &Path) -> Plan {
     plans(1).remove(0).set("socket", &path.display().to_string())
 }
 
-/// Waits until the log has a line with all of this.
+/// Waits until one log line contains all `words`.
 fn log_says(host: &Fpm, words: &[&str]) {
     poll(&format!("the log says {words:?}"), Duration::from_secs(10), || {
         let log = host.log();
@@ -44,7 +44,7 @@ fn counts(host: &Fpm) {
     assert_eq!(values, [1, 2, 3, 4, 5]);
 }
 
-/// A process of user `nobody` that listens on a Unix socket; ends with the value.
+/// A process of user `nobody` that listens on a Unix socket. Dropping it kills it.
 struct Squatter(Child);
 
 impl Squatter {
@@ -69,7 +69,7 @@ impl Drop for Squatter {
 }
 
 #[test]
-fn a_host_socket_that_another_user_holds() {
+fn a_host_socket_held_by_another_user_is_logged() {
     if !is_root() {
         println!("not run: another user needs root");
         return;
@@ -85,10 +85,10 @@ fn a_host_socket_that_another_user_holds() {
 }
 
 #[test]
-fn a_host_socket_that_a_dead_process_has_left() {
+fn a_stale_host_socket_is_replaced_on_restart() {
     let dir = TempDir::new().expect("a directory");
     let path = socket_path(&dir);
-    // Everything of a host is killed, so nobody removes its socket.
+    // Kill the whole host, so that its socket file stays.
     let killed = Fpm::start(&at(&path));
     ready(&[killed.client(0)], 1);
     drop(killed);
@@ -97,7 +97,7 @@ fn a_host_socket_that_a_dead_process_has_left() {
     let client = host.client(0);
     ready(std::slice::from_ref(&client), 1);
     assert_eq!(client.incr("stale"), (1, false));
-    // The place is this host's now: a script with the same settings finds it.
+    // The new host now listens there, and a script with the same settings attaches to it.
     let output = crate::support::fpm::php(host.path())
         .args(["-r", "echo ephpm_kv_incr('stale'), ' ', ephpm_kv_info()['node_pid'];"])
         .output()
@@ -107,7 +107,7 @@ fn a_host_socket_that_a_dead_process_has_left() {
 }
 
 #[test]
-fn too_few_descriptors_for_a_node() {
+fn too_few_descriptors_for_a_node_are_logged_and_counting_continues() {
     let plan = plans(1).remove(0).pools([Pool::new("www", 2, "www-data").line("rlimit_files = 12")]);
     let host = Fpm::start(&plan);
     counts(&host);

@@ -1,4 +1,4 @@
-//! What a script, a directory or a request cannot change, and what a pool can.
+//! A pool can set its namespace. Scripts, `.user.ini` files and requests cannot change any `ephpm_kv.` setting.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::support::client::{Client, Request};
 use crate::support::fpm::Pool;
 use crate::support::{plans, start_all};
 
-/// What a request says about its settings: `ephpm_kv.` entries, and `user_agent`, which anybody may set.
+/// Returns the `ephpm_kv.` settings that a request sees, and `user_agent`, a control that can be set anywhere.
 fn settings(client: &Client, request: Request) -> BTreeMap<String, String> {
     let body = client.body(request);
     let lines = body.lines().filter_map(|line| line.split_once(' '));
@@ -49,7 +49,7 @@ fn no_script_directory_or_request_changes_a_setting() {
         only_agent(name, &settings(&client, plain().param(name, &value)));
         let counted = client.counted(Request::new("incr.php").arg("key", name).param(name, &value)).expect("an answer");
         assert_eq!(counted.answers, [(Some(1), false)], "counted in the pool's namespace");
-        // What anybody may set sticks to the worker: that is why ours must not be settable so.
+        // A value set by a request persists in the worker. That is why requests must not change the module's settings.
         only_agent(name, &settings(&client, plain()));
         assert_eq!(client.incr(name), (2, false), "the same counter as in the request that tried");
     }

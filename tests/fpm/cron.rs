@@ -1,4 +1,4 @@
-//! Scripts on the command line, with the settings of the host that php-fpm runs.
+//! CLI scripts with the settings of a php-fpm host attach to that host.
 
 use std::os::unix::process::CommandExt;
 
@@ -8,7 +8,7 @@ use crate::support::load::{Load, Work};
 use crate::support::{is_root, plans, proc, settled, start_all};
 
 #[test]
-fn scripts_of_cron_are_part_of_the_host() {
+fn cron_scripts_attach_to_the_host() {
     let hosts = start_all(&plans(2));
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
     let before: Vec<_> = clients.iter().map(|client| client.info()).collect();
@@ -42,7 +42,7 @@ fn scripts_of_cron_are_part_of_the_host() {
     }
 }
 
-/// The secret's file is root's. The server reads it before its workers become another user.
+/// Only root can read the secret file. The master reads it before the workers drop privileges.
 #[test]
 fn a_script_that_may_not_read_the_secret_takes_part_through_the_hosts_node() {
     if !is_root() {

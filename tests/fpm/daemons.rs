@@ -1,4 +1,4 @@
-//! What a script starts, and leaves running, is none of the host's.
+//! Processes that a script starts do not inherit the segment or keep the node alive.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::support::proc::{self, Sleepers};
 use crate::support::{plans, ready, start_all};
 
 #[test]
-fn what_a_script_leaves_running_keeps_no_node_alive() {
+fn background_processes_do_not_keep_the_node_alive() {
     let mut hosts = start_all(&plans(1));
     let client = hosts[0].client(0);
     let (node, origin) = (client.node_pid(), client.info().origin);
@@ -36,13 +36,13 @@ fn what_a_script_leaves_running_keeps_no_node_alive() {
 }
 
 #[test]
-fn a_php_that_a_script_starts_is_a_process_of_its_own() {
+fn php_started_by_a_script_attaches_only_with_the_hosts_settings() {
     let hosts = start_all(&plans(1));
     let client = hosts[0].client(0);
     ready(std::slice::from_ref(&client), 1);
     assert_eq!(client.incr("started"), (1, false));
     let started = |options: &str| client.body(Request::new("start_php.php").arg("options", options));
-    // With the host's settings it is part of the host; with none it counts for itself.
+    // With the host's settings the new PHP attaches to the host. Without them it counts alone.
     let ini = hosts[0].path().join("php.ini");
     assert_eq!(started(&format!("-c {}", ini.display())), "2 not degraded");
     let module = crate::shared::host::module();

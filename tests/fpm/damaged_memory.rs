@@ -1,4 +1,4 @@
-//! Something in a PHP process writes where it should not: into the memory that its host's processes share.
+//! If a stray write damages the segment, the host refuses calls and its peers take over until a reload.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,7 @@ use crate::support::{plans, ready, settled, start_all};
 const SPOILT: usize = 192;
 
 #[test]
-fn damaged_memory_is_refused_and_its_host_replaced_until_a_reload() {
+fn a_damaged_segment_causes_refusals_and_failover_until_a_reload() {
     let hosts = start_all(&plans(3));
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
     let keys = clients[0].keys_owned_by(&hosts[0].plan.name, "a-key-to-be-spoilt", 1);
@@ -32,7 +32,7 @@ fn damaged_memory_is_refused_and_its_host_replaced_until_a_reload() {
     assert_eq!(refused.errors.matches(&warning).count(), 2, "{refused:?}");
     assert_eq!(hosts[0].workers(), worker, "no worker has crashed");
 
-    // The other hosts go on with what they have.
+    // The other hosts take over from their copies.
     poll("the key has another owner", Duration::from_secs(10), || match clients[1].incr(&keys[0]) {
         (value, false) if value > 2 && clients[1].info().live.len() == 2 => Ok(()),
         answer => Err(format!("{answer:?}")),

@@ -1,4 +1,4 @@
-//! `examples/` on three hosts: what people build with it.
+//! The code in `examples/` works on three php-fpm hosts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use crate::support::fpm::Fpm;
 use crate::support::{plans, ready, start_all};
 use tempfile::TempDir;
 
-/// Three hosts with OPcache that never looks at files again, and a directory that their workers can read.
+/// Starts three hosts whose OPcache never revalidates files. Copies the examples to a directory that workers can read.
 fn three_hosts() -> (Vec<Fpm>, Vec<Client>, TempDir) {
     let lines = ["zend_extension=opcache.so", "opcache.validate_timestamps=0", "opcache.file_update_protection=0"];
     let plans: Vec<_> = plans(3).into_iter().map(|plan| plan.php(&lines)).collect();
@@ -34,7 +34,7 @@ fn request(script: &str, examples: &Path) -> Request {
 }
 
 #[test]
-fn a_session_goes_on_at_another_host_and_lives_as_long_as_it_is_used() {
+fn the_session_example_works_across_hosts_and_extends_expiry() {
     let (_hosts, clients, dir) = three_hosts();
     let visit = |client: &Client, id: Option<&str>, arguments: &[(&str, &str)]| {
         let mut request = request("session.php", dir.path());
@@ -54,19 +54,19 @@ fn a_session_goes_on_at_another_host_and_lives_as_long_as_it_is_used() {
         assert_eq!((&same, before.split(' ').count()), (&id, number + 1), "{before}");
         assert!((1..=60_000).contains(&left), "{left}");
     }
-    // A request that changes nothing moves the deadline all the same.
+    // A request that changes nothing still extends the expiry.
     let (_, _, left) = visit(&clients[1], Some(&id), &[("lifetime", "600")]);
     assert!((500_000..=600_000).contains(&left), "{left}");
-    // An id that nobody gave out is not taken.
+    // An unknown session id is rejected.
     let (other, before, _) = visit(&clients[2], Some("made-up"), &[("lifetime", "60")]);
     assert_eq!((other != "made-up", before.as_str()), (true, ""));
-    // The end of one, for all.
+    // A destroyed session is gone on all hosts.
     visit(&clients[2], Some(&id), &[("lifetime", "60"), ("end", "1")]);
     for client in &clients {
         let (other, before, _) = visit(client, Some(&id), &[("lifetime", "60")]);
         assert_eq!((other != id, before.as_str()), (true, ""), "{}", client.name);
     }
-    // One that is not used any more ends by itself.
+    // An unused session expires.
     let (id, _, _) = visit(&clients[0], None, &[("lifetime", "1"), ("add", "apple")]);
     poll("the session ends", Duration::from_secs(10), || {
         let held = clients[1].body(Request::ask("get").arg("keys", format!("session:{id}")));
@@ -75,7 +75,7 @@ fn a_session_goes_on_at_another_host_and_lives_as_long_as_it_is_used() {
 }
 
 #[test]
-fn one_host_raises_the_version_and_every_host_compiles_again() {
+fn raising_the_code_version_recompiles_on_every_host() {
     let (_hosts, clients, dir) = three_hosts();
     let code: PathBuf = dir.path().join("code.php");
     let says = |client: &Client, raise: bool| {

@@ -1,5 +1,5 @@
-//! Every process of a host is told to end at once, as systemd does, or only PHP's master, as a container's runtime
-//! does: the host leaves in order, and no increment is lost.
+//! On SIGTERM a host leaves gracefully and loses no increment. The signal goes to every process (systemd) or only to
+//! the master (container runtimes).
 
 use crate::shared::{number, seed};
 use crate::support::client::Client;
@@ -7,8 +7,8 @@ use crate::support::fpm::{Fpm, Plan};
 use crate::support::load::{Load, Work};
 use crate::support::{is_root, metric_sum, plans, proc, ready, settled, start_all};
 
-/// Ends the first host under load, again and again, in the way of `end`.
-fn leaves_in_order(plans: &[Plan], end: impl Fn(&Fpm)) {
+/// Repeatedly shuts the first host down with `end`, under load.
+fn assert_graceful_leave(plans: &[Plan], end: impl Fn(&Fpm)) {
     let mut hosts = start_all(plans);
     let stays: Client = hosts[1].client(0);
     for round in 0..number("EPHPM_KV_STOPS", 3) {
@@ -46,8 +46,8 @@ fn leaves_in_order(plans: &[Plan], end: impl Fn(&Fpm)) {
 }
 
 #[test]
-fn every_process_gets_sigterm_at_once() {
-    leaves_in_order(&plans(2), |host| {
+fn sigterm_to_every_process_loses_nothing() {
+    assert_graceful_leave(&plans(2), |host| {
         let everybody = [host.workers(), vec![host.master()], host.nodes()].concat();
         assert_eq!(everybody.len(), 6, "four workers, master and node");
         everybody.into_iter().for_each(|pid| proc::signal(pid, libc::SIGTERM));
@@ -55,14 +55,14 @@ fn every_process_gets_sigterm_at_once() {
 }
 
 #[test]
-fn the_first_process_of_a_container_gets_sigterm() {
+fn sigterm_to_the_first_process_of_a_container_loses_nothing() {
     if !is_root() {
         println!("not run: a container needs root");
         return;
     }
     let mut plans = plans(2);
     plans[0].container = Some("mount -t tmpfs -o size=64m tmpfs /dev/shm && exec \"$@\"".into());
-    leaves_in_order(&plans, |host| host.signal(libc::SIGTERM));
+    assert_graceful_leave(&plans, |host| host.signal(libc::SIGTERM));
 }
 
 #[test]

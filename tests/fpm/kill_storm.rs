@@ -1,4 +1,4 @@
-//! Any process may be killed at any instruction.
+//! Any process may be killed at any instruction without blocking the others or corrupting the store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,13 +15,13 @@ use crate::support::load::{Load, PAUSE, Work};
 use crate::support::random::Random;
 use crate::support::{metric_sum, plans, proc, ready, settled, start_all};
 
-/// No request may take longer, whichever process was killed meanwhile.
+/// The timeout of a request, also during kills.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Operations of one request on keys that come and go.
+/// Operations per request on short-lived keys.
 const CHURN: u64 = 400;
 
-/// Makes and breaks keys until stopped; gives the number of increments that it may have made, and what took too long.
+/// Creates and deletes keys until stopped. Returns an upper bound of its increments, and its slow or failed requests.
 fn churn(client: &Client, stop: &AtomicBool, mut random: Random) -> (u64, Vec<String>) {
     let (mut increments, mut wrong) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
@@ -51,7 +51,7 @@ fn kill_storm() {
 
     let keys: Vec<String> = (0..4).map(|number| format!("storm:{number}")).collect();
     let load = Load::start(&[quick.clone(), quick.clone()].concat(), &Work { keys, per_request: 20, seed });
-    // They are there, on both hosts, before memory gets scarce.
+    // Create the counters on both hosts before memory runs short.
     load.wait_for(500);
     let stop = Arc::new(AtomicBool::new(false));
     let churners = quick.iter().zip(100..).map(|(client, number)| {
@@ -71,7 +71,7 @@ fn kill_storm() {
             killed.0 += 1;
         }
         if round % 10 == 9 {
-            // The one before may have been killed just now: it comes back by itself, and only then can be killed again.
+            // If the previous node was just killed, wait for its replacement.
             let node = poll("a node lives", Duration::from_secs(10), || {
                 host.nodes().first().copied().ok_or_else(|| "none".to_owned())
             });
@@ -79,7 +79,7 @@ fn kill_storm() {
             proc::signal(node, libc::SIGKILL);
             killed.1 += 1;
             if killed.1 % 3 == 0 {
-                // Under load it becomes whole again, and the next workers are killed in the middle of healthy calls.
+                // Let the cluster recover under load, so that the next kills interrupt healthy calls.
                 ready(&clients, 2);
             }
         }
@@ -100,15 +100,15 @@ fn kill_storm() {
     let finals = settled(&clients, &ledger.keys());
     let lost = |reason: &str| metric_sum(&clients, &format!("ephpm_kv_lost_total{{reason=\"{reason}\"}}"));
     let [ended, unresolved, full] = ["window_ended", "unresolved", "memory_full"].map(lost);
-    println!("lost: {ended} in windows that ended, {unresolved} unresolved, {full} for want of memory");
-    println!("of {increments} increments in windows that end");
+    println!("lost: {ended} in incarnations that ended, {unresolved} unresolved, {full} for want of memory");
+    println!("of {increments} increments in incarnations that end");
     let recoveries = metric_sum(&clients, "ephpm_kv_lock_recoveries_total");
     println!("lock recoveries: {recoveries}");
-    // A few in a thousand workers die with a lock: in a short storm it may be none.
+    // Only a few workers in a thousand die holding a lock, so a short storm may have none.
     assert!(kills < 1_000 || recoveries > 0.0, "no worker was killed where it matters");
     println!("writes refused for want of memory: {}", metric_sum(&clients, "ephpm_kv_memory_full_total"));
     println!("values evicted: {}", metric_sum(&clients, "ephpm_kv_evictions_total"));
-    // The load's counters never end: of these only what a killed node took with it may be missing.
+    // The load's counters never expire, so only increments lost as unresolved or for lack of memory may be missing.
     ledger.check(&finals, (unresolved + full) as i64);
     assert!(ended <= increments as f64, "more lost than there was");
     for (host, client) in hosts.iter().zip(&clients) {
@@ -124,14 +124,14 @@ fn kill_storm() {
     }
 }
 
-/// Needs php8.2-apcu. For comparison only: nothing of ours is in it.
+/// For comparison only: it does not test this module. Needs php8.2-apcu.
 #[test]
 #[ignore = "the same storm on APCu: cargo nextest run --run-ignored only --no-capture --test fpm apcu"]
 fn the_same_storm_on_apcu() {
     let kills = number("EPHPM_KV_KILLS", 1_000);
     let seed = seed();
     let plan = Plan::new("apcu", 1, &[]).php(&["extension=apcu.so", "apc.enabled=1", "apc.shm_size=4M"]);
-    // Loaded, and does nothing.
+    // The module is loaded but disabled.
     let host = Fpm::start(&plan.set("enabled", "0"));
     let client = host.client(0).within(LIMIT);
     let request = || Request::new("apcu.php").arg("seed", 1).arg("n", 50);
@@ -160,7 +160,7 @@ fn the_same_storm_on_apcu() {
             proc::signal(*random.pick(&workers), libc::SIGKILL);
             killed += 1;
         }
-        // A worker that hangs is not seen to when it is killed next.
+        // Probe for a hang: a hung worker goes unnoticed if it is killed before the timeout.
         if killed % 20 == 0 && matches!(client.send(request()), Err(Failure::TimedOut(_))) {
             hung.store(true, Ordering::Relaxed);
         }
@@ -168,7 +168,7 @@ fn the_same_storm_on_apcu() {
     let hangs = hung.load(Ordering::Relaxed);
     println!("APCu: {killed} workers killed, {}", if hangs { "then a request hung" } else { "no request hung" });
     if hangs {
-        // Nobody else gets on either, and nobody will.
+        // Show that later requests hang too.
         let answered = (0..4).filter(|_| client.send(request()).is_ok()).count();
         println!("APCu: of 4 requests after that {answered} were answered within {LIMIT:?}");
     }

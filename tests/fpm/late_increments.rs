@@ -1,4 +1,4 @@
-//! Increments made when a request is nearly over, or its answer has been sent.
+//! Increments count even during request shutdown and after the response is sent.
 
 use std::time::Duration;
 

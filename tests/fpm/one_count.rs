@@ -1,4 +1,4 @@
-//! One count under php-fpm, and the resources of a node process.
+//! Three php-fpm hosts share one exact count, and each runs its node in a separate process.
 
 use crate::support::load::{Load, Work};
 use crate::support::{plans, proc, start_all, test_time};
@@ -34,7 +34,7 @@ fn three_masters_are_one_count() {
         for field in ["Uid", "Gid"] {
             assert_eq!(proc::status(node, field), proc::status(worker, field), "{field} of the workers");
         }
-        // Nothing of fpm's stays open: neither what it listens on, nor the log.
+        // The node keeps neither fpm's listening socket nor fpm's log open.
         let descriptors = proc::descriptors(node);
         println!("{}: {descriptors:?}", host.plan.name);
         for (number, link) in &descriptors[..3] {

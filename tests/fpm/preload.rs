@@ -1,4 +1,4 @@
-//! `opcache.preload` runs a script at start-up, before any worker is forked.
+//! An `opcache.preload` script, which runs before workers are forked, counts once and starts no node.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn check(user: Option<&str>) {
 
     let client = host.client(0);
     ready(std::slice::from_ref(&client), 1);
-    poll("what was preloaded has come home", Duration::from_secs(5), || {
+    poll("the preload increment reaches its owner", Duration::from_secs(5), || {
         let (count, pending) = (client.count(KEY), client.metric("ephpm_kv_shares_pending"));
         if (count, pending) == (1, 0.0) { Ok(()) } else { Err(format!("{count}, shares pending: {pending}")) }
     });
@@ -38,7 +38,7 @@ fn check(user: Option<&str>) {
 
 #[test]
 fn preloading_starts_nothing_and_counts_once() {
-    // PHP insists on a user where it is started by root; naming root itself means: none.
+    // Under root, PHP requires a preload user. With "root" it does not switch users.
     check(is_root().then_some("root"));
 }
 

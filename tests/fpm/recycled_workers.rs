@@ -1,4 +1,4 @@
-//! Workers that end after a few requests, which is how php-fpm is run against leaks.
+//! Recycling workers (`pm.max_requests`) does not restart the node or grow its memory.
 
 use crate::shared::seed;
 use crate::support::fpm::Pool;
@@ -9,7 +9,7 @@ use crate::support::{plans, proc, start_all, test_time};
 const SLACK_KIB: u64 = 2_048;
 
 #[test]
-fn the_end_of_workers_does_not_touch_the_node() {
+fn recycling_workers_does_not_affect_the_node() {
     let mut plans = plans(2);
     plans[0].pools = vec![Pool::new("www", 4, "www-data").line("pm.max_requests = 20")];
     let hosts = start_all(&plans);
@@ -19,7 +19,7 @@ fn the_end_of_workers_does_not_touch_the_node() {
 
     let work = Work { keys: vec!["recycled:0".into(), "recycled:1".into()], per_request: 2, seed: seed() };
     let load = Load::start(&[&clients[0], &clients[0], &clients[0], &clients[1]].map(Clone::clone), &work);
-    // Pages are touched when first used, so what counts is the growth after that.
+    // Pages become resident on first use, so measure the growth after a warm-up.
     std::thread::sleep(test_time() / 3);
     let early = proc::status_number(node, "VmRSS");
     std::thread::sleep(test_time() * 2 / 3);

@@ -1,4 +1,4 @@
-//! fpm's reload (SIGUSR2): the master executes itself anew.
+//! Counters survive a php-fpm reload (SIGUSR2, which re-executes the master), also with new settings or secrets.
 
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ fn a_changed_setting_replaces_the_node_and_keeps_the_counters() {
 }
 
 #[test]
-fn a_slip_in_the_secret_takes_no_host_out_of_its_cluster() {
+fn a_reload_with_an_invalid_secret_keeps_the_previous_one() {
     let plans: Vec<_> = plans(2).into_iter().map(|plan| plan.set("secret", "old")).collect();
     let mut hosts = start_all(&plans);
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
@@ -88,10 +88,9 @@ fn a_slip_in_the_secret_takes_no_host_out_of_its_cluster() {
     }
 }
 
-/// As the handbook has it: first every host opens with the new one, too, then every host seals with it, then the old one
-/// goes.
+/// Follows the documented rotation: all hosts accept the new secret, then seal with it, then drop the old one.
 #[test]
-fn the_secret_is_changed_on_live_hosts_without_a_degraded_call() {
+fn secret_rotation_degrades_no_call() {
     let plans: Vec<_> = plans(3).into_iter().map(|plan| plan.set("secret", "old")).collect();
     let mut hosts = start_all(&plans);
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
@@ -116,7 +115,7 @@ fn the_secret_is_changed_on_live_hosts_without_a_degraded_call() {
         let after = client.info();
         assert_eq!((after.node_pid, after.epoch), (before.node_pid, before.epoch), "{}", client.name);
     }
-    // Connections made from now on are sealed with the new one.
+    // Restart a host to check that new connections work with the new secret.
     let host = hosts.pop().expect("host2");
     let plan = host.plan.clone();
     host.stop(libc::SIGQUIT);

@@ -1,4 +1,4 @@
-//! The limiter that needs no code: requests over their limit are answered before their script runs.
+//! The request limiter rejects requests over their limit before their script runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -8,7 +8,7 @@ use crate::support::fcgi::Reply;
 use crate::support::fpm::{Plan, Pool};
 use crate::support::{metric_sum, plans, proc, start_all};
 
-/// A request of a client.
+/// A request from this client address.
 fn from(address: &str) -> Request {
     Request::new("limited.php").param("REMOTE_ADDR", address)
 }
@@ -18,7 +18,7 @@ fn send(client: &Client, request: Request) -> Reply {
     client.send(request).unwrap_or_else(|failure| panic!("{shown}: {failure:?}"))
 }
 
-/// The status, after a look at everything else: whether the script ran, and what the client is told.
+/// Sends a request and returns its status. Asserts that the headers fit it and that the script ran only for 200.
 fn status(client: &Client, request: Request) -> u16 {
     let reply = send(client, request);
     let told = |name: &str| reply.header(name).is_some();
@@ -43,7 +43,7 @@ fn limited(plan: &Plan, limit: u64, lines: &[&str]) -> Plan {
 }
 
 #[test]
-fn every_client_gets_its_limit_from_all_hosts_together_also_when_one_is_killed() {
+fn request_limits_hold_across_hosts_and_during_failover() {
     let (limit, clients_count) = (20, 20);
     let plans: Vec<Plan> = plans(3).iter().map(|plan| limited(plan, limit, &[])).collect();
     let mut hosts = start_all(&plans);
@@ -76,8 +76,8 @@ fn every_client_gets_its_limit_from_all_hosts_together_also_when_one_is_killed()
     let decided = metric_sum(&clients, "ephpm_ratelimit_decisions_total");
     assert_eq!(decided, (clients_count * 60) as f64, "every request once");
 
-    // Nobody gets an error of ours when a host dies; no host allows more than its own limit without the owners, but for hits
-    // that were on their way to the dead one, which are counted nowhere: one for each of four workers.
+    // A dead host causes no errors. Without an owner, each host allows at most the limit, plus the hits that were in
+    // flight to the dead host. Those count nowhere, and each of the four workers may have one.
     drop(hosts.remove(1));
     let said = requests(101, &[clients[0].clone(), clients[2].clone()]);
     for number in 101..101 + clients_count {
@@ -88,7 +88,7 @@ fn every_client_gets_its_limit_from_all_hosts_together_also_when_one_is_killed()
 }
 
 #[test]
-fn a_flood_of_refused_requests_costs_no_worker_and_no_page_of_fpm() {
+fn a_flood_of_refused_requests_keeps_workers_and_status_pages_working() {
     let surroundings: [&[&str]; 3] = [
         &[],
         &["zend_extension=opcache.so", "opcache.enable=1", "opcache.file_update_protection=0", "output_buffering=4096"],
@@ -122,7 +122,7 @@ fn a_flood_of_refused_requests_costs_no_worker_and_no_page_of_fpm() {
             let reply = send(&client, page);
             assert!(reply.status == 200 && reply.body.contains(expected), "{lines:?}: {reply:?}");
         }
-        // Without a body, and packed.
+        // A HEAD request and a compressed response.
         let head = send(&client, from("192.0.2.1").param("REQUEST_METHOD", "HEAD"));
         assert_eq!((head.status, head.body.as_str()), (429, ""), "{lines:?}");
         let packed = send(&client, from("192.0.2.1").param("HTTP_ACCEPT_ENCODING", "gzip"));
@@ -134,7 +134,7 @@ fn a_flood_of_refused_requests_costs_no_worker_and_no_page_of_fpm() {
 }
 
 #[test]
-fn only_the_operator_says_what_is_limited() {
+fn only_the_operator_can_configure_request_limits() {
     let pool = |name: &str| Pool::new(name, 1, "www-data");
     let mut plans = plans(1);
     let proxies = ["ephpm_ratelimit.trusted_proxies=10.0.0.0/8", "user_ini.cache_ttl=-1"];
@@ -150,7 +150,7 @@ fn only_the_operator_says_what_is_limited() {
     };
     let statuses = |request: &dyn Fn() -> Request, times: usize| statuses_of(&client, request, times);
 
-    // Neither a request nor a directory.
+    // Neither a request nor `.user.ini` can change the limit.
     let evil = "ephpm_ratelimit.limit=0\nephpm_ratelimit.exclude=192.0.2.0/24\n";
     std::fs::write(hosts[0].path().join("www/.user.ini"), evil).expect(".user.ini");
     let asking = || from("192.0.2.1").param("PHP_VALUE", evil).param("PHP_ADMIN_VALUE", evil);
@@ -158,14 +158,14 @@ fn only_the_operator_says_what_is_limited() {
     let header = || from("192.0.2.1").param("HTTP_EPHPM_RATELIMIT", "off");
     assert_eq!(statuses(&header, 1), [429]);
 
-    // Only the forwarded client is limited.
+    // X-Forwarded-For counts only from a trusted proxy.
     assert_eq!(statuses(&|| from("192.0.2.1").param("HTTP_X_FORWARDED_FOR", "198.51.100.1"), 1), [429], "forged");
     let proxied = |forwarded: &'static str| move || from("10.0.0.1").param("HTTP_X_FORWARDED_FOR", forwarded);
     assert_eq!(statuses(&proxied("203.0.113.1, 198.51.100.1"), 3), [200, 200, 429]);
     assert_eq!(statuses(&proxied("203.0.113.2, 198.51.100.1"), 1), [429], "what a client writes does not help it");
     assert_eq!(statuses(&proxied("198.51.100.2"), 1), [200]);
 
-    // The web server, for one location.
+    // The web server can set a limit for one location.
     let at = |said: &'static str| move || from("192.0.2.9").param("EPHPM_RATELIMIT", said);
     assert_eq!(statuses(&at("1/3600 name=login"), 2), [200, 429]);
     assert_eq!(statuses(&at("3/3600 gcra"), 4), [200, 200, 200, 429]);
@@ -183,7 +183,7 @@ fn only_the_operator_says_what_is_limited() {
     assert_eq!(told, [true, false], "once a minute: {unclear:?}");
     assert_eq!(unclear[1].header("RateLimit-Policy"), Some("\"2/3600\";q=2;w=3600"), "the pool's limit holds");
 
-    // The key is the logged-in user, or else the address.
+    // The key is the user that PHP reports. Without a user it is the address.
     let users = hosts[0].client(3);
     let statuses = |request: &dyn Fn() -> Request, times: usize| statuses_of(&users, request, times);
     let user = |name: &'static str| move || from("192.0.2.1").param("HTTP_AUTHORIZATION", format!("Basic {name}"));
@@ -192,7 +192,7 @@ fn only_the_operator_says_what_is_limited() {
     assert_eq!(statuses(&|| from("192.0.2.1"), 3), [200, 200, 429]);
     assert_eq!(statuses(&|| from("192.0.2.2"), 1), [200]);
 
-    // Pools.
+    // A pool can disable the limit or only observe it.
     for (pool, name) in [(1, "open"), (2, "watched")] {
         let client = hosts[0].client(pool);
         for _ in 0..4 {
@@ -207,7 +207,7 @@ fn only_the_operator_says_what_is_limited() {
 }
 
 #[test]
-fn without_the_owner_a_pool_decides_alone_or_allows_all_or_nothing() {
+fn without_the_owner_each_pool_follows_its_degraded_mode() {
     let modes = ["local", "open", "closed"];
     let pool = |mode: &str| {
         let line = |name: &str, value: &str| format!("php_admin_value[ephpm_ratelimit.{name}] = {value}");
@@ -219,34 +219,34 @@ fn without_the_owner_a_pool_decides_alone_or_allows_all_or_nothing() {
     let hosts = start_all(&plans);
     let owner = hosts[1].client(0).info();
     let keys = hosts[0].client(0).keys_owned_by(&owner.node_id, "request:2/3600", modes.len());
-    // Nobody takes over from a node that only stands still, for a while.
-    let asleep = Asleep::new(owner.node_pid);
+    // A short pause of the node causes no takeover.
+    let paused = Paused::new(owner.node_pid);
     for ((mode, key), pool) in modes.iter().zip(&keys).zip(0..) {
         let name = key.rsplit(':').next().expect("a name");
         let client = hosts[0].client(pool);
         let said: Vec<u16> = (0..6).map(|_| status(&client, from("192.0.2.1").param("HTTP_NAME", name))).collect();
         let allowed = said.iter().filter(|status| **status == 200).count();
         match *mode {
-            // What the owner may have counted is not counted here as well: three calls at the most go unanswered.
+            // Hits that the owner may have counted do not also count locally. At most three calls go unanswered.
             "local" => assert!((2..=5).contains(&allowed) && said[5] == 429, "{said:?}"),
             "open" => assert_eq!(allowed, 6),
             _ => assert_eq!(allowed, 0),
         }
     }
-    drop(asleep);
+    drop(paused);
 }
 
-/// A process that stands still; it goes on with the value's end.
-struct Asleep(u32);
+/// A paused process. Dropping the value resumes it.
+struct Paused(u32);
 
-impl Asleep {
+impl Paused {
     fn new(pid: u32) -> Self {
         proc::signal(pid, libc::SIGSTOP);
         Self(pid)
     }
 }
 
-impl Drop for Asleep {
+impl Drop for Paused {
     fn drop(&mut self) {
         proc::signal(self.0, libc::SIGCONT);
     }

@@ -1,4 +1,4 @@
-//! Orderly ends of a master leave nothing behind.
+//! A stopped php-fpm master leaves no process, port or socket behind, and can restart.
 
 use crate::shared::number;
 use crate::support::fpm::Fpm;

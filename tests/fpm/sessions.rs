@@ -1,4 +1,4 @@
-//! `session.save_handler = ephpm_kv` on three hosts.
+//! Sessions (`session.save_handler = ephpm_kv`) on three hosts survive concurrent requests, kills and pauses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ fn visit(id: &str) -> Request {
     Request::new("native_session.php").arg("id", id)
 }
 
-/// What a visit says: the session's id, its visits, whether they were written, and how long it lives, in milliseconds.
+/// Sends a request. Returns the session id, the visit count, whether the write succeeded, and the TTL in ms.
 fn said(client: &Client, request: Request) -> (String, u64, bool, i64) {
     let body = client.body(request);
     let lines: Vec<&str> = body.lines().collect();
@@ -35,7 +35,7 @@ fn said(client: &Client, request: Request) -> (String, u64, bool, i64) {
 }
 
 #[test]
-fn visits_at_all_hosts_at_once_wait_for_each_other_and_none_is_lost() {
+fn concurrent_session_requests_are_serialized_and_lose_no_write() {
     let (_hosts, clients) = three_hosts(&["session.gc_maxlifetime=600"]);
     let (id, first, written, left) = said(&clients[0], visit(""));
     assert!((first, written) == (1, true) && (500_000..=600_000).contains(&left), "{left}");
@@ -55,7 +55,7 @@ fn visits_at_all_hosts_at_once_wait_for_each_other_and_none_is_lost() {
 }
 
 #[test]
-fn a_killed_worker_blocks_no_session() {
+fn the_session_lock_of_a_killed_worker_is_released() {
     let (_hosts, clients) = three_hosts(&[]);
     for round in 0..9 {
         let (id, ..) = said(&clients[0], visit(""));
@@ -68,7 +68,7 @@ fn a_killed_worker_blocks_no_session() {
 }
 
 #[test]
-fn a_short_pause_blocks_no_session() {
+fn a_briefly_paused_node_leaves_no_session_locked() {
     let (hosts, clients) = three_hosts_with(&[], "50");
     let ids: Vec<String> = (0..80).map(|_| said(&clients[0], visit("")).0).collect();
     let over = AtomicBool::new(false);
@@ -99,7 +99,7 @@ fn a_short_pause_blocks_no_session() {
 }
 
 #[test]
-fn a_session_that_is_open_too_long_is_neither_kept_from_others_nor_overwritten() {
+fn session_lock_expiry_admits_other_requests_and_rejects_the_stale_write() {
     let (_hosts, clients) = three_hosts(&["ephpm_kv.session_lock_ttl=2", "ephpm_kv.session_lock_wait=1"]);
     let (id, ..) = said(&clients[0], visit(""));
     std::thread::scope(|scope| {
@@ -116,7 +116,7 @@ fn a_session_that_is_open_too_long_is_neither_kept_from_others_nor_overwritten()
         assert_eq!((visits, written), (2, false), "another has had it since");
     });
     assert_eq!(said(&clients[2], visit(&id).arg("count", 0)).1, 2, "the one that came later");
-    // Nobody else had it meanwhile: it is written however late.
+    // If no other request opened the session meanwhile, a late write succeeds.
     let (_, visits, written, _) = said(&clients[0], visit(&id).arg("hold", 3));
     assert_eq!((visits, written), (3, true));
     // A worker that dies leaves the session as it was, and its lock ends.
@@ -140,7 +140,7 @@ fn signal_all(host: &Fpm, signal: i32) {
 }
 
 #[test]
-fn sessions_keep_each_write_over_failover_and_restart() {
+fn sessions_survive_failover_and_restart() {
     let (mut hosts, clients) = three_hosts(&["ephpm_kv.join_wait_ms=10000"]);
     let ids: Vec<String> = (0..12).map(|_| said(&clients[0], visit("")).0).collect();
     let mut visits = 1;
@@ -163,7 +163,7 @@ fn sessions_keep_each_write_over_failover_and_restart() {
 }
 
 #[test]
-fn a_paused_host_loses_its_lock_and_overwrites_nothing() {
+fn a_paused_host_loses_its_session_lock_and_overwrites_nothing() {
     let (hosts, clients) = three_hosts_with(&[], "200");
     let (id, ..) = said(&clients[0], visit(""));
     std::thread::scope(|scope| {

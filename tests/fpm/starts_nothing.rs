@@ -1,4 +1,4 @@
-//! What asks PHP about itself serves nothing, and so starts nothing.
+//! The options `-t`, `-m` and `-i` of PHP and php-fpm start no node.
 
 use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
@@ -19,7 +19,7 @@ fn commands(dir: &std::path::Path) -> Vec<(Command, &'static str)> {
     commands
 }
 
-/// Runs them all; gives what they have printed.
+/// Runs all commands and returns their output.
 fn run(dir: &std::path::Path) -> Vec<String> {
     let run = |(mut command, option): (Command, &str)| {
         let output = command.arg(option).output().expect("it runs");
@@ -35,12 +35,12 @@ fn run(dir: &std::path::Path) -> Vec<String> {
 }
 
 #[test]
-fn a_configured_cluster_is_not_started_by_questions() {
+fn informational_commands_start_no_node() {
     let plan = plans(1).remove(0);
     let dir = TempDir::new().expect("a directory");
     plan.write(dir.path());
     {
-        // The port is taken, so a node that starts would log an error.
+        // Occupy the port, so that a starting node would log an error.
         let _tcp = TcpListener::bind(("127.0.0.1", plan.port)).expect("the port");
         let _udp = UdpSocket::bind(("127.0.0.1", plan.port)).expect("the port");
         run(dir.path());
@@ -50,7 +50,7 @@ fn a_configured_cluster_is_not_started_by_questions() {
 }
 
 #[test]
-fn questions_do_not_disturb_a_host_that_runs() {
+fn informational_commands_do_not_disturb_a_running_host() {
     let hosts = start_all(&plans(2));
     let clients = [hosts[0].client(0), hosts[1].client(0)];
     let before = clients.each_ref().map(|client| client.info());

@@ -1,4 +1,4 @@
-//! Workers that fpm kills, that crash, and that stand still in the middle of a call.
+//! A worker that is killed, crashes or pauses during a call does not block the other workers.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use crate::support::load::{Load, Work};
 use crate::support::random::Random;
 use crate::support::{plans, proc, settled, start_all};
 
-/// No call may take longer, whichever process is paused: the lock is waited for 20 ms, the rest is for a busy machine.
+/// The longest allowed call: 20 ms of waiting for a paused worker's lock, plus slack for a busy machine.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// What a dump of a worker must not hold.
+/// A value in the segment that must not appear in a worker's core dump.
 const MARK: &str = "what-the-segment-holds";
 
 fn marked(file: &Path) -> bool {
@@ -38,7 +38,7 @@ fn cut_off(fpm: &Fpm, request: Request) -> Duration {
 }
 
 #[test]
-fn a_worker_that_fpm_kills_or_that_crashes_costs_nobody_else() {
+fn a_killed_or_crashed_worker_does_not_affect_the_others() {
     let trouble = Pool::new("trouble", 1, "www-data").line("request_terminate_timeout = 1s");
     let hosts = hosts(trouble.line("rlimit_core = unlimited").line("process.dumpable = yes"));
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
@@ -79,12 +79,12 @@ fn a_worker_that_fpm_kills_or_that_crashes_costs_nobody_else() {
 }
 
 #[test]
-fn a_worker_that_stands_still_holds_nobody_up() {
+fn a_paused_worker_does_not_block_the_others() {
     let hosts = hosts(Pool::new("trouble", 1, "www-data"));
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
     let keys: Vec<String> = (0..4).map(|number| format!("still:{number}")).collect();
     let mut random = Random::new(seed(), 1);
-    // The workers that stand still count the same keys as everybody else, and make and delete others.
+    // The worker to be paused increments one of the load's keys, and creates and deletes other keys.
     let busy = Request::new("endless.php").arg("key", keys[0].as_str()).arg("churn", 1);
     let trouble = hosts[0].client(1).within(Duration::from_secs(60));
     let stuck = std::thread::spawn(move || trouble.send(busy));
@@ -110,7 +110,7 @@ fn a_worker_that_stands_still_holds_nobody_up() {
     assert!(matches!(ended, Err(Failure::Cut(_))), "{ended:?}");
     let mut ledger = load.stop();
     let finals = settled(&clients, &ledger.keys());
-    // Nobody knows how often the killed worker has counted, only that the values it took were its own.
+    // The number of the killed worker's increments is unknown, so allow any.
     ledger.tallies.get_mut(&keys[0]).expect("the key").cut += finals[0];
     ledger.check(&finals, 0);
     ledger.distinct();

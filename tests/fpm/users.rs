@@ -1,4 +1,4 @@
-//! Pools of different users are one host, and none of them gets at the segment but through the module.
+//! Pools of different users form one host, and their scripts reach the segment only through the module.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn pools_of_two_users_share_one_node_that_either_starts() {
     let own = other.keys_owned_by(&plans[0].name, "users", 1).remove(0);
     let mut count = 0;
     for starter in [0, 1, 0, 1] {
-        // The first request finds no node and starts one.
+        // After a kill, the pool that gets the first request starts the next node.
         let node = pools[starter].node_pid();
         if count > 0 {
             proc::signal(node, libc::SIGKILL);

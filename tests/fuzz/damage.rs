@@ -1,4 +1,4 @@
-//! What one process of a host may do to the memory that all of them share.
+//! Fuzzes the store with a corrupted segment, as a stray write of any PHP process could leave it.
 
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
@@ -13,10 +13,10 @@ use ephpm_kv::store::{Drained, Op, RequestId, Store, StoreOptions, Value, WriteR
 
 const OWNER: WriteRole = WriteRole::Owner { term: 7 };
 
-/// Overwrites words of a segment in use and goes on using it. Whatever an operation makes of that, it ends; and where it
-/// sees the damage, everything is refused from then on.
+/// Overwrites words of a segment and keeps using it. Every operation must terminate. Once one detects the damage, the
+/// store must refuse all calls.
 ///
-/// Eight bytes are a change: where (among the words in use, or anywhere), what, and how.
+/// Each eight input bytes describe one change: its position (a used word or any word), its kind and a value.
 pub fn segment(data: &[u8]) {
     let segment = Segment::create_as(MEMORY_MIN, &[7; 32]).expect("a segment");
     let (clock, hand) = Clock::manual(1_000_000);
@@ -25,7 +25,7 @@ pub fn segment(data: &[u8]) {
     store.verify().expect("all is well so far");
 
     let mut image = vec![0; segment.size()];
-    // A file of its own, whose position nobody else moves.
+    // Access the segment through a duplicate of its descriptor.
     let file = std::fs::File::from(segment.descriptors().duplicate().expect("descriptors").memory);
     file.read_exact_at(&mut image, 0).expect("the segment");
     let words = image.as_chunks::<8>().0;
@@ -62,16 +62,16 @@ fn key(name: &[u8]) -> Key<'_> {
     Key { namespace: b"app", name }
 }
 
-/// What operations have made of the segment.
+/// The problem that the operations detected, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Seen {
     Nothing,
     Damage,
-    /// A lock that seems to be held for ever. Each use waits for it, which is slow to watch.
+    /// A lock appears to be held forever. Each further use would wait for it and slow the fuzzer down.
     Lock,
 }
 
-/// Uses everything that a store can do.
+/// Runs every kind of store operation.
 fn work(store: &Store, round: u64) -> Seen {
     let names: Vec<Vec<u8>> = (0..12_usize).map(|i| format!("key {i}").repeat(1 + i % 3 * 4).into_bytes()).collect();
     for (i, name) in names.iter().enumerate() {
@@ -105,7 +105,7 @@ fn work(store: &Store, round: u64) -> Seen {
             return Seen::Damage;
         }
     }
-    // What only a node does; it ends when one of these meets damage.
+    // Only the node runs these operations. It exits if one of them detects damage.
     let node: [&dyn Fn(); 8] = [
         &|| {
             let request = RequestId { stream: 9, id: round + 1 };

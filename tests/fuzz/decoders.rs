@@ -1,5 +1,5 @@
-//! What is done with bytes of strangers, for each decoder (and for the host segment): `cargo fuzz` looks for inputs that break it, and `tests/fuzz.rs`
-//! runs the same code over the corpus and some thousand changes of it.
+//! Fuzz targets for each decoder of untrusted bytes and for the segment. `cargo fuzz` searches for failing inputs, and
+//! `tests/fuzz.rs` runs the same code on the corpus and on mutations of it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use ephpm_kv::wire::{Frame, decode_frame, decode_request, decode_response, encod
 mod damage;
 pub use damage::segment;
 
-/// Takes whatever bytes there are. It may refuse them, but not break.
+/// Takes arbitrary bytes. It may reject them but must not panic.
 pub type Decoder = fn(&[u8]);
 
 /// Every decoder by the name of its target.
@@ -33,7 +33,7 @@ pub const ALL: [(&str, Decoder); 7] = [
 /// Bytes that a frame may announce here.
 const CAP: usize = 1 << 16;
 
-/// A connection's bytes: the first one says in pieces of which length they arrive.
+/// Decodes a connection's bytes. The first byte sets the size of the chunks in which they arrive.
 pub fn frames(data: &[u8]) {
     let Some((piece, data)) = data.split_first() else { return };
     let mut buffer = BytesMut::new();
@@ -61,7 +61,7 @@ fn again(encode: impl FnOnce(&mut BytesMut)) -> Frame {
     decode_frame(&mut out, usize::MAX).expect("a frame of ours").expect("a whole one")
 }
 
-/// A message's type and its body. What decodes means the same when it is sent on.
+/// Decodes a message type and body. A decoded message must survive an encode and decode round trip.
 pub fn messages(data: &[u8]) {
     let Some(frame) = frame(data) else { return };
     if let Ok((id, request)) = decode_request(frame.clone()) {
@@ -72,11 +72,11 @@ pub fn messages(data: &[u8]) {
     }
 }
 
-/// The same for what is said first.
+/// Like [`messages`], for the handshake.
 pub fn handshake(data: &[u8]) {
     let Some(frame) = frame(data) else { return };
     if let Ok(hello) = decode_hello(frame.clone()) {
-        // A newer release may say more of itself, which is not sent on.
+        // Compare decoded values: a newer release may append fields that encoding drops.
         assert_eq!(decode_hello(again(|out| encode_hello(&hello, out))), Ok(hello));
     }
     if let Ok(answer) = decode_answer(frame) {
@@ -84,7 +84,7 @@ pub fn handshake(data: &[u8]) {
     }
 }
 
-/// An opening and what follows on a sealed connection; the first byte says how much of it is as it should be.
+/// Runs a sealed connection's handshake and records. The first byte selects the steps to corrupt.
 pub fn channel(data: &[u8]) {
     let Some((honest, data)) = data.split_first() else { return };
     let keys = [SecretKey::of(b"hush"), SecretKey::of(b"before")];
@@ -113,7 +113,7 @@ pub fn channel(data: &[u8]) {
     assert_eq!(plain.len(), data.len(), "something was opened that nobody has sealed");
 }
 
-/// Random enough for a test that must repeat.
+/// Fills `bytes` with reproducible pseudo-random data.
 fn random(bytes: &mut [u8]) {
     use std::cell::Cell;
     thread_local!(static STATE: Cell<u64> = const { Cell::new(1) });
@@ -123,8 +123,8 @@ fn random(bytes: &mut [u8]) {
     }
 }
 
-/// Two nodes and a stranger between them, who drops, repeats, changes and invents: each byte is a deed. No message arrives
-/// twice, and none that was not sent.
+/// Two nodes exchange datagrams while the network drops, repeats, changes and forges them. Each byte is one action. A
+/// node must accept only messages that were sent, each at most once.
 pub fn datagram(data: &[u8]) {
     let seals = Arc::new(Seals::new(&[SecretKey::of(b"hush")]));
     let mut sides = [0, 1].map(|_| Exchange::new(seals.clone(), random));
@@ -149,7 +149,7 @@ pub fn datagram(data: &[u8]) {
             _ if !wire.is_empty() => {
                 let (mut to, datagram) = wire[wire.len() - 1 - which % wire.len()].clone();
                 if deed & 7 == 7 {
-                    // Back to where it came from.
+                    // Reflect the datagram to its sender.
                     to = 1 - to;
                 }
                 match sides[to].open(address(1 - to), &datagram) {
@@ -171,7 +171,7 @@ pub fn datagram(data: &[u8]) {
     }
 }
 
-/// A gossip message in a datagram that was opened; and what a node says of itself, as lines of `name=value`.
+/// Decodes the input as an unsealed gossip message, and as a node's gossip state in `name=value` lines.
 pub fn gossip(data: &[u8]) {
     ephpm_kv::cluster::is_message(data);
     let Ok(text) = std::str::from_utf8(data) else { return };

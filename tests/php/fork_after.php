@@ -1,6 +1,6 @@
 <?php
-// Forks after the first use (the node is this process's), one child each that counts; argv: key, calls.
-// Prints "RESULT total degraded statuses".
+// Starts the node, then forks three children. All four processes count. argv: key, calls. Prints "RESULT total degraded
+// statuses".
 pcntl_alarm(60);
 [, $key, $calls] = $argv;
 $until = hrtime(true) + 10_000_000_000;

@@ -1,9 +1,9 @@
 <?php
-// Load with calls of every kind, each on keys of its own kind, so that what must hold stays checkable:
+// Generates load with every kind of call. Each kind has its own keys, so that the results stay checkable:
 //
-//   c:N            counters that all hosts count and nobody ends
+//   c:N            counters that all hosts increment and never delete
 //   t:N            counters made with a TTL
-//   d:N            counters that anyone deletes, or gives a deadline
+//   d:N            counters that any process deletes or gives an expiry
 //   b:HOST.PID:N   values of one process, which goes on to new ones all the time
 //   s:N            locks: setnx with a TTL, released by the holder with cas
 //   x:N            versions: read, then cas to the next
@@ -34,7 +34,7 @@ function shown(mixed $value): string
     };
 }
 
-/** A value that nobody else writes, of about this many bytes. */
+/** A value that no other call writes, of about this many bytes. */
 function token(string $host, int $pid, int $number, int $length): string
 {
     return str_pad("$host.$pid.$number", $length, '.');
@@ -84,8 +84,8 @@ function drawn(string $kind, array $option, string $host, int $pid, int $number,
 }
 
 /**
- * A child's whole life. Every call is one line: C, start, end (hrtime, ns), pid, key, op, argument, ttl in ms, result,
- * degraded, window stamp and origin, owner right after. Before it stands the same announced: I, start, pid, key, op,
+ * A child's main loop. Logs a line per call: C, start, end (hrtime, ns), pid, key, op, argument, ttl in ms, result,
+ * degraded, incarnation stamp and origin, owner right after. A line before the call has: I, start, pid, key, op,
  * argument. Nothing is buffered: the process may be killed. SIGUSR1 ends it after the call it is in.
  */
 function mixed(array $option, string $host, int $first): void
@@ -96,7 +96,7 @@ function mixed(array $option, string $host, int $first): void
     pcntl_signal(SIGUSR1, static function () use (&$stop): void {
         $stop = true;
     });
-    // What a function warns of is part of the record: its result says so.
+    // Ignore warnings: the logged result already shows the failure.
     set_error_handler(static fn(): bool => true, E_WARNING);
     mt_srand((int)$option['seed'] * 1000 + $first);
     $pid = getmypid();
@@ -161,7 +161,7 @@ function mixed(array $option, string $host, int $first): void
                 break;
             case 'cas':
                 $old = $seen[$key] ?? null;
-                // No integer: that would be a counter, and what two sides of a fork count is summed.
+                // Avoid integers: they are counters, and the counts of both sides of a partition are summed.
                 $new = 'v' . ((int)substr($old ?? 'v0', 1) + 1);
                 if ($call($op, $key, [$old, $new], 0.0, static fn() => ephpm_kv_cas($key, $old, $new))) {
                     $seen[$key] = $new;

@@ -1,6 +1,6 @@
 <?php
-// The parent runs the node and is killed; its child takes the node over. argv: key, result file.
-// The child writes "value before, value after, degraded at the end, node pid is its own, all values in one line".
+// The parent runs the node and is killed. Its child starts the next node. argv: key, result file. The child writes its
+// first value, "exact" if the sum is right, and three flags: degraded, runs the node, values were consecutive.
 pcntl_alarm(60);
 [, $key, $file] = $argv;
 $until = hrtime(true) + 10_000_000_000;
@@ -11,7 +11,7 @@ ephpm_kv_incr($key, 10);
 $parent = getmypid();
 $pid = pcntl_fork();
 if ($pid !== 0) {
-    // Killed by the child, so without any chance to leave.
+    // The child kills the parent, so there is no graceful leave.
     while (true) {
         usleep(100_000);
     }

@@ -69,7 +69,7 @@ function visit($browser, int $visitor, string $request, string $host, $log): voi
             flock($browser, LOCK_UN);
         }
         $_SESSION = ['visitor' => $visitor, 'request' => $request, 'writes' => $writes + 1];
-        // The page's work, so that most faults meet an open session.
+        // Simulate the page's work, so that most faults hit an open session.
         usleep(mt_rand(5_000, 40_000));
         $warnings = '';
         session_write_close();
@@ -85,7 +85,7 @@ function visit($browser, int $visitor, string $request, string $host, $log): voi
     restore_error_handler();
 }
 
-/** A child's whole life: it serves visitors. SIGUSR1 ends it after the current request. */
+/** A child's main loop: it serves visitors. SIGUSR1 ends it after the current request. */
 function visitors(array $option, string $host, int $first): void
 {
     pcntl_alarm((int)(getenv('EPHPM_KV_TEST_LIMIT') ?: LIMIT_SECONDS));

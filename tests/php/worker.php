@@ -4,7 +4,7 @@
 // Commands come as lines of tab-separated fields on stdin, one answer line each on stdout: "ok<TAB>..." or
 // "error<TAB>message". Values travel as i:5, d:0.2, s:percent-encoded, t, f, n.
 //
-//   call FUNCTION ARG...   value, degraded, nanoseconds, window stamp, window origin
+//   call FUNCTION ARG...   value, degraded, nanoseconds, incarnation stamp and origin
 //   info                   state, live members, node id, node pid, memory used, entries, epoch, reason
 //   run CODE               percent-encoded code: what it prints, warnings included; in_child() in it forks
 //   metrics                percent-encoded Prometheus text
@@ -15,14 +15,14 @@
 //   dump KEY...            "value pttl" of each percent-encoded key, in one answer (see shown() in mixed.php)
 //   wait                   waits for the children: "pid:status" each
 //   rss                    resident KiB, threads, descriptors of this process and each child
-//   exit                   ends in order
+//   exit                   exits gracefully
 
 declare(strict_types=1);
 
 require __DIR__ . '/mixed.php';
 require __DIR__ . '/visitors.php';
 
-// Nothing may outlive the test, even if the runner was killed: default action of SIGALRM is the end.
+// SIGALRM terminates the process, even if the test runner was killed.
 const LIMIT_SECONDS = 7200;
 pcntl_alarm((int)(getenv('EPHPM_KV_TEST_LIMIT') ?: LIMIT_SECONDS));
 
@@ -66,8 +66,9 @@ function live_members(array $info): int
 }
 
 /**
- * A child's whole life: calls the module in a loop and logs every call as one line:
- * start, end (hrtime, ns), host, pid, key, op, delta, ttl in ms, result (F: false), degraded, window stamp and origin.
+ * A child's main loop: calls the module in a loop and logs every call as one line:
+ * start, end (hrtime, ns), host, pid, key, op, delta, ttl in ms, result (F: false), degraded, incarnation stamp
+ * and origin.
  * With intent=1 an "I" line is written before each call, and no line is ever buffered, for processes that get killed.
  */
 function load(array $option, string $host, int $number): void
@@ -81,11 +82,11 @@ function load(array $option, string $host, int $number): void
     $mix = explode(',', $option['mix'] ?? 'incr');
     $low = (int)($option['low'] ?? 1);
     $high = (int)($option['high'] ?? 1);
-    // With perkey, all values of one key are multiples of its own number: an answer to another key's call shows.
+    // With perkey, each key's values are multiples of its own delta. That exposes an answer meant for another key.
     $perkey = array_map('intval', array_filter(explode(',', $option['perkey'] ?? '')));
     $ttl = (float)($option['ttl'] ?? 0);
     $calls = (int)($option['calls'] ?? 0) ?: PHP_INT_MAX;
-    // Never for ever: the test may be gone.
+    // Always set a limit, in case the test has died.
     $until = (int)($option['until'] ?? 0) ?: hrtime(true) + 600_000_000_000;
     $pause = (int)($option['pause_us'] ?? 0);
     $intent = (bool)($option['intent'] ?? false);
@@ -178,7 +179,7 @@ function usage(int $pid): string
     return "$pid:" . ($rss[1] ?? 0) . ':' . ($threads[1] ?? 0) . ":$descriptors";
 }
 
-/** What code prints, with its warnings as "Warning: ..." lines. */
+/** Runs code and returns its output, with warnings as "Warning: ..." lines. */
 function run(string $code): string
 {
     ob_start();
@@ -195,13 +196,13 @@ function run(string $code): string
     return $output;
 }
 
-/** What a function prints that runs in a forked child. */
+/** Runs a function in a forked child and returns its output. */
 function in_child(callable $function): string
 {
     [$here, $there] = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0);
     $pid = pcntl_fork();
     if ($pid === 0) {
-        // Not the parent's output, which is not this process's to print.
+        // Discard the output buffers inherited from the parent.
         while (ob_get_level() > 0) {
             ob_end_clean();
         }

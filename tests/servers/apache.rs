@@ -1,4 +1,5 @@
-//! Apache with mod_php: workers are forked, and a graceful restart (SIGUSR1) starts the module anew in one process.
+//! Counters work under Apache with mod_php and survive graceful restarts (SIGUSR1), which reinitialise the module in
+//! the same process.
 
 use std::time::Duration;
 
@@ -91,7 +92,7 @@ fn a_graceful_restart_with_other_settings_replaces_the_node() {
 }
 
 #[test]
-fn a_cluster_that_is_taken_out_of_the_settings_is_left_and_joined_again_with_them() {
+fn removing_bind_leaves_the_cluster_and_restoring_it_rejoins() {
     let mut servers = start_all(Kind::Apache, &plans(2));
     let clients = clients(&servers);
     let keys = clients[0].keys_owned_by(&servers[0].plan.name, "out", 1);
@@ -108,7 +109,7 @@ fn a_cluster_that_is_taken_out_of_the_settings_is_left_and_joined_again_with_the
     });
     assert_eq!(clients[0].info().state, "alone");
     ready(&clients[1..], 1);
-    // The node that left took the last increment along, if that was made before it had noticed the new settings.
+    // The leaving node handed the last increment over only if it came before the node noticed the new settings.
     let known = clients[1].incr(&keys[0]).0;
     assert!((2..=3).contains(&known), "the others go on with what they know: {known}");
 
@@ -123,7 +124,7 @@ fn a_cluster_that_is_taken_out_of_the_settings_is_left_and_joined_again_with_the
 }
 
 #[test]
-fn another_size_begins_empty_with_a_node_of_its_own() {
+fn changing_the_memory_size_creates_an_empty_segment_and_a_new_node() {
     let mut servers = start_all(Kind::Apache, &plans(1));
     let client = servers[0].client();
     let before = client.info();
@@ -148,7 +149,7 @@ fn another_size_begins_empty_with_a_node_of_its_own() {
 
 #[test]
 fn a_stop_loses_nothing() {
-    // At once, and after the requests that are being served (`apachectl graceful-stop`).
+    // SIGTERM stops at once. SIGWINCH (`apachectl graceful-stop`) finishes the running requests first.
     for signal in [libc::SIGTERM, libc::SIGWINCH] {
         let mut servers = start_all(Kind::Apache, &plans(2));
         let clients = clients(&servers);

@@ -1,4 +1,4 @@
-//! Processes with the same settings are one host: a later one attaches to the segment of the host's node.
+//! Processes with the same settings form one host: later processes attach to the segment of the host's node.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn an_attached_process_counts_at_memory_speed() {
     let [own, _] = keys(&mut cluster, "speed");
     let mut second = another(&cluster.hosts[0], "second");
     second.wait_ready(2);
-    // CPU time of the process per increment, the best of some stretches, in ns.
+    // Measures CPU time per increment in ns, as the best of ten runs.
     let code = format!(
         "$best = PHP_INT_MAX;
          $cpu = function () {{ $r = getrusage(); return ($r['ru_utime.tv_sec'] + $r['ru_stime.tv_sec']) * 1e9
@@ -70,8 +70,8 @@ fn an_attached_process_counts_at_memory_speed() {
     cluster.quit();
 }
 
-/// Three processes are a host; the one that runs the node ends in the way of `end` while the others count. How many
-/// increments are itemised as lost: the only ones that may be missing.
+/// In a host of three processes, ends the node's process with `end` while the others count. Returns the number of
+/// increments reported as lost. No others may be missing.
 fn the_server_ends(end: impl Fn(Host)) -> f64 {
     let mut cluster = Cluster::new(2);
     let keys = keys(&mut cluster, "server");
@@ -125,13 +125,13 @@ fn lost(host: &mut Host) -> f64 {
 }
 
 #[test]
-fn the_serving_process_ends_in_order_and_another_starts_the_next_node() {
+fn another_process_starts_the_next_node_after_a_graceful_exit() {
     let lost = the_server_ends(|host| assert!(host.quit().success()));
     assert_eq!(lost, 0.0);
 }
 
 #[test]
-fn the_serving_process_is_killed_and_another_starts_the_next_node() {
+fn another_process_starts_the_next_node_after_a_kill() {
     the_server_ends(|host| {
         host.kill();
     });

@@ -1,4 +1,4 @@
-//! `php -S`, with workers (`PHP_CLI_SERVER_WORKERS`) and without.
+//! Counting, forks and shutdown work under `php -S`, with and without `PHP_CLI_SERVER_WORKERS`.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
@@ -50,8 +50,8 @@ fn one_process_runs_the_node_as_a_thread() {
     servers.into_iter().for_each(WebServer::stop);
 }
 
-/// Ends the second of two servers in this way; what it had counted is on the other, which has the lower node id and so
-/// goes on for the cluster whether it was told or not.
+/// Ends the second of two servers with `end` and asserts that the first has its counts. The first has the lower node
+/// id, so it keeps the quorum even without a graceful leave.
 fn ends(kind: Kind, end: impl Fn(&WebServer)) -> std::process::ExitStatus {
     let mut servers = start_all(kind, &plans(2));
     let clients = clients(&servers);
@@ -64,7 +64,7 @@ fn ends(kind: Kind, end: impl Fn(&WebServer)) -> std::process::ExitStatus {
     end(&leaver);
     let status = leaver.wait();
     ready(&clients[..1], 1);
-    // A server that was killed may have spoken for its keys for a moment after that; then the other takes them over.
+    // The takeover waits until the killed server's lease has run out.
     poll("the first server owns all", Duration::from_secs(10), || {
         let owned = clients[0].keys_owned_by(&servers[0].plan.name, "ends", 64);
         if keys.iter().all(|key| owned.contains(key)) { Ok(()) } else { Err(format!("{owned:?}")) }
@@ -78,7 +78,7 @@ fn ends(kind: Kind, end: impl Fn(&WebServer)) -> std::process::ExitStatus {
 }
 
 #[test]
-fn ctrl_c_ends_all_processes_in_order() {
+fn ctrl_c_ends_all_processes_gracefully() {
     for kind in [Kind::Workers, Kind::Alone] {
         let status = ends(kind, |server| server.signal_all(libc::SIGINT));
         assert!(status.success(), "{kind:?}: {status}");

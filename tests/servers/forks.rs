@@ -1,4 +1,4 @@
-//! Scripts on the command line that fork, with the node in a process of its own, and what scripts leave running.
+//! CLI scripts can fork while the node is a separate process. Programs that they start keep no node or segment alive.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::shared::host::{Host, Spec, php, root};
 use crate::shared::poll;
 use crate::support::facts::printed;
 
-/// A cluster of one, with a name that no other host has: its processes are looked for.
+/// The spec of a single-host cluster. Its name is unique, because the test finds its processes by name.
 fn alone(dir: &TempDir, runtime: &str) -> Spec {
     let mut spec = specs(1, dir.path()).remove(0);
     spec.name = format!("fork-{}", spec.port);
@@ -20,7 +20,7 @@ fn alone(dir: &TempDir, runtime: &str) -> Spec {
     spec
 }
 
-/// No node of this host runs, and its port and socket can be had.
+/// Waits until the host has no node and its port and socket are free.
 fn nothing_left(spec: &Spec) {
     poll("nothing is left", Duration::from_secs(5), || {
         let nodes = proc::nodes(&spec.name);
@@ -53,7 +53,7 @@ fn a_script_that_forks_has_its_node_in_a_process_and_ends_with_it() {
 }
 
 #[test]
-fn what_a_script_leaves_running_keeps_neither_node_nor_segment() {
+fn background_processes_keep_neither_node_nor_segment() {
     for runtime in ["thread", "process"] {
         let dir = TempDir::new().expect("a directory");
         let spec = alone(&dir, runtime);

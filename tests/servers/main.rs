@@ -1,7 +1,8 @@
-//! PHP's other servers, and scripts on the command line, as the hosts of real clusters on loopback.
+//! Tests Apache, `php -S` and CLI scripts as the hosts of real clusters on loopback.
 //!
-//! They need Apache with mod_php and the module built with `--features testing`: `make test-module`. Sizes are for a
-//! small machine; `EPHPM_KV_TEST_SECONDS` and `EPHPM_KV_RELOADS` make them larger. What needs root says so and ends.
+//! The tests need Apache with mod_php and the module built with `--features testing`: `make test-module`. Sizes are for
+//! a small machine; `EPHPM_KV_TEST_SECONDS` and `EPHPM_KV_RELOADS` make them larger. Without root, tests that need it
+//! print a note and pass.
 
 #[allow(dead_code, reason = "the tests of tests/fpm use the rest of it")]
 #[path = "../fpm/support/mod.rs"]

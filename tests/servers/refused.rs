@@ -1,4 +1,4 @@
-//! Processes that do not get the segment of their host's node: they take part in the cluster as clients of their own.
+//! A process that cannot attach to its host's segment joins the cluster as a separate client.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
@@ -13,8 +13,7 @@ use crate::support::server::{Kind, WebServer};
 
 const NOBODY: u32 = 65_534;
 
-/// A script that waits until it sees so many members, counts once with each key, and prints values, whether one was
-/// degraded, and its facts.
+/// A script that waits for `members` members and increments each key once. [`counted`] parses its output.
 fn counting(mut command: Command, members: usize, keys: &[String; 2]) -> Command {
     let [own, others] = keys;
     let code = format!(
@@ -26,7 +25,7 @@ fn counting(mut command: Command, members: usize, keys: &[String; 2]) -> Command
     command
 }
 
-/// What it has printed: the two values, how many were degraded, and the facts.
+/// Parses the output of [`counting`]: the two values, the number of degraded calls, and the facts.
 fn counted(output: &Output) -> ([i64; 3], Facts) {
     let text = printed(output);
     let fields: Vec<&str> = text.splitn(4, ' ').collect();
@@ -36,8 +35,8 @@ fn counted(output: &Output) -> ([i64; 3], Facts) {
     (numbers, Facts::read(facts))
 }
 
-/// Runs such scripts while a host of the cluster is there: each is a client with its process in the name, counts right,
-/// and says on stderr why it is not attached.
+/// Runs [`counting`] scripts beside a running host. Each must be a client with its pid in its node id, count correctly,
+/// and print `why` on stderr.
 fn counts_as_a_client(command: impl Fn(&Spec) -> Command, why: &str) {
     let mut cluster = Cluster::new(2);
     let keys = ["host0", "host1"].map(|owner| cluster.keys_owned_by(owner, "refused", 1).remove(0));
@@ -62,7 +61,7 @@ fn counts_as_a_client(command: impl Fn(&Spec) -> Command, why: &str) {
 }
 
 #[test]
-fn a_user_that_has_no_process_in_the_segment() {
+fn an_unrelated_user_joins_as_a_client() {
     if !is_root() {
         println!("not run: another user needs root");
         return;
@@ -76,7 +75,7 @@ fn a_user_that_has_no_process_in_the_segment() {
 }
 
 #[test]
-fn a_process_of_another_pid_namespace() {
+fn a_process_in_another_pid_namespace_joins_as_a_client() {
     if !is_root() {
         println!("not run: a namespace needs root");
         return;
@@ -97,7 +96,7 @@ fn a_process_of_another_pid_namespace() {
 }
 
 #[test]
-fn a_release_with_another_layout() {
+fn a_release_with_another_layout_joins_as_a_client() {
     let other_release = |spec: &Spec| {
         let mut command = php(spec);
         command.env("EPHPM_KV_TEST_LAYOUT", "99");
@@ -107,7 +106,7 @@ fn a_release_with_another_layout() {
 }
 
 #[test]
-fn a_server_that_was_a_guest_becomes_the_host_when_the_place_is_free() {
+fn a_guest_server_becomes_the_host_when_the_host_socket_is_free() {
     let plans = plans(2);
     let peer = WebServer::start(Kind::Apache, &plans[1]);
     let mut first = WebServer::start(Kind::Apache, &plans[0]);
@@ -128,7 +127,7 @@ fn a_server_that_was_a_guest_becomes_the_host_when_the_place_is_free() {
     let after = becomes("the host", &|id| id == name, 2);
     assert_eq!(after.origin, as_guest.origin, "the segment stays");
     assert_eq!(guest.client().incr("moves"), (2, false));
-    // It stays so.
+    // The new host owns keys and keeps its node.
     let keys = peer.client().keys_owned_by(name, "moves", 1);
     assert_eq!(guest.client().incr(&keys[0]), (1, false));
     assert_eq!(guest.client().node_pid(), after.node_pid);
@@ -137,7 +136,7 @@ fn a_server_that_was_a_guest_becomes_the_host_when_the_place_is_free() {
 }
 
 #[test]
-fn a_process_that_is_not_to_meet_others() {
+fn a_process_with_socket_off_joins_as_a_client() {
     let mut cluster = Cluster::new(2);
     let keys = ["host0", "host1"].map(|owner| cluster.keys_owned_by(owner, "off", 1).remove(0));
     let mut spec = cluster.hosts[0].spec.clone();
@@ -149,7 +148,7 @@ fn a_process_that_is_not_to_meet_others() {
     assert_eq!(facts.node_id, format!("host0#{}", facts.node_pid));
     assert_ne!(facts.origin, Facts::of(&mut cluster.hosts[0]).origin);
     assert_eq!(errors(&output), "");
-    // With the same settings but for that it is part of the host.
+    // Without `socket=off` a process attaches to the host.
     let mut second = another(&cluster.hosts[0], "second");
     second.wait_ready(2);
     assert_eq!(Facts::of(&mut second).origin, Facts::of(&mut cluster.hosts[0]).origin);

@@ -1,4 +1,4 @@
-//! The limiter that needs no code, under the other servers.
+//! The request limiter works under Apache and `php -S`.
 
 use std::fs;
 
@@ -16,7 +16,7 @@ const ALLOWED: (u16, bool) = (200, true);
 const REFUSED: (u16, bool) = (429, false);
 
 #[test]
-fn every_server_refuses_what_is_over_the_limit() {
+fn every_server_refuses_requests_over_the_limit() {
     for kind in [Kind::Alone, Kind::Routed, Kind::Workers, Kind::Apache] {
         let lines = ["ephpm_ratelimit.limit=3", "ephpm_ratelimit.window=3600", "zend_extension=opcache.so"];
         let server = WebServer::start(kind, &plans(1).remove(0).php(&lines));
@@ -27,7 +27,7 @@ fn every_server_refuses_what_is_over_the_limit() {
 }
 
 #[test]
-fn apache_says_which_location_is_limited() {
+fn apache_sets_a_limit_per_location() {
     let server = WebServer::start(Kind::Apache, &plans(1).remove(0));
     let www = server.path().join("www");
     fs::create_dir(www.join("login")).expect("a directory");

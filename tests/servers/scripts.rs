@@ -1,4 +1,4 @@
-//! Scripts as cron starts them, several a second, with the settings of a host.
+//! Short CLI scripts, several a second, count correctly whether or not their host runs a node.
 
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ fn start(spec: &Spec, code: &str) -> Child {
     command.spawn().expect("php starts")
 }
 
-/// Starts scripts for some seconds, each at its time. What they have printed, and the longest time one took.
+/// Starts [`RATE`] scripts a second for some seconds. Returns their output and the longest run time.
 fn run_all(spec: &Spec, code: &str) -> (Vec<String>, Duration) {
     let count = RATE * number("EPHPM_KV_TEST_SECONDS", 3) as u32;
     let begun = Instant::now();
@@ -39,7 +39,7 @@ fn run_all(spec: &Spec, code: &str) -> (Vec<String>, Duration) {
 }
 
 #[test]
-fn scripts_of_a_host_that_has_no_node_are_clients_for_themselves() {
+fn scripts_join_as_clients_when_the_host_has_no_node() {
     let mut cluster = Cluster::new(2);
     let host = cluster.hosts.remove(0);
     let spec = host.spec.clone();
@@ -47,7 +47,7 @@ fn scripts_of_a_host_that_has_no_node_are_clients_for_themselves() {
     cluster.wait_ready();
     let mut script = spec.clone();
     script.ini.insert("role".into(), "auto".into());
-    // Another process holds the port throughout.
+    // Occupy the host's port: the scripts must not need it.
     let taken = std::net::TcpListener::bind(("127.0.0.1", spec.port)).expect("the host's port");
     let (all, longest) = run_all(&script, &format!("ephpm_kv_incr('cron'); echo getmypid(), ' '; {PRINT}"));
     println!("the slowest took {longest:?}");
@@ -60,13 +60,13 @@ fn scripts_of_a_host_that_has_no_node_are_clients_for_themselves() {
     let peer = &mut cluster.hosts[0];
     peer.wait_ready(1);
     assert!(proc::port_is_free(spec.port));
-    // Scripts that ended before they had joined have handed off their counts, too.
+    // Hinted handoff also delivers the increments of scripts that finished before they had joined.
     wait_value(&mut [peer], "cron", |value| value == all.len() as i64);
     cluster.quit();
 }
 
 #[test]
-fn scripts_of_a_host_with_a_node_are_part_of_it() {
+fn scripts_attach_when_the_host_has_a_node() {
     let mut cluster = Cluster::new(2);
     let before: Vec<Facts> = cluster.hosts.iter_mut().map(Facts::of).collect();
     let mut script = cluster.hosts[0].spec.clone();

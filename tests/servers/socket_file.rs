@@ -1,4 +1,4 @@
-//! `ephpm_kv.socket` as a path.
+//! Processes attach through a socket file when `ephpm_kv.socket` is a path.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -13,7 +13,7 @@ use crate::shared::cluster::specs;
 use crate::shared::host::{Host, Spec, php};
 use crate::support::facts::{Facts, UNTIL_READY, another, errors, printed};
 
-/// A cluster of one whose processes meet at a path, in a directory that everybody may look into.
+/// The spec of a single-host cluster whose host socket is a file in a world-readable directory.
 fn at_a_path(dir: &TempDir) -> (Spec, PathBuf) {
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).expect("permissions");
     let path = dir.path().join("host.sock");
@@ -27,10 +27,10 @@ fn is_socket(path: &Path) -> bool {
 }
 
 #[test]
-fn processes_meet_there_and_leave_no_file() {
+fn processes_attach_through_the_socket_file_and_remove_it_on_exit() {
     let dir = TempDir::new().expect("a directory");
     let (spec, path) = at_a_path(&dir);
-    // The second time it is a file that a killed process has left.
+    // The second round finds the stale file of a killed process.
     for round in 0..2 {
         let mut host = Host::start(&spec);
         host.wait_ready(1);
@@ -44,7 +44,7 @@ fn processes_meet_there_and_leave_no_file() {
             host.kill();
             assert!(is_socket(&path), "a killed process leaves it");
         } else {
-            // The one that is left serves there.
+            // The remaining process starts listening on the path.
             assert!(host.quit().success());
             second.wait_ready(1);
             assert!(is_socket(&path));

@@ -1,13 +1,14 @@
-//! The sums of a run with faults: *final = acknowledged + degraded - itemised loss*, to the last increment.
+//! Checks the sums of a run with faults exactly: *final = acknowledged + degraded - itemised loss*.
 //!
-//! Only for positive deltas, whose values tell their order. While a fault lasts an owner's count also grows by hinted
-//! handoff, so its chain has steps between calls; they may only be as large as what was counted elsewhere.
+//! Deltas must be positive, so that the returned values give the order of the calls. During a fault, hinted handoff
+//! also adds shares to the owner's count. That leaves gaps between returned values, which must not exceed the amount
+//! counted elsewhere.
 
 use std::collections::BTreeMap;
 
 use super::checker::Call;
 
-/// What became of one key.
+/// The breakdown of one key's increments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Account {
     /// Sum of increments answered by an owner.
@@ -16,13 +17,13 @@ pub struct Account {
     pub degraded: i128,
     /// Acknowledged increments that are not in the final value, newest last.
     pub lost: Vec<Call>,
-    /// Sum of calls in flight at the kill that nobody could answer for: answered degraded, dropped, in the metric.
+    /// Sum of calls in flight at the kill that stayed unresolved: answered degraded, then dropped and reported as lost.
     pub dropped: i128,
     /// Sum of calls that never returned, but were counted.
     pub unfinished: i128,
 }
 
-/// Every increment in `calls` is in `value` exactly once.
+/// Checks that `value` contains every increment in `calls` exactly once.
 pub fn nothing_lost(calls: &[&Call], value: i64) -> Result<Account, String> {
     let sum = |degraded: bool| -> i128 {
         calls
@@ -44,8 +45,8 @@ pub fn nothing_lost(calls: &[&Call], value: i64) -> Result<Account, String> {
     ))
 }
 
-/// Answers of one owner: distinct, in real-time order, growing by at least each call's delta, and by no more in all
-/// than what was counted elsewhere (`elsewhere`: degraded increments, and calls that nobody saw the answer of).
+/// Checks that one owner's answers are distinct, in real-time order, and grow by at least each call's delta. The gaps
+/// may total at most `elsewhere`: the sum of degraded increments and of calls whose answer was not seen.
 pub fn growing(calls: &[&Call], elsewhere: i128) -> Result<(), String> {
     let mut answered: Vec<&&Call> = calls.iter().filter(|call| !call.degraded && call.ret.is_some()).collect();
     answered.sort_by_key(|call| call.ret);
@@ -68,12 +69,12 @@ pub fn growing(calls: &[&Call], elsewhere: i128) -> Result<(), String> {
     Ok(())
 }
 
-/// What may have become of one key over the kill of an owner at `killed_at` (monotonic ns), for each sum of calls that
-/// were dropped because nobody could answer for them (at most `dropped_max`).
+/// Lists the explanations of a key's `value` after an owner was killed at `killed_at` (monotonic ns). The result has
+/// one entry for each possible sum of dropped unresolved calls, up to `dropped_max`.
 ///
-/// What the dead owner had acknowledged is a chain; its successor goes on from a copy, so what is lost is an end piece
-/// of that chain, of calls younger than `lag_ms` at the kill. Calls that `unfinished` announces, of processes that died
-/// in them, may have been counted. Of several explanations with one sum the one with the least loss is taken.
+/// The dead owner's acknowledged calls form a chain. Its successor continues from a copy, so only a suffix of the chain
+/// can be lost, and only calls younger than `lag_ms` at the kill. `unfinished` holds the deltas of calls whose process
+/// died; they may have counted. For each sum, the explanation with the least loss wins.
 pub fn after_kill(
     calls: &[&Call],
     unfinished: &[i64],
@@ -89,7 +90,7 @@ pub fn after_kill(
     // Positive: missing. Negative: counted, though no answer was seen.
     let missing = account.acknowledged + account.degraded - i128::from(value);
 
-    // An answer may be read just after its sender died; the successor takes much longer than one call to take over.
+    // A caller may read an answer just after the kill. It is still the dead owner's: a takeover takes much longer.
     let mut before: Vec<&Call> =
         done.iter().copied().filter(|call| !call.degraded && call.start <= killed_at).collect();
     before.sort_by_key(|call| std::cmp::Reverse(call.ret));
@@ -128,7 +129,7 @@ pub fn after_kill(
     Ok(found)
 }
 
-/// Picks one explanation of each key so that together they drop exactly `dropped`: what the metric says.
+/// Picks one explanation per key so that the dropped sums add up to `dropped`, the value of the metric.
 pub fn reconcile(keys: &[BTreeMap<i128, Account>], dropped: i128) -> Result<Vec<Account>, String> {
     let mut sums: BTreeMap<i128, Vec<Account>> = BTreeMap::from([(0, Vec::new())]);
     for explanations in keys {

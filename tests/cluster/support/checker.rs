@@ -1,15 +1,15 @@
-//! Judges a run by the calls that were made and what they returned. Pure: no process, no clock.
+//! Checks a history of counter calls for linearizability. The checker is pure: it uses no process and no clock.
 //!
 //! # One chain
-//! Each increment that returned `ret` for `delta` claims that the counter went from `ret - delta` to `ret`. A key's
-//! calls are right when they can be put in one order in which each call starts from the value the one before it left,
-//! beginning at the incarnation's start, and in which a call that had returned before another was made comes first
-//! (linearizability of a counter). With mixed signs values repeat, so the order is not evident from the values; it is
-//! searched for: processes are sequential, so a state of the search is how many calls of each process are placed, and
-//! the counter's value there is the sum of their deltas whatever their order was. A call may be placed next if it
-//! starts from that value and no call still to be placed had returned before it was made. States found to lead nowhere
-//! are remembered, so each is visited once. The search is exact: it accepts if and only if such an order exists, and
-//! says so when it gives up (`STATES_MAX`) instead of accepting.
+//!
+//! An increment by `delta` that returned `ret` took the counter from `ret - delta` to `ret`. The calls of an
+//! incarnation are valid if they form a *chain*: each call starts from the previous call's result, the first from 0. If
+//! one call returned before another started, it must come first.
+//!
+//! With mixed signs values repeat, so the checker searches for the order. Each process is sequential, so a search state
+//! is the number of placed calls per process. The counter's value in that state is the sum of their deltas. A call may
+//! come next if it starts from that value and no unplaced call returned before it started. The search visits each state
+//! once. It accepts only if a chain exists, and fails as undecided after `STATES_MAX` states.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -28,15 +28,15 @@ pub struct Call {
     pub key: String,
     /// incr, incr_by, incr_ttl or pttl.
     pub op: String,
-    /// What was added.
+    /// The increment.
     pub delta: i64,
     /// TTL on creation, ms; 0: none.
     pub ttl_ms: u64,
-    /// What it returned; `None`: false.
+    /// The result, or `None` for false.
     pub ret: Option<i64>,
     /// Flagged degraded.
     pub degraded: bool,
-    /// Creation stamp and origin of the incarnation it was counted in; zeros in a build that does not tell.
+    /// Creation stamp and origin of the incarnation that counted it. Zeros without the `testing` feature.
     pub incarnation: (u64, u64),
 }
 
@@ -45,7 +45,7 @@ pub struct Call {
 pub struct Unfinished {
     /// The key.
     pub key: String,
-    /// What was to be added.
+    /// The requested increment.
     pub delta: i64,
 }
 
@@ -87,7 +87,7 @@ impl History {
                         incarnation: (stamp.parse().expect("stamp"), origin.parse().expect("origin")),
                     });
                 }
-                // The last line of a killed process may be cut short; what it announced stays unfinished.
+                // A killed process may leave a truncated last line. Its announced call stays unfinished.
                 _ => {}
             }
         }
@@ -106,8 +106,7 @@ impl History {
         keys
     }
 
-    /// Checks for one gapless count of every key, from nothing to the value in `finals`, with no call degraded or
-    /// refused.
+    /// Checks that each key's increments form one chain from 0 to its value in `finals`, none degraded or refused.
     pub fn one_count(&self, finals: &BTreeMap<String, i64>) -> Result<(), String> {
         let keys = self.increments();
         for (key, calls) in &keys {
@@ -118,17 +117,18 @@ impl History {
             }
         }
         match finals.keys().find(|key| !keys.contains_key(key.as_str())) {
-            Some(key) => Err(format!("{key}: a counter that nobody incremented")),
+            Some(key) => Err(format!("{key}: a counter that no call incremented")),
             None => Ok(()),
         }
     }
 
-    /// Checks the expiry of every key: each incarnation is one chain from nothing, incarnations follow each other in
-    /// real time, nothing is counted in an incarnation after its expiry and none ends before it, and no key is seen
-    /// without an expiry. With `resolution_ms` of slack for the coarse clock. Gives the number of incarnations.
+    /// Checks that every key always has an expiry and never counts past it. Returns the number of incarnations.
+    ///
+    /// Each incarnation must form one chain from 0, follow the previous one in real time, and not end early.
+    /// `resolution_ms` is the slack for the coarse clock.
     pub fn incarnations(&self, ttl_ms: u64, resolution_ms: u64) -> Result<usize, String> {
         if let Some(call) = self.calls.iter().find(|call| call.op == "pttl" && call.ret.is_none_or(|left| left == -1)) {
-            return Err(format!("{}: seen without a deadline: {call:?}", call.key));
+            return Err(format!("{}: seen without an expiry: {call:?}", call.key));
         }
         let mut count = 0;
         for (key, calls) in self.increments() {
@@ -137,20 +137,20 @@ impl History {
                 incarnations.entry(call.incarnation).or_default().push(call);
             }
             if incarnations.contains_key(&(0, 0)) {
-                return Err("the module does not tell windows: not built with `testing`".into());
+                return Err("the module does not report incarnations: not built with `testing`".into());
             }
             count += incarnations.len();
             let fail = |reason: String| format!("{key}: {reason}");
             for (incarnation, calls) in &incarnations {
-                one_chain(calls).map_err(|reason| fail(format!("window {incarnation:?}: {reason}")))?;
+                one_chain(calls).map_err(|reason| fail(format!("incarnation {incarnation:?}: {reason}")))?;
             }
-            in_turn(incarnations.into_values().collect(), ttl_ms, resolution_ms).map_err(fail)?;
+            check_lifetimes(incarnations.into_values().collect(), ttl_ms, resolution_ms).map_err(fail)?;
         }
         Ok(count)
     }
 }
 
-/// The calls of one incarnation form one chain from 0; gives its last value.
+/// Checks that the calls of one incarnation form one chain from 0. Returns the last value.
 pub fn one_chain(calls: &[&Call]) -> Result<i64, String> {
     if let Some(call) = calls.iter().find(|call| call.degraded || call.ret.is_none()) {
         return Err(format!("degraded or refused: {call:?}"));
@@ -215,7 +215,7 @@ impl Search<'_> {
         self.rows.iter().enumerate().filter_map(|(row, calls)| calls.get(placed[row] as usize).map(|call| (row, *call)))
     }
 
-    /// The processes whose next call can be the next of all.
+    /// The processes whose next call can extend the chain.
     fn next(&self, placed: &[u32], value: i128) -> Vec<usize> {
         // A process's calls do not overlap, so its first pending one returns before its later ones.
         let first_end = self.pending(placed).map(|(_, call)| call.end).min().unwrap_or(u64::MAX);
@@ -227,37 +227,42 @@ impl Search<'_> {
     }
 }
 
-/// Incarnations of one key: in turn, none beyond its deadline, none cut short.
-fn in_turn(mut incarnations: Vec<Vec<&Call>>, ttl_ms: u64, resolution_ms: u64) -> Result<(), String> {
+/// Checks that a key's incarnations do not overlap, outlive their expiry or end early.
+fn check_lifetimes(mut incarnations: Vec<Vec<&Call>>, ttl_ms: u64, resolution_ms: u64) -> Result<(), String> {
     let ns = |ms: u64| ms * 1_000_000;
-    // An incarnation is created between the start and the end of the call that found nothing: the one that returned its delta.
-    // With values that come back to the delta the earliest such call is meant.
+    // The call that returned its own delta created the incarnation, between its start and its end. If there are several
+    // such calls, take the earliest.
     let creator = |incarnation: &[&Call]| {
         let created = incarnation.iter().filter(|call| call.ret == Some(call.delta)).min_by_key(|call| call.start);
         created
             .map(|call| (call.start, call.end))
-            .ok_or_else(|| format!("nobody created the window of {:?}", incarnation[0]))
+            .ok_or_else(|| format!("no call created the incarnation of {:?}", incarnation[0]))
     };
     incarnations.sort_by_key(|incarnation| incarnation.iter().map(|call| call.end).min());
-    // What each process did before must be in an earlier incarnation; so must what any process had finished before.
+    // Once a call has returned from an incarnation, no later call may count in the previous one.
     for pair in incarnations.windows(2) {
         let first_end = pair[1].iter().map(|call| call.end).min().unwrap_or(u64::MAX);
         if let Some(late) = pair[0].iter().find(|call| call.start > first_end) {
-            return Err(format!("counted in a window after a call of the next one had returned: {late:?}"));
+            return Err(format!("counted in an incarnation after a call of the next one had returned: {late:?}"));
         }
     }
     for (index, incarnation) in incarnations.iter().enumerate() {
         let (created_from, created_to) = creator(incarnation)?;
-        let deadline = created_to + ns(ttl_ms + resolution_ms);
-        if let Some(late) = incarnation.iter().find(|call| call.start > deadline) {
+        let expires_at = created_to + ns(ttl_ms + resolution_ms);
+        if let Some(late) = incarnation.iter().find(|call| call.start > expires_at) {
             let over = (late.start - created_to) / 1_000_000;
-            return Err(format!("counted {over} ms after the window was created, its TTL is {ttl_ms} ms: {late:?}"));
+            return Err(format!(
+                "counted {over} ms after the incarnation was created, its TTL is {ttl_ms} ms: {late:?}"
+            ));
         }
         if let Some(next) = incarnations.get(index + 1) {
             let (_, next_to) = creator(next)?;
             if next_to + ns(resolution_ms) < created_from + ns(ttl_ms) {
                 let lived = (next_to.saturating_sub(created_from)) / 1_000_000;
-                return Err(format!("a window of {ttl_ms} ms was replaced after {lived} ms: {:?}", incarnation[0]));
+                return Err(format!(
+                    "an incarnation of {ttl_ms} ms was replaced after {lived} ms: {:?}",
+                    incarnation[0]
+                ));
             }
         }
     }

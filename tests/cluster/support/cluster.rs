@@ -1,4 +1,4 @@
-//! Several hosts that join each other.
+//! Starts a cluster of PHP hosts and waits for them to agree.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ pub struct Cluster {
     dir: TempDir,
 }
 
-/// The settings that tests start from; more are added by name.
+/// The default settings of a test host, without the `ephpm_kv.` prefix.
 pub fn settings(port: u16, name: &str, join: &str) -> BTreeMap<String, String> {
     let bind = format!("127.0.0.1:{port}");
     [
@@ -26,7 +26,7 @@ pub fn settings(port: u16, name: &str, join: &str) -> BTreeMap<String, String> {
         ("node_id", name),
         ("role", "member"),
         ("memory", "16M"),
-        // No call is degraded only because a small machine is busy.
+        // Long enough that a busy machine does not degrade calls.
         ("timeout_ms", "2000"),
         ("log", "stderr"),
         ("log_level", "info"),
@@ -49,12 +49,12 @@ pub fn specs(count: usize, dir: &Path) -> Vec<Spec> {
 }
 
 impl Cluster {
-    /// `count` hosts, ready, each seeing all.
+    /// Starts `count` hosts and waits until they form a cluster.
     pub fn new(count: usize) -> Self {
         Self::with(count, |_| ())
     }
 
-    /// The same, each host's settings changed by `change` first.
+    /// Like [`Self::new`], but first applies `change` to each host's spec.
     pub fn with(count: usize, mut change: impl FnMut(&mut Spec)) -> Self {
         let dir = TempDir::new().expect("a directory");
         let mut specs = specs(count, dir.path());
@@ -89,7 +89,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until all hosts agree about these keys and have stayed so for a second; gives the values.
+    /// Waits until all hosts have agreed on these keys for a second. Returns the values.
     pub fn settled<'a>(&mut self, keys: impl IntoIterator<Item = &'a str>) -> BTreeMap<String, i64> {
         let keys: Vec<&str> = keys.into_iter().collect();
         let mut since: Option<(Vec<i64>, Instant)> = None;
@@ -115,7 +115,7 @@ impl Cluster {
         keys.into_iter().map(str::to_owned).zip(values).collect()
     }
 
-    /// Names of so many counters owned by this host.
+    /// Returns `count` keys that `owner` owns.
     pub fn keys_owned_by(&mut self, owner: &str, prefix: &str, count: usize) -> Vec<String> {
         let names = (0..10_000).map(|number| format!("{prefix}:{number}"));
         let keys: Vec<String> = names.filter(|key| self.hosts[0].owner(key) == owner).take(count).collect();
@@ -123,7 +123,7 @@ impl Cluster {
         keys
     }
 
-    /// Ends every host in order; each must end with status 0.
+    /// Shuts every host down gracefully and asserts exit status 0.
     pub fn quit(self) {
         let Self { hosts, dir } = self;
         for host in hosts {

@@ -1,4 +1,4 @@
-//! A thread that does nothing but measure how late the machine wakes it: the yardstick for slow calls.
+//! An idle control thread measures scheduling delays, as a baseline for slow calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ pub struct Control {
     thread: JoinHandle<Vec<(u64, u64)>>,
 }
 
-/// (when, in monotonic ns; how late, in ns) of each nap.
+/// For each sleep: the monotonic wake-up time and the delay, both in ns.
 pub struct Delays(pub Vec<(u64, u64)>);
 
 impl Control {
@@ -36,7 +36,7 @@ impl Control {
         Self { stop, thread }
     }
 
-    /// Stops and gives what was measured.
+    /// Stops the thread and returns its measurements.
     pub fn stop(self) -> Delays {
         self.stop.store(true, Ordering::Relaxed);
         Delays(self.thread.join().expect("the control thread"))

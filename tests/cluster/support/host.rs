@@ -1,4 +1,4 @@
-//! One host: a PHP process (and the children it forks) with a module, settings and a segment of its own.
+//! Runs one test host: a PHP process and its children, with their own module, settings and segment.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use super::poll;
 
-/// How long one command to a host may take, unless the caller knows better.
+/// The default timeout of a command to a host.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// Names the module to load. In [`Spec::env`] it does so for one host.
 pub const MODULE_VARIABLE: &str = "EPHPM_KV_TEST_MODULE";
 
-/// What a host is started with; starting it twice is a restart under the same node id.
+/// A host's configuration. Starting it again restarts the host under the same node id.
 #[derive(Clone, Debug)]
 pub struct Spec {
     /// Node id and name in the logs.
@@ -50,7 +50,7 @@ pub enum Value {
 /// The result of one function call.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// What the function returned.
+    /// The return value.
     pub value: Value,
     /// `ephpm_kv_degraded()` right after.
     pub degraded: bool,
@@ -67,7 +67,7 @@ pub struct Info {
     pub members: u64,
     /// Bytes in use.
     pub memory_used: u64,
-    /// Why the state is what it is.
+    /// The reason for the state.
     pub reason: String,
 }
 
@@ -84,15 +84,15 @@ pub struct Usage {
     pub descriptors: u64,
 }
 
-/// A running host; ends with the value, whatever happens.
+/// A running host. Dropping it kills its processes.
 pub struct Host {
-    /// What it was started with.
+    /// The configuration that it was started with.
     pub spec: Spec,
     child: Child,
     stdin: Option<ChildStdin>,
     answers: Receiver<String>,
     group: i32,
-    /// Every process of the group is known to be gone, so its number may be reused by now.
+    /// All its processes have exited, so their ids may have been reused.
     ended: bool,
 }
 
@@ -130,7 +130,7 @@ impl Spec {
         self.dir.join(format!("{}.stderr", self.name))
     }
 
-    /// What this host's processes have written to stderr, in all its lives.
+    /// Returns this host's stderr output, across restarts.
     pub fn stderr(&self) -> String {
         std::fs::read(self.stderr_path()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
@@ -142,13 +142,13 @@ impl Host {
         Self::start_with(spec, |_| ())
     }
 
-    /// The same, with what `prepare` makes of the command.
+    /// Like [`Self::start`], but `prepare` may change the command first.
     pub fn start_with(spec: &Spec, prepare: impl FnOnce(&mut Command)) -> Self {
         let stderr = File::options().create(true).append(true).open(spec.stderr_path()).expect("a log file");
         let mut command = php(spec);
         command.arg(root().join("tests/php/worker.php"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
-        // A group of its own, so that it can be killed with all its children at one blow.
+        // With its own process group, one signal kills the process and all its children.
         command.process_group(0);
         prepare(&mut command);
         let mut child = command.spawn().expect("php starts");
@@ -171,7 +171,7 @@ impl Host {
         self.ask_within(ANSWER_LIMIT, fields).unwrap_or_else(|reason| panic!("{} {fields:?}: {reason}", self.spec.name))
     }
 
-    /// The same with a limit of its own.
+    /// Like [`Self::ask`], but takes a timeout and returns errors.
     pub fn ask_within(&mut self, limit: Duration, fields: &[&str]) -> Result<Vec<String>, String> {
         let stdin = self.stdin.as_mut().ok_or("it was told to end")?;
         writeln!(stdin, "{}", fields.join("\t")).map_err(|error| format!("it is gone: {error}"))?;
@@ -203,7 +203,7 @@ impl Host {
         unescape(&self.ask(&["run", &escape(code)])[0])
     }
 
-    /// The same in a child that the host forks for it.
+    /// Like [`Self::run`], but in a forked child of the host.
     pub fn run_in_child(&mut self, code: &str) -> String {
         self.run(&format!("echo in_child(function () {{ {code} }});"))
     }
@@ -248,7 +248,7 @@ impl Host {
         line.map_or(0.0, |value| value.trim().parse().expect("a number"))
     }
 
-    /// Makes calls, so that the node starts, until it is ready and sees so many members.
+    /// Makes calls, which start the node, until it is ready and sees `members` members.
     pub fn wait_ready(&mut self, members: u64) {
         let name = self.spec.name.clone();
         poll(&format!("{name} ready with {members} members"), Duration::from_secs(15), || {
@@ -258,7 +258,7 @@ impl Host {
         });
     }
 
-    /// What this process and its children use now.
+    /// The current resource use of the process and its children.
     pub fn usage(&mut self) -> Vec<Usage> {
         let answer = self.ask(&["rss"]);
         let parse = |text: &str| {
@@ -279,11 +279,11 @@ impl Host {
         unsafe { libc::kill(-self.group, signal) };
     }
 
-    /// Stops the host's first process and waits until all its threads stand still; `signal(SIGCONT)` wakes it.
+    /// Pauses the host (SIGSTOP) and waits for all threads of its first process. `signal(SIGCONT)` resumes it.
     pub fn stop(&self) {
         self.signal(libc::SIGSTOP);
         let tasks = format!("/proc/{}/task", self.pid());
-        poll(&format!("{} stands still", self.spec.name), Duration::from_secs(5), || {
+        poll(&format!("{} is paused", self.spec.name), Duration::from_secs(5), || {
             for task in std::fs::read_dir(&tasks).map_err(|error| error.to_string())?.flatten() {
                 let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
                 if !stat.contains(") T ") {
@@ -302,16 +302,16 @@ impl Host {
         self.spec.clone()
     }
 
-    /// The same for several hosts at one blow.
+    /// Kills several hosts at once.
     pub fn kill_all(hosts: Vec<Self>) -> Vec<Spec> {
         hosts.iter().for_each(|host| host.signal(libc::SIGKILL));
         hosts.into_iter().map(Self::kill).collect()
     }
 
-    /// Tells it to end in order and waits for that.
+    /// Shuts the host down gracefully and waits for its exit.
     pub fn quit(mut self) -> ExitStatus {
         if let Some(mut stdin) = self.stdin.take() {
-            // It may be gone already, which its status will tell.
+            // The process may have exited already. Its status shows that.
             let _ = writeln!(stdin, "exit");
         }
         let status = poll(&format!("{} ends", self.spec.name), Duration::from_secs(15), || {
@@ -383,7 +383,7 @@ pub fn escape(text: &str) -> String {
     text.bytes().map(|byte| if plain(byte) { (byte as char).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-/// The reverse, also of PHP's `rawurlencode`; what is not UTF-8 is replaced.
+/// Decodes [`escape`] and PHP's `rawurlencode`. Replaces invalid UTF-8.
 pub fn unescape(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
     while let Some((first, tail)) = rest.split_first() {

@@ -1,4 +1,4 @@
-//! Load: processes forked by hosts that call the module and log every call.
+//! Generates load: hosts fork processes that call the module and log every call.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use super::checker::{Call, History};
 use super::host::{Host, escape};
 use super::now_ns;
 
-/// What each forked process does.
+/// The options of each forked process.
 #[derive(Clone, Debug)]
 pub struct Load {
     fields: Vec<(String, String)>,
 }
 
 impl Load {
-    /// So many processes per host, with this seed.
+    /// A load with `processes` processes per host.
     pub fn new(processes: usize, seed: u64) -> Self {
         Self { fields: Vec::new() }.with("procs", processes).with("seed", seed % 1_000_000)
     }
@@ -37,12 +37,12 @@ impl Load {
         self.with("until", now_ns() + time.as_nanos() as u64)
     }
 
-    /// Starts it on a host. `index` keeps the random streams of hosts apart.
+    /// Starts the load on a host. `index` gives each host different random numbers.
     pub fn start(&self, host: &mut Host, index: usize, dir: &Path) {
         self.clone().with("dir", dir.display()).start_without_log(host, index);
     }
 
-    /// The same without a log of the calls.
+    /// Like [`Self::start`], but does not log the calls.
     pub fn start_without_log(&self, host: &mut Host, index: usize) {
         let load = self.clone().with("first", index * 100);
         let fields: Vec<String> = load.fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -88,7 +88,7 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    /// Of these calls.
+    /// Collects the durations of these calls.
     pub fn of<'a>(calls: impl Iterator<Item = &'a Call>) -> Self {
         let mut sorted: Vec<u64> = calls.map(|call| call.end - call.start).collect();
         assert!(!sorted.is_empty(), "no call to measure");
@@ -108,7 +108,7 @@ impl Latencies {
         self.sorted.partition_point(|took| *took <= limit) as f64 / self.sorted.len() as f64
     }
 
-    /// One line for people.
+    /// A one-line summary.
     pub fn line(&self) -> String {
         let ms = |fraction| self.quantile_ms(fraction);
         format!("{} calls: p50 {:.3} ms, p99 {:.3} ms, max {:.1} ms", self.sorted.len(), ms(0.5), ms(0.99), ms(1.0))

@@ -1,4 +1,4 @@
-//! What every test here uses: hosts made of PHP processes, a relay that misbehaves on demand, and the checker.
+//! Shared test support: PHP hosts, load, a fault-injecting relay and the checker.
 
 pub mod accounts;
 pub mod checker;

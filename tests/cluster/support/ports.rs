@@ -1,4 +1,4 @@
-//! Ports that are free on TCP and UDP at once.
+//! Finds ports that are free on both TCP and UDP.
 
 use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};
@@ -7,10 +7,10 @@ use std::sync::Mutex;
 /// The kernel may propose a port again before its first user has bound it.
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// A port of 127.0.0.1 that is free on both protocols now.
+/// Returns a port of 127.0.0.1 that is currently free on both protocols.
 ///
-/// The kernel proposes it. Proposals lie in the range of outgoing connections, so the tests that start processes
-/// run one after the other, or have a network each (see `.config/nextest.toml`).
+/// The kernel picks it from the ephemeral range, which outgoing connections also use. So tests that start processes run
+/// one at a time or in separate networks (see `.config/nextest.toml`).
 pub fn free_port() -> u16 {
     for _ in 0..100 {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a TCP port");

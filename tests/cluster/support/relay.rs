@@ -1,4 +1,4 @@
-//! A relay in front of a host, which advertises the relay's address: TCP and UDP pass through it, late or not at all.
+//! A relay delays, drops or records a host's TCP and UDP traffic. The host advertises the relay's address.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -10,34 +10,34 @@ use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(20);
 
-/// What the relay does to the traffic; changed at any time.
+/// The relay's controls. A test may change them at any time.
 #[derive(Default)]
 pub struct Faults {
     /// Answers of the host arrive this much later, in ms (TCP).
     pub answer_delay_ms: AtomicU64,
     /// Requests to the host arrive this much later, in ms (TCP).
     pub request_delay_ms: AtomicU64,
-    /// No datagram from these ports passes; ports are those that hosts bind.
+    /// The relay drops datagrams from the hosts that bind these ports.
     pub deaf_to: Mutex<Vec<u16>>,
-    /// Whether what passes to the host is kept.
+    /// Whether to record the traffic to the host.
     pub records: AtomicBool,
-    /// What was kept.
+    /// The recorded traffic.
     pub record: Mutex<Record>,
     stop: AtomicBool,
 }
 
-/// What has passed to the host.
+/// Traffic that the relay forwarded to the host.
 #[derive(Clone, Default)]
 pub struct Record {
     /// Datagrams, in order.
     pub datagrams: Vec<Vec<u8>>,
-    /// What was sent on each connection, from its beginning if it was kept then.
+    /// The bytes sent on each connection while recording was on.
     pub connections: HashMap<SocketAddr, Vec<u8>>,
 }
 
-/// The relay; it ends with the value.
+/// A running relay. Dropping it stops it.
 pub struct Relay {
-    /// What it does wrong.
+    /// The faults to inject.
     pub faults: Arc<Faults>,
 }
 
@@ -94,16 +94,16 @@ fn connect(caller: TcpStream, host: TcpStream, faults: &Arc<Faults>) {
     let from = caller.peer_addr().expect("a peer");
     let (caller_too, host_too) = (caller.try_clone().expect("a clone"), host.try_clone().expect("a clone"));
     let shared = faults.clone();
-    let replica = faults.clone();
+    let recorder = faults.clone();
     let keep = move |piece: &[u8]| {
-        replica.keep(|record| record.connections.entry(from).or_default().extend_from_slice(piece));
+        recorder.keep(|record| record.connections.entry(from).or_default().extend_from_slice(piece));
     };
     pump(caller, host, faults.clone(), move || shared.request_delay_ms.load(Ordering::Relaxed), keep);
     let shared = faults.clone();
     pump(host_too, caller_too, faults.clone(), move || shared.answer_delay_ms.load(Ordering::Relaxed), |_| {});
 }
 
-/// Copies one direction, each piece as late as `delay_ms` said when it arrived.
+/// Forwards one direction. Delays each piece by the value of `delay_ms` at its arrival.
 fn pump(
     mut from: TcpStream,
     mut to: TcpStream,
@@ -146,7 +146,7 @@ fn would_block(error: &std::io::Error) -> bool {
     matches!(error.kind(), WouldBlock | TimedOut | Interrupted)
 }
 
-/// Passes datagrams to the host, and the host's answers back to the sender: one socket per sender, as a NAT does.
+/// Forwards datagrams to the host and its answers to the sender. Uses one socket per sender, like a NAT.
 fn datagrams(socket: &UdpSocket, target: SocketAddr, faults: &Arc<Faults>) {
     socket.set_read_timeout(Some(TICK)).expect("a read timeout");
     let mut sides: HashMap<SocketAddr, UdpSocket> = HashMap::new();

@@ -1,4 +1,4 @@
-//! What can be asked of a pool. The scripts are in `tests/php/fpm`.
+//! Sends requests to a pool's test scripts (`tests/php/fpm`) and parses the replies.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::fcgi::{Failure, Reply};
 use crate::shared::host::{escape, unescape};
 
-/// How long a request may take, unless the caller knows better.
+/// The default timeout of a request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
-/// What serves the scripts.
+/// A server that runs the scripts.
 pub trait Server: Debug + Send + Sync {
     /// Makes one request.
     fn send(&self, request: &Request, limit: Duration) -> Result<Reply, Failure>;
@@ -45,9 +45,9 @@ pub struct Info {
     pub pid: u32,
     /// disabled, alone, joining, ready or leaving.
     pub state: String,
-    /// Why.
+    /// The reason for the state.
     pub reason: String,
-    /// This host's.
+    /// This host's node id.
     pub node_id: String,
     /// Process of the node.
     pub node_pid: u32,
@@ -55,13 +55,13 @@ pub struct Info {
     pub epoch: u64,
     /// Bytes of the segment in use.
     pub memory_used: u64,
-    /// Names the segment.
+    /// The segment's id.
     pub origin: String,
     /// Node ids of the live members.
     pub live: Vec<String>,
 }
 
-/// What a request's increments returned.
+/// The results of one request's increments.
 #[derive(Clone, Debug)]
 pub struct Counted {
     /// Process that counted.
@@ -72,12 +72,12 @@ pub struct Counted {
     pub elapsed: Duration,
     /// Value (`None`: false) and whether degraded, in order.
     pub answers: Vec<(Option<i64>, bool)>,
-    /// What PHP logged during the request.
+    /// PHP's log output during the request.
     pub errors: String,
 }
 
 impl Request {
-    /// For a script.
+    /// A request for this script.
     pub fn new(script: &str) -> Self {
         Self { script: script.to_owned(), query: Vec::new(), params: Vec::new() }
     }
@@ -106,13 +106,13 @@ impl Request {
 }
 
 impl Client {
-    /// For a pool of this host.
+    /// A client for one pool of a host.
     pub fn new(host: &str, pool: &str, server: impl Server + 'static) -> Self {
         let name = format!("{host}/{pool}");
         Self { name, host: host.to_owned(), server: Arc::new(server), limit: ANSWER_LIMIT }
     }
 
-    /// The same with another deadline.
+    /// Sets the request timeout.
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
@@ -136,7 +136,7 @@ impl Client {
         self.counted(Request::new("incr.php").arg("key", key).arg("n", n))
     }
 
-    /// A request to a script that prints what `incr.php` prints.
+    /// Sends a request to a script with the output format of `incr.php`.
     pub fn counted(&self, request: Request) -> Result<Counted, Failure> {
         let reply = self.send(request)?;
         assert_eq!(reply.status, 200, "{}: {reply:?}", self.name);
@@ -214,7 +214,7 @@ impl Client {
         values.map(|(_, value)| value.trim().parse::<f64>().expect("a number")).sum()
     }
 
-    /// Names of so many counters owned by this node.
+    /// Returns `count` keys that `owner` owns.
     pub fn keys_owned_by(&self, owner: &str, prefix: &str, count: usize) -> Vec<String> {
         let body = self.body(Request::ask("owned").arg("owner", owner).arg("prefix", prefix).arg("count", count));
         let keys: Vec<String> = body.lines().map(str::to_owned).collect();

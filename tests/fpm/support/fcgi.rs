@@ -1,4 +1,4 @@
-//! The client side of FastCGI, as far as a test needs it: one connection per request, one request per connection.
+//! A minimal FastCGI client that opens one connection per request.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -26,7 +26,7 @@ pub struct Reply {
     pub head: String,
     /// Without the headers.
     pub body: String,
-    /// What PHP logged during the request.
+    /// PHP's log output during the request.
     pub errors: String,
     /// From the connect to the end of the request.
     pub elapsed: Duration,
@@ -43,7 +43,7 @@ impl Reply {
 /// Why there is no complete answer.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// Nobody took the connection: the script did not run.
+    /// The connection failed, so the script did not run.
     Refused(String),
     /// The connection ended in the middle: the script may have run in part.
     Cut(String),

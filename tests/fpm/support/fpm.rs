@@ -1,4 +1,4 @@
-//! One php-fpm master with its pools: a host.
+//! Runs one php-fpm master with its pools as a test host.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -23,10 +23,10 @@ use crate::shared::poll;
 /// How long a start, a reload or a stop may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What fpm logs when it serves, after a start and after each reload.
+/// fpm logs this text when it is ready, after a start and after each reload.
 const SERVES: &str = "ready to handle connections";
 
-/// What a master is started with; starting it twice is a restart under the same node id.
+/// A master's configuration. Starting it again restarts the host under the same node id.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Node id.
@@ -52,25 +52,25 @@ pub struct Pool {
     pub name: String,
     /// Processes, all started at once.
     pub workers: usize,
-    /// Their user, if the tests run as root.
+    /// The workers' user, if the tests run as root.
     pub user: String,
     /// More lines of its section.
     pub lines: Vec<String>,
 }
 
-/// A running master; ends with the value, whatever happens.
+/// A running master. Dropping it kills its processes.
 pub struct Fpm {
-    /// What it was started with.
+    /// The configuration that it was started with.
     pub plan: Plan,
     child: Child,
     master: u32,
     dir: TempDir,
-    /// Every process is known to be gone, so their numbers may be reused by now.
+    /// All its processes have exited, so their ids may have been reused.
     ended: bool,
 }
 
 impl Pool {
-    /// So many workers of a user.
+    /// A pool of `workers` processes that run as `user`.
     pub fn new(name: &str, workers: usize, user: &str) -> Self {
         Self { name: name.to_owned(), workers, user: user.to_owned(), lines: Vec::new() }
     }
@@ -86,7 +86,7 @@ impl Plan {
     /// One pool of four workers, in a cluster with these seeds.
     pub fn new(name: &str, port: u16, join: &[String]) -> Self {
         let mut ini = settings(port, name, &join.join(","));
-        // As users have it.
+        // Use the default role, as users do.
         ini.remove("role");
         Self {
             name: name.to_owned(),
@@ -118,7 +118,7 @@ impl Plan {
         self
     }
 
-    /// Name of the abstract socket where the host's processes meet, as the kernel's table shows it.
+    /// The name of the abstract host socket, as `/proc/net/unix` shows it.
     pub fn host_socket(&self) -> String {
         let cluster = self.ini.get("cluster_id").map_or("ephpm", String::as_str);
         format!("@ephpm_kv/{cluster}/127.0.0.1:{}", self.port)
@@ -178,7 +178,7 @@ impl Plan {
         for script in fs::read_dir(root().join("tests/php/fpm")).expect("the scripts").flatten() {
             fs::copy(script.path(), scripts.join(script.file_name())).expect("a copy");
         }
-        // The workers are other users, who may not reach the repository or a directory of root's.
+        // The workers run as other users, which may have no access to the repository or to root's directories.
         for path in [dir, &scripts] {
             fs::set_permissions(path, Permissions::from_mode(0o755)).expect("permissions");
         }
@@ -205,7 +205,7 @@ pub fn php(dir: &Path) -> Command {
     with_settings(&std::env::var("PHP").unwrap_or_else(|_| "php".into()), dir)
 }
 
-/// `command` as the first process of a container: `script` runs there as root and becomes it with `exec "$@"`.
+/// Makes `command` the first process of a container. `script` runs there as root and must end with `exec "$@"`.
 fn contained(command: &Command, script: &str) -> Command {
     let mut outer = Command::new("unshare");
     outer.args(["--pid", "--fork", "--mount", "--mount-proc", "--kill-child", "sh", "-c", script, "sh"]);
@@ -223,7 +223,7 @@ impl Fpm {
         Self::start_in(plan, TempDir::new().expect("a directory"))
     }
 
-    /// The same in a directory that has been prepared.
+    /// Like [`Self::start`], but in the given directory.
     pub fn start_in(plan: &Plan, dir: TempDir) -> Self {
         plan.write(dir.path());
         let stderr = File::create(dir.path().join("stderr")).expect("a log file");
@@ -232,7 +232,7 @@ impl Fpm {
             command = contained(&command, script);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
-        // A group of its own, so that it can be killed with all its workers at one blow.
+        // With its own process group, one signal kills the process and all its children.
         command.process_group(0);
         let child = command.spawn().expect("php-fpm starts");
         let master = child.id();
@@ -253,7 +253,7 @@ impl Fpm {
         self.fpm_log().matches(SERVES).count()
     }
 
-    /// For the pool of this number.
+    /// A client for the pool with this index.
     pub fn client(&self, pool: usize) -> Client {
         let pool = &self.plan.pools[pool];
         let socket = self.path().join(&pool.name).with_extension("sock");
@@ -271,12 +271,12 @@ impl Fpm {
         self.path().join(&self.plan.pools[pool].name).with_extension("sock")
     }
 
-    /// What the node has logged, and what PHP has written at start-up.
+    /// The node's log and PHP's start-up messages.
     pub fn log(&self) -> String {
         read(&self.path().join("stderr"))
     }
 
-    /// What fpm has logged.
+    /// fpm's log.
     pub fn fpm_log(&self) -> String {
         read(&self.path().join("fpm.log"))
     }
@@ -302,7 +302,7 @@ impl Fpm {
         let descriptors = proc::descriptors(worker);
         let (number, _) = descriptors.iter().find(|(_, link)| link.contains("memfd:ephpm_kv")).expect("the segment");
         let memory = File::options().read(true).write(true).open(format!("/proc/{worker}/fd/{number}"));
-        // With a lifeline of its own: nothing waits for the test to let go.
+        // Use a separate lifeline, so that the test does not keep the node alive.
         let lifeline = Descriptors::create(1 << 16).expect("a pipe");
         Segment::join(Descriptors { memory: memory.expect("the segment").into(), ..lifeline }).expect("a segment")
     }
@@ -312,7 +312,7 @@ impl Fpm {
         proc::signal(self.master, signal);
     }
 
-    /// Has the master execute itself anew, with the settings as they are in `plan` now, and waits until it serves.
+    /// Reloads the master with the current settings of `plan`, and waits until it serves.
     pub fn reload(&self) {
         self.plan.write_settings(self.path());
         let before = self.times_served();
@@ -322,7 +322,7 @@ impl Fpm {
         });
     }
 
-    /// Waits for the master's end, which has been asked for.
+    /// Waits for the master to exit. The caller has signalled it.
     pub fn wait(&mut self) -> ExitStatus {
         poll(&format!("{} ends", self.plan.name), TIMEOUT, || {
             self.child.try_wait().expect("a status").ok_or_else(|| format!("still running: {}", self.fpm_log()))
@@ -344,7 +344,7 @@ impl Fpm {
     }
 
     fn kill_everything(&mut self) {
-        // The node first: it would leave in order when it sees that it is alone.
+        // Kill the node first. Otherwise it would leave gracefully when the PHP processes die.
         self.nodes().into_iter().for_each(|pid| proc::signal(pid, libc::SIGKILL));
         // SAFETY: no memory is involved; the group is one that this value started and has not reaped.
         unsafe { libc::kill(-(self.child.id() as i32), libc::SIGKILL) };

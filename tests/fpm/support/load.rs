@@ -1,4 +1,4 @@
-//! Threads that make requests with increments and know every answer.
+//! Generates load: threads send requests that increment counters, and record every result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::random::Random;
 use super::settled;
 use crate::shared::poll;
 
-/// Between two requests of a thread: what is tested is not how a host does without processor time.
+/// The pause between a thread's requests, so that the load does not starve the hosts of CPU time.
 pub const PAUSE: Duration = Duration::from_millis(1);
 
 /// Running threads.
@@ -27,7 +27,7 @@ struct Shared {
     completed: AtomicU64,
 }
 
-/// What each thread does.
+/// The workload of each thread.
 #[derive(Clone, Debug)]
 pub struct Work {
     /// Counters to choose from.
@@ -38,7 +38,7 @@ pub struct Work {
     pub seed: u64,
 }
 
-/// What is known of one counter.
+/// The recorded results for one counter.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// Increments that were answered with a value.
@@ -51,7 +51,7 @@ pub struct Tally {
     pub values: Vec<i64>,
 }
 
-/// What is known of all requests of a load.
+/// The recorded results of all requests of a load.
 #[derive(Debug, Default)]
 pub struct Ledger {
     /// By counter.
@@ -60,17 +60,17 @@ pub struct Ledger {
     pub pids: BTreeSet<u32>,
     /// Requests with a complete answer.
     pub served: u64,
-    /// Requests that nobody took.
+    /// Requests that failed to connect.
     pub refused: u64,
     /// Requests that were cut off.
     pub cut: u64,
-    /// Why, and how often.
+    /// The number of refused and cut requests, by reason.
     pub reasons: BTreeMap<String, u64>,
     /// Increments that returned false.
     pub failed: u64,
-    /// Requests over their deadline, values that did not grow: what must never be.
+    /// Violations: requests that timed out, and values that did not grow.
     pub wrong: Vec<String>,
-    /// Some of what PHP logged.
+    /// A sample of PHP's log output.
     pub errors: BTreeSet<String>,
     /// The longest call of `ephpm_kv_incr`.
     pub slowest: Duration,
@@ -94,7 +94,7 @@ impl Load {
         self.shared.completed.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more increments have been answered.
+    /// Waits until `more` further increments have been answered.
     pub fn wait_for(&self, more: u64) {
         let goal = self.completed() + more;
         poll(&format!("{more} more increments"), Duration::from_secs(20), || {
@@ -103,7 +103,7 @@ impl Load {
         });
     }
 
-    /// Ends the threads, each after its request, and gives what they know together.
+    /// Stops each thread after its current request and returns the merged results.
     pub fn stop(self) -> Ledger {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut all = Ledger::default();
@@ -169,7 +169,7 @@ fn run(client: &Client, work: &Work, number: u64, shared: &Shared) -> Ledger {
 }
 
 impl Ledger {
-    /// Adds what another thread or load knows.
+    /// Merges the results of another thread or load.
     pub fn add(&mut self, other: Self) {
         for (key, tally) in other.tallies {
             let mine = self.tallies.entry(key).or_default();
@@ -202,8 +202,8 @@ impl Ledger {
         self.tallies.values().map(|tally| tally.degraded).sum()
     }
 
-    /// No request hung, no client saw a counter go back, and every counter is what was completed and at most what was
-    /// cut off besides; `lost` increments in all may be missing, because a killed node took the answer with it.
+    /// Asserts that no request hung and no client saw a counter decrease. Each counter must hold its completed
+    /// increments, plus at most the cut ones. In total `lost` increments may be missing, because a node was killed.
     pub fn check(&self, finals: &[i64], lost: i64) {
         println!("{}", self.line());
         assert!(self.wrong.is_empty(), "{:#?}", self.wrong);
@@ -217,7 +217,7 @@ impl Ledger {
         assert!(missing <= lost, "{missing} completed increments are in no count, {lost} are itemised as lost");
     }
 
-    /// All values of a counter are different: what one owner must give.
+    /// Asserts that no counter returned a value twice, as a single owner guarantees.
     pub fn distinct(&self) {
         for (key, tally) in &self.tallies {
             let different: BTreeSet<i64> = tally.values.iter().copied().collect();
@@ -225,20 +225,19 @@ impl Ledger {
         }
     }
 
-    /// No call was degraded or refused.
+    /// Asserts that no call was degraded or refused.
     pub fn exact(&self) {
         assert_eq!((self.degraded(), self.failed), (0, 0), "degraded and refused increments; {:?}", self.errors);
     }
 
-    /// All hosts agree, nothing is missing, nothing was degraded, and each value was given once: one count without a
-    /// fault.
+    /// Checks a run without faults: the hosts agree, no increment is missing or degraded, and all values are distinct.
     pub fn one_count(&self, clients: &[Client]) {
         self.check(&settled(clients, &self.keys()), 0);
         self.exact();
         self.distinct();
     }
 
-    /// One line for people.
+    /// A one-line summary.
     pub fn line(&self) -> String {
         let completed: i64 = self.tallies.values().map(|tally| tally.completed).sum();
         let ms = |time: Duration| time.as_secs_f64() * 1e3;

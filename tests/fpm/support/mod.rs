@@ -1,5 +1,4 @@
-//! What every test here uses: php-fpm masters as hosts, requests to them, load whose every answer is known, and what
-//! the kernel says about their processes.
+//! Shared test support: php-fpm hosts, clients, load and process inspection.
 
 pub mod client;
 pub mod fcgi;
@@ -23,7 +22,7 @@ pub fn test_time() -> Duration {
 pub fn plans(count: usize) -> Vec<Plan> {
     let ports = ports::free_ports(count);
     let join: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    // The port is in the name, so that a node is told apart from one of another test that runs elsewhere.
+    // The port in the name distinguishes the node from those of concurrent tests.
     ports.iter().enumerate().map(|(index, port)| Plan::new(&format!("fpm{index}-{port}"), *port, &join)).collect()
 }
 
@@ -35,10 +34,10 @@ pub fn start_all(plans: &[Plan]) -> Vec<Fpm> {
     hosts
 }
 
-/// Waits until the hosts of these clients are ready, under their own names, and each sees so many members.
+/// Waits until each client's host is ready under its own node id and sees `members` members.
 pub fn ready(clients: &[Client], members: usize) {
     poll(&format!("{} hosts ready with {members} members", clients.len()), Duration::from_secs(20), || {
-        // All of them each time: only a request starts a node.
+        // Query every host in each round, because only a request starts a node.
         let infos: Vec<_> = clients.iter().map(|client| (client, client.info())).collect();
         let is_ready = |client: &Client, info: &Info| {
             info.state == "ready" && info.live.len() == members && info.node_id == client.host
@@ -50,12 +49,12 @@ pub fn ready(clients: &[Client], members: usize) {
     });
 }
 
-/// Waits until nothing is on its way between these hosts and all give the same values; gives those.
+/// Waits until nothing is pending between the hosts and they agree on the keys. Returns the values.
 pub fn settled(clients: &[Client], keys: &[String]) -> Vec<i64> {
     let mut before: Option<Vec<i64>> = None;
     poll("the hosts agree", Duration::from_secs(20), || {
         let metrics = ["ephpm_kv_shares_pending", "ephpm_kv_unresolved", "ephpm_kv_replication_lag_seconds"];
-        // All of them each time: only a request starts a node, and one that is not there may be what another waits for.
+        // Query every host in each round: only a request starts a node, and another node may be waiting for it.
         let values = clients.iter().flat_map(|client| metrics.map(|metric| (client, metric, client.metric(metric))));
         let values: Vec<_> = values.collect();
         if let Some((client, metric, value)) = values.iter().find(|(_, _, value)| *value != 0.0) {
@@ -70,7 +69,7 @@ pub fn settled(clients: &[Client], keys: &[String]) -> Vec<i64> {
                 return Err(format!("{keys:?}: {first:?} and {other:?}"));
             }
         }
-        // Twice, with a pause, so that nothing was just between two of the questions.
+        // Require the same values twice, with a pause, in case an update was in flight between two queries.
         if before.replace(first.clone()) == Some(first.clone()) {
             return Ok(first);
         }

@@ -1,4 +1,4 @@
-//! What the kernel says about processes and sockets.
+//! Inspects processes and sockets through `/proc`, and sends signals.
 
 use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};
@@ -21,7 +21,7 @@ fn stat(pid: u32) -> Option<Vec<String>> {
     Some(text.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect())
 }
 
-/// It runs, and is not a zombie that waits for its parent.
+/// Whether the process exists and is not a zombie.
 pub fn alive(pid: u32) -> bool {
     stat(pid).is_some_and(|fields| fields[0] != "Z")
 }
@@ -56,7 +56,7 @@ pub fn comm(pid: u32) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().to_owned()
 }
 
-/// What `ps` shows.
+/// The command line, as `ps` shows it.
 pub fn command_line(pid: u32) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ").trim().to_owned()
@@ -68,7 +68,7 @@ pub fn nodes(node_id: &str) -> Vec<u32> {
     all().into_iter().filter(|pid| comm(*pid) == NODE_COMM && command_line(*pid).contains(&title)).collect()
 }
 
-/// Where its descriptors lead, by number.
+/// The number and target of each open descriptor.
 pub fn descriptors(pid: u32) -> Vec<(u32, String)> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let mut links: Vec<(u32, String)> = entries
@@ -101,7 +101,7 @@ pub fn signal(pid: u32, signal: i32) {
 
 /// Kills the node processes of this node id, which have sessions of their own.
 pub fn kill_nodes(node_id: &str) {
-    // A process of PHP's may have been about to start another.
+    // Repeat, because a PHP process may have been starting another node.
     poll(&format!("no node of {node_id} is left"), Duration::from_secs(20), || match nodes(node_id) {
         nodes if nodes.is_empty() => Ok(()),
         nodes => {
@@ -115,7 +115,7 @@ pub fn kill_nodes(node_id: &str) {
 pub struct Sleepers(pub Vec<u32>);
 
 impl Sleepers {
-    /// Those whose numbers the script has printed.
+    /// Parses the pids that the script printed.
     pub fn read(printed: &str) -> Self {
         let number = |text: &str| text.parse().unwrap_or_else(|_| panic!("{printed}"));
         Self(printed.split_ascii_whitespace().map(number).collect())

@@ -1,4 +1,4 @@
-//! Random numbers that a seed repeats.
+//! Generates reproducible random numbers from a seed.
 
 /// SplitMix64.
 pub struct Random(u64);

@@ -1,5 +1,5 @@
 <?php
-// The work of incr.php and churn.php on APCu: counters, some of which come and go, and values that fill its memory.
+// Runs the workload of incr.php and churn.php on APCu: counters, deletes, and values that fill its memory.
 mt_srand((int)$_GET['seed']);
 for ($n = (int)$_GET['n']; $n > 0; $n--) {
     $key = 'churn:' . mt_rand(0, 1199);

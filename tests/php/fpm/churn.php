@@ -1,7 +1,6 @@
 <?php
-// Makes counters with short lives, deletes some, moves the deadline of others, stores and reads values: all that a
-// store has to keep in order when its processes are killed, with values that fill it so that some must go. Prints the
-// number of increments.
+// Exercises the store while workers are killed: short-lived counters, deletes, expiry changes, reads, and enough values
+// to force eviction. Prints the number of increments.
 mt_srand((int)$_GET['seed']);
 error_reporting(error_reporting() & ~E_WARNING); // memory is small: writes may be refused
 $increments = 0;
@@ -9,7 +8,7 @@ $host = ephpm_kv_info()['node_id'];
 for ($n = (int)$_GET['n']; $n > 0; $n--) {
     $number = mt_rand(0, 1199);
     $key = 'churn:' . str_repeat('k', $number % 3 * 20) . $number;
-    // Mostly keys of this host's: there the worker is at work in the store, not waiting for another host.
+    // Prefer local keys, so that a kill finds the worker in the store and not waiting for another host.
     if (mt_rand(0, 9) > 0 && ephpm_kv_owner($key) !== $host) {
         continue;
     }

@@ -1,5 +1,5 @@
 <?php
-// On the command line: counts once with each key, and says of which host it was a part.
+// A CLI script that increments each key once and prints the host that it attached to.
 $counted = true;
 foreach (array_slice($argv, 1) as $key) {
     $counted = is_int(ephpm_kv_incr($key)) && !ephpm_kv_degraded() && $counted;

@@ -1,5 +1,5 @@
 <?php
-// Counts for ever, or `calls` times and then, if it is told so, crashes.
+// Counts forever or `calls` times. With `crash`, it then crashes.
 set_time_limit(0);
 if (isset($_GET['mark'])) {
     ephpm_kv_set('mark:text', $_GET['mark']);

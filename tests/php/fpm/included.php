@@ -1,3 +1,3 @@
 <?php
-// Included, prepended and appended: nothing of it may be seen where a request is refused.
+// Tests include, prepend and append this file. A refused request must not show its output.
 echo '[', basename(__FILE__), ']';

@@ -1,6 +1,6 @@
 <?php
-// Adds to one counter `n` times and prints this process and the longest call in nanoseconds, then each value
-// (F: refused) and whether it was degraded.
+// Increments one counter `n` times. Prints the pid and the longest call in nanoseconds, then each value (F: refused)
+// and whether it was degraded.
 declare(strict_types=1);
 $key = $_GET['key'];
 $by = (int)($_GET['by'] ?? 1);

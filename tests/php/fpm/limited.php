@@ -1,4 +1,4 @@
 <?php
-// Whether it ran, and as whom: for requests that may be refused before that.
+// Prints "ran" and the pid, which shows that the limiter allowed the request.
 include __DIR__ . '/included.php';
 echo 'ran ', getmypid(), ' ', ephpm_kv_degraded() ? 'degraded' : 'whole';

@@ -1,5 +1,5 @@
 <?php
-// Takes the lock `n` times for a moment, and in it reads a number and writes the next one: unsafe without the lock.
+// Exercises the lock example. `do=count` makes `n` read-modify-write updates, which are safe only under the lock.
 declare(strict_types=1);
 require $_GET['examples'] . '/lock.php';
 $answer = match ($_GET['do']) {

@@ -1,5 +1,5 @@
 <?php
-// Preloaded: counts, and leaves a class.
+// A preload script that increments a counter and defines a class.
 ephpm_kv_incr('preload');
 
 class Preloaded

@@ -1,3 +1,3 @@
 <?php
-// Uses what was preloaded.
+// Calls the preloaded class.
 echo Preloaded::count();

@@ -21,7 +21,7 @@ foreach (['self', $_GET['node'], $_GET['master']] as $pid) {
                 attempt("/dev/fd/$number");
             }
         } elseif ($target === false) {
-            // It may be there and not be shown.
+            // The descriptor may exist although readlink() fails.
             attempt($path);
         }
     }
@@ -31,7 +31,7 @@ function attempt(string $path): void
 {
     foreach (['r', 'r+', 'c+'] as $mode) {
         if ($file = fopen($path, $mode)) {
-            // Anything else behind the number is no harm.
+            // A smaller file is not the segment.
             if (fstat($file)['size'] >= 4 << 20) {
                 echo "opened $path ($mode)\n";
             }

@@ -1,5 +1,5 @@
 <?php
-// One request of a visitor: what the session had, and what it has now.
+// Uses the session example. Prints the id, the previous cart, the TTL and whether the last call was degraded.
 declare(strict_types=1);
 require $_GET['examples'] . '/sessions.php';
 ini_set('session.gc_maxlifetime', $_GET['lifetime']);

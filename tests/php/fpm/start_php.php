@@ -1,4 +1,4 @@
 <?php
-// Has another PHP count, and prints what it prints.
+// Starts another PHP process that increments a counter, and prints its output.
 $code = 'echo ephpm_kv_incr("started"), ephpm_kv_degraded() ? " degraded" : " not degraded";';
 echo exec('PHP_INI_SCAN_DIR= php ' . $_GET['options'] . ' -r ' . escapeshellarg($code) . ' 2>&1');

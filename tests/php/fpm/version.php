@@ -1,5 +1,5 @@
 <?php
-// What the code says that this host has compiled, after it has followed the version.
+// Follows the cluster's code version, then prints the result of the file `code` as this host has compiled it.
 declare(strict_types=1);
 require $_GET['examples'] . '/opcache_version.php';
 if (isset($_GET['raise'])) {

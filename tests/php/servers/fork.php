@@ -13,7 +13,7 @@ $count = function () use ($key): int {
 };
 $child = pcntl_fork();
 if ($child === 0) {
-    // Nothing of this process may end up in the answer; and no end of a server in a child of a worker's.
+    // End by a signal: the child must neither write to the response nor run the server's shutdown.
     exec('kill -' . ($count() === 0 ? SIGKILL : SIGABRT) . ' ' . getmypid());
 }
 $degraded = $count();

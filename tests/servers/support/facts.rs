@@ -1,4 +1,4 @@
-//! What a PHP process on the command line says of its host, and how much it counts in a while.
+//! Reads the host state from CLI processes and makes them count.
 
 use std::process::Output;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use crate::shared::poll;
 pub struct Facts {
     /// disabled, alone, joining, ready or leaving.
     pub state: String,
-    /// Names the segment.
+    /// The segment's id.
     pub origin: String,
-    /// This host's.
+    /// This host's node id.
     pub node_id: String,
     /// Process of the node.
     pub node_pid: u32,
@@ -23,7 +23,7 @@ pub struct Facts {
     pub live: usize,
 }
 
-/// PHP code that prints them.
+/// PHP code that prints the [`Facts`].
 pub const PRINT: &str = "$i = ephpm_kv_info(); echo implode(' ', [$i['state'], $i['origin'], $i['node_id'], \
     $i['node_pid'], $i['epoch'], count(array_filter($i['members'], fn($m) => $m['live']))]);";
 
@@ -33,7 +33,7 @@ pub const UNTIL_READY: &str = "for ($until = microtime(true) + 15; microtime(tru
     if ($i['state'] === 'ready' && count(array_filter($i['members'], fn($m) => $m['live'])) == $argv[1]) { break; } }";
 
 impl Facts {
-    /// What [`PRINT`] has printed.
+    /// Parses the output of [`PRINT`].
     pub fn read(text: &str) -> Self {
         let fields: Vec<&str> = text.split(' ').collect();
         let [state, origin, node_id, node_pid, epoch, live] = fields[..] else { panic!("no facts: {text}") };
@@ -49,7 +49,7 @@ impl Facts {
         }
     }
 
-    /// Of a host.
+    /// Queries a host.
     pub fn of(host: &mut Host) -> Self {
         Self::read(&host.run(PRINT))
     }
@@ -62,7 +62,7 @@ pub fn another(host: &Host, name: &str) -> Host {
     Host::start(&spec)
 }
 
-/// What a process has counted in a while.
+/// The results of [`count_for`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counted {
     /// Calls that returned a value.
@@ -71,7 +71,7 @@ pub struct Counted {
     pub degraded: i64,
     /// Calls that returned false.
     pub refused: i64,
-    /// Values of the owner that did not grow.
+    /// Answers that were not degraded and not larger than the previous one.
     pub backwards: i64,
 }
 
@@ -96,19 +96,19 @@ pub fn count_for(host: &mut Host, key: &str, time: Duration) -> Counted {
     Counted { calls, degraded, refused, backwards }
 }
 
-/// What a script has printed; it must have ended with status 0.
+/// Asserts exit status 0 and returns the script's stdout.
 pub fn printed(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{}: {text}{}", output.status, errors(output));
     text
 }
 
-/// What a script has written to stderr.
+/// Returns the script's stderr.
 pub fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Waits until these hosts give this value for the key, and nothing is on its way.
+/// Waits until nothing is pending and the hosts agree on a value that passes `accept`. Returns the value.
 pub fn wait_value(hosts: &mut [&mut Host], key: &str, accept: impl Fn(i64) -> bool) -> i64 {
     poll(&format!("{key} settles"), Duration::from_secs(15), || {
         let mut values = Vec::new();

@@ -1,4 +1,4 @@
-//! The client side of HTTP/1.1, as far as a test needs it: one connection per request, one request per connection.
+//! A minimal HTTP/1.1 client that opens one connection per request.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -84,7 +84,7 @@ fn unchunk(mut rest: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn only_complete_answers_are_taken() {
+fn only_complete_responses_are_parsed() {
     let head = "HTTP/1.1 200 OK\r\nServer: x\r\n";
     let parse = |text: String| parse(text.as_bytes()).map(|(status, _, body)| (status, body));
     let body = |text: &str| Some((200, text.to_owned()));

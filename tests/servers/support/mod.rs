@@ -1,4 +1,4 @@
-//! What the tests here have that those of `tests/cluster` and `tests/fpm` have not: web servers, and an HTTP client.
+//! Adds web servers and an HTTP client to the test support of `tests/cluster` and `tests/fpm`.
 
 pub mod facts;
 pub mod http;

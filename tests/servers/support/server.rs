@@ -1,4 +1,4 @@
-//! Web servers with PHP in them, each a host: Apache (prefork, mod_php) and PHP's own (`php -S`).
+//! Runs Apache (prefork, mod_php) or `php -S` as a test host.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -34,20 +34,20 @@ pub enum Kind {
     Workers,
 }
 
-/// A running server; ends with the value, whatever happens.
+/// A running server. Dropping it kills its processes.
 pub struct WebServer {
-    /// What it was started with.
+    /// The configuration that it was started with.
     pub plan: Plan,
     kind: Kind,
     http_port: u16,
     child: Child,
     dir: TempDir,
-    /// Every process is known to be gone, so their numbers may be reused by now.
+    /// All its processes have exited, so their ids may have been reused.
     ended: bool,
 }
 
 impl Kind {
-    /// What it logs when it serves, after a start and after each reload.
+    /// The server logs this text when it is ready, after a start and after each reload.
     fn serves(self) -> &'static str {
         match self {
             Self::Apache => "resuming normal operations",
@@ -104,7 +104,7 @@ impl WebServer {
         Self::start_with(kind, plan, &[])
     }
 
-    /// The same with these variables in its environment.
+    /// Like [`Self::start`], with extra environment variables.
     pub fn start_with(kind: Kind, plan: &Plan, environment: &[(&str, &str)]) -> Self {
         let dir = TempDir::new().expect("a directory");
         plan.write(dir.path());
@@ -116,7 +116,7 @@ impl WebServer {
         let mut command = kind.command(dir.path(), http_port);
         command.envs(environment.iter().copied());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        // A group of its own, so that it can be killed with all its workers at one blow.
+        // With its own process group, one signal kills the process and all its children.
         command.process_group(0);
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let mut server = Self { plan: plan.clone(), kind, http_port, child, dir, ended: false };
@@ -134,7 +134,7 @@ impl WebServer {
         self.log().matches(self.kind.serves()).count()
     }
 
-    /// For requests to it.
+    /// A client for this server.
     pub fn client(&self) -> Client {
         Client::new(&self.plan.name, "www", Http { port: self.http_port })
     }
@@ -148,7 +148,7 @@ impl WebServer {
         self.path().join("log")
     }
 
-    /// What server, PHP and node have logged.
+    /// The combined log of the server, PHP and the node.
     pub fn log(&self) -> String {
         fs::read(self.log_path()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
@@ -179,7 +179,7 @@ impl WebServer {
         unsafe { libc::kill(-(self.master() as i32), signal) };
     }
 
-    /// Has Apache start anew in its process, with the settings as they are in `plan` now, and waits until it serves.
+    /// Restarts Apache gracefully with the current settings of `plan`, and waits until it serves.
     pub fn restart_gracefully(&self) {
         self.plan.write_settings(self.path());
         let before = self.times_served();
@@ -189,14 +189,14 @@ impl WebServer {
         });
     }
 
-    /// Waits for the end of its first process, which has been asked for.
+    /// Waits for the master to exit. The caller has signalled it.
     pub fn wait_for_its_end(&mut self) -> ExitStatus {
         poll(&format!("{} ends", self.plan.name), TIMEOUT, || {
             self.child.try_wait().expect("a status").ok_or_else(|| format!("still running: {}", self.log()))
         })
     }
 
-    /// The same, and until nothing is left.
+    /// Waits until the master has exited and no node, port or socket is left.
     pub fn wait(&mut self) -> ExitStatus {
         let status = self.wait_for_its_end();
         self.plan.leaves_nothing();
@@ -204,7 +204,7 @@ impl WebServer {
         status
     }
 
-    /// Ends it in order, and nothing may be left.
+    /// Shuts the server down gracefully and asserts that nothing is left.
     pub fn stop(mut self) {
         match self.kind {
             Kind::Apache => self.signal(libc::SIGTERM),
