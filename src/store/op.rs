@@ -89,8 +89,9 @@ pub enum Outcome {
 }
 
 impl Op {
-    /// Whether the effect depends on the stored value. Only an owner that holds the lease applies such an operation,
-    /// and a quorum confirms it. Any other write must be safe to repeat, unless it is an increment or a hit on a limit.
+    /// Whether the operation must have one winner in the cluster. Only an owner that holds the lease applies it, a
+    /// quorum confirms it, and `router::undo` needs its inverse. Any other write may be degraded, and must be safe to
+    /// repeat unless it is an increment or a hit on a limit.
     pub fn is_conditional(&self) -> bool {
         match self {
             Self::SetNx { .. } | Self::Append { .. } | Self::Cas { .. } => true,

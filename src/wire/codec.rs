@@ -45,6 +45,9 @@ mod kind {
     pub const REPLAY: u8 = 0x12;
     pub const LIMIT: u8 = 0x13;
     pub const LIMIT_ALL: u8 = 0x14;
+    /// The first range of requests. A new request extends it.
+    #[cfg(test)]
+    pub const REQUESTS: std::ops::RangeInclusive<u8> = PING..=LIMIT_ALL;
 
     /// Used only in the host's mailbox.
     pub const UNANSWERED: u8 = 0x70;
@@ -425,9 +428,11 @@ fn undo(r: &mut Reader) -> Result<Request, WireError> {
     let (stream, mut bytes) = (r.u64()?, BytesMut::from(r.blob()?));
     let len = bytes.len();
     let frame = decode_frame(&mut bytes, len).ok().flatten();
-    let is_conditional = |frame: &Frame| [kind::SET_NX, kind::APPEND, kind::CAS].contains(&frame.kind);
-    match frame.filter(is_conditional).map(decode_request) {
-        Some(Ok((id, Request::Call(call)))) if bytes.is_empty() => Ok(Request::Undo(RequestId { stream, id }, call)),
+    // Nested undo requests would recurse without a limit.
+    match frame.filter(|frame| frame.kind != kind::UNDO).map(decode_request) {
+        Some(Ok((id, Request::Call(call)))) if bytes.is_empty() && call.op.is_conditional() => {
+            Ok(Request::Undo(RequestId { stream, id }, call))
+        }
         _ => Err(r.invalid("call to undo")),
     }
 }

@@ -215,13 +215,11 @@ impl Thread {
         if call.op.is_conditional() && !holds_lease {
             return self.refuse(now, record, workload);
         }
-        let role = match call.op {
-            Op::Set { .. } | Op::Del | Op::Expire { .. } => role_of_write(role, holds_lease),
-            _ => role,
-        };
+        let is_write = !matches!(call.op, Op::Incr { .. } | Op::Get { .. }) && !call.op.is_conditional();
+        let role = if is_write { role_of_write(role, holds_lease) } else { role };
         self.apply(now, record, role, holds_lease, &store, machine, &call, workload);
         let (table, now_ms) = (machine.segment.table(), machine.now_ms());
-        let is_write = matches!(call.op, Op::Set { .. } | Op::Del | Op::Expire { .. });
+
         if is_write && has_moved(table, slot, role) && !matches!(workload.records[record].ret, Ret::Refused(_)) {
             self.ask(now, record, host, workload);
         } else if !still_holds_lease(table, slot, role, now_ms) && !call.op.is_conditional() {

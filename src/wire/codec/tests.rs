@@ -11,7 +11,6 @@ use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{Cause, Refusal};
 use crate::record::{Body, Diverged, Incarnation, KeyState, Share, State};
 
-const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
 /// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::FORGET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
@@ -198,7 +197,7 @@ proptest! {
         let mut out = BytesMut::new();
         encode_request(id, &request, &mut out);
         let frame = one_frame(&out);
-        prop_assert!(REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind));
+        prop_assert!(kind::REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind));
         for len in 0..frame.body.len() {
             prop_assert!(decode_request(resized(&frame, len)).is_err(), "cut at {}", len);
         }
@@ -273,7 +272,7 @@ fn all_256_types_are_known_or_refused() {
         let unknown = Err(WireError::UnknownType(kind));
         assert_eq!(
             decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
-            !REQUESTS.contains(&kind) && !FURTHER.contains(&kind)
+            !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind)
         );
         let known = RESPONSES.contains(&kind) || kind == kind::ERROR || kind == kind::WAS_CONNECTED_REPLY;
         assert_eq!(
