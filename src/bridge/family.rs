@@ -111,7 +111,7 @@ extern "C" fn at_exit() {
     unsafe { libc::close(family.segment.descriptors().alive.as_raw_fd()) };
     let begun = Instant::now();
     let segment = &family.segment;
-    // A node that was just forked has not taken the claim yet.
+    // A node that was just forked has not taken the node mutex yet.
     let is_starting = || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
     while (segment.has_node() || is_starting()) && begun.elapsed() < family.leave_timeout + LEAVE_SLACK {
         if begun.elapsed() >= WORKERS_TIMEOUT && has_processes(segment) && segment.table().state() != NodeState::Leaving

@@ -1,4 +1,4 @@
-//! Starting the node: at the first request that needs it, as a thread of the process that wins the claim in the
+//! Starting the node: at the first request that needs it, as a thread of the process that wins the node mutex in the
 //! segment, or as a process of its own.
 
 use std::os::fd::AsRawFd;
@@ -88,7 +88,7 @@ impl NodeLauncher {
     /// The queue to the node, if it is a thread of this process.
     pub(super) fn channel(&self) -> Option<Arc<NodeQueue>> {
         let running = self.running.lock();
-        // A thread that ended (it lost the claim to another process, say) answers nothing: the socket does.
+        // A thread that ended (it lost the node mutex to another process, say) answers nothing: the socket does.
         let alive = running.as_ref()?.get().filter(|running| !running.thread.is_finished())?;
         Some(alive.channel.clone())
     }
@@ -109,7 +109,7 @@ impl NodeLauncher {
         }
         self.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
         // This only probes the lock. A running node holds it all the time.
-        self.segment.claim().try_lock().is_some()
+        self.segment.node_mutex().try_lock().is_some()
     }
 
     /// Begins the time for which calls wait for the segment's first node, unless it has begun.
@@ -157,7 +157,7 @@ impl NodeLauncher {
         let mut running = self.running.lock();
         if let Some(previous) = running.take().and_then(OfProcess::into_inner) {
             if !previous.thread.is_finished() {
-                // Started a moment ago and about to take the claim.
+                // Started a moment ago and about to take the node mutex.
                 *running = Some(OfProcess::new(previous));
                 return;
             }

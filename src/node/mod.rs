@@ -38,8 +38,8 @@ pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
 pub use shutdown::stop_signals;
 
-/// How long another process may hold the claim that runs no node, in milliseconds.
-const CLAIM_TIMEOUT_MS: u64 = 10;
+/// How long another process may hold the node mutex that runs no node, in milliseconds.
+const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
 
 /// Time between two looks at whether the segment is damaged.
 const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -127,7 +127,7 @@ pub struct Start {
 pub fn run(start: Start) {
     let segment = start.segment.clone();
     // Others hold it for a moment only, to look.
-    let Ok((claim, _recovered)) = segment.claim().lock_timeout(CLAIM_TIMEOUT_MS) else { return };
+    let Ok((claim, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) else { return };
     if let RunsAs::Thread { bell, .. } = &start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);

@@ -64,7 +64,7 @@ struct Header {
     sweep_cursor: AtomicU64,
     area_ready: AtomicU64,
     area_setup: RobustMutex,
-    claim: RobustMutex,
+    node_mutex: RobustMutex,
     metrics: Metrics,
     table: Table,
     mailbox: Mailbox,
@@ -175,7 +175,7 @@ impl Segment {
             (*header).hash_seed = word(8);
             (*header).token.copy_from_slice(&random[16..]);
             (*header).area_setup.init()?;
-            (*header).claim.init()?;
+            (*header).node_mutex.init()?;
             (*header).calls.init()?;
             (*header).magic = MAGIC;
         }
@@ -237,18 +237,18 @@ impl Segment {
     }
 
     /// The holder of this mutex runs the node.
-    pub fn claim(&self) -> &RobustMutex {
-        let claim = &self.header().claim;
-        if !claim.is_sound() {
+    pub fn node_mutex(&self) -> &RobustMutex {
+        let node_mutex = &self.header().node_mutex;
+        if !node_mutex.is_sound() {
             // It can never be had again, which looks as if there was a node.
             self.mark_damaged("a lock");
         }
-        claim
+        node_mutex
     }
 
-    /// Whether a node of this segment lives. One that was killed leaves its number and frees the claim.
+    /// Whether a node of this segment lives. One that was killed leaves its number and frees the node mutex.
     pub fn has_node(&self) -> bool {
-        self.table().node_pid.load(Ordering::Acquire) != 0 && self.claim().try_lock().is_none()
+        self.table().node_pid.load(Ordering::Acquire) != 0 && self.node_mutex().try_lock().is_none()
     }
 
     /// Size of the mapping in bytes.
@@ -349,7 +349,7 @@ mod tests {
         assert_ne!(one.token(), other.token());
         assert!(rustix::fs::ftruncate(&one.descriptors().memory, 1 << 20).is_err());
         assert!(Segment::create(1 << 20).is_err());
-        assert!(one.claim().try_lock().is_some());
+        assert!(one.node_mutex().try_lock().is_some());
     }
 
     #[test]

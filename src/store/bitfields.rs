@@ -48,7 +48,7 @@ impl Meta {
     /// With LIVE: an integer. Without: bytes.
     pub const COUNTER: u64 = 1 << 41;
     /// The holder of the shard's lock is changing this counter. Other writers must take the lock.
-    pub const CLAIMED: u64 = 1 << 42;
+    pub const PINNED: u64 = 1 << 42;
     /// The counter has further shares, so the value alone is not its total.
     pub const SHARES: u64 = 1 << 43;
     /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts.

@@ -28,10 +28,10 @@ pub(super) struct Change<'a> {
 }
 
 impl Locked<'_> {
-    /// Claims and loads the key's entry, then reads the time.
+    /// Pins and loads the key's entry, then reads the time.
     pub fn open(&mut self, change: &Change<'_>) -> (Option<(u32, Item)>, u64) {
         let found = self.find(change.key, change.hash).map(|reference| {
-            self.claim(reference);
+            self.pin(reference);
             (reference, self.load(reference))
         });
         (found, self.inner.clock.now_ms())
@@ -136,7 +136,7 @@ impl Locked<'_> {
         let ttl_ms = (item.expires_at != 0).then(|| item.expires_at - now_ms);
         let counted = Counted { value, incarnation: item.incarnation, created: !live, ttl_ms };
         if !any {
-            self.unclaim();
+            self.unpin();
             return Ok((counted, at.filter(|_| live)));
         }
         item.flags |= Meta::OWN | Meta::DIRTY;
@@ -226,7 +226,7 @@ impl Locked<'_> {
         if !item.is_live(now_ms) {
             let owns = matches!(change.role, WriteRole::Owner { term } if item.term <= term);
             if item.kind != Kind::Tombstone || !owns || item.diverged.is_some() || !self.inner.options.clustered {
-                self.unclaim();
+                self.unpin();
                 return Ok((false, None));
             }
             // The key is already deleted. A new stamp makes earlier diverged writes that are still in transit lose.
@@ -255,7 +255,7 @@ impl Locked<'_> {
         match self.put_item(change, Some(reference), &item, Content::Shares) {
             // There is no memory for the time of the delete, so it ranks as the oldest write over its base.
             Err(Fail::Need { .. }) => {
-                let (value, _) = self.claim(reference);
+                let (value, _) = self.pin(reference);
                 if was_counter {
                     // Lock-free increments may have run since the failed attempt.
                     item.own = value;
@@ -270,7 +270,7 @@ impl Locked<'_> {
     pub fn set_expiry(&mut self, change: &Change<'_>, ttl_ms: Option<u64>) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
         let Some((reference, mut item)) = found.filter(|(_, item)| item.is_live(now_ms)) else {
-            self.unclaim();
+            self.unpin();
             return Ok((false, None));
         };
         item.expires_at = self.inner.expiry_after(now_ms, ttl_ms);
@@ -385,7 +385,7 @@ impl Store {
     #[inline]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
         let change = self.change(key, role);
-        if let Some(counted) = self.inner.hit(key, change.hash, role, |value, _| value.checked_add(by)) {
+        if let Some(counted) = self.inner.try_increment(key, change.hash, role, |value, _| value.checked_add(by)) {
             return Ok(counted);
         }
         self.incr_locked(&change, by, ttl_ms)
@@ -409,7 +409,7 @@ impl Store {
                 locked.inner.lose(by.unsigned_abs());
                 return Ok(());
             }
-            locked.unclaim();
+            locked.unpin();
             locked.increment_by(&change, by, ttl_ms).map(|_| ())
         })
     }

@@ -166,13 +166,13 @@ impl Locked<'_> {
     /// Compacts the shares of `gone` segments in the current incarnation. Returns whether the entry changed.
     fn compact(&mut self, key: Key<'_>, hash: u64, term: u64, gone: &dyn Fn(u64) -> bool) -> Result<bool, Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(false) };
-        self.claim(reference);
+        self.pin(reference);
         let before = self.load(reference);
         let mut item = before.clone();
         let (me, now) = (self.inner.origin(), self.inner.hlc());
         let live = item.is_live(self.inner.clock.now_ms());
         if !live || item.kind != Kind::Counter || item.diverged.is_some() || item.term > term {
-            self.unclaim();
+            self.unpin();
             return Ok(false);
         }
         let now_s = (now >> 16) / 1_000;
@@ -188,7 +188,7 @@ impl Locked<'_> {
             item.absorb(share, me, now_s);
         }
         if item == before {
-            self.unclaim();
+            self.unpin();
             return Ok(false);
         }
         item.tidy_compactions(me, now_s);

@@ -60,7 +60,7 @@ impl Locked<'_> {
             (live, expected) => live.is_none() && expected.is_none(),
         };
         if !as_expected {
-            self.unclaim();
+            self.unpin();
             return Ok((false, there));
         }
         match new {
@@ -69,7 +69,7 @@ impl Locked<'_> {
                 Ok((true, Some(self.replace_at(change, found, new, expires_at)?)))
             }
             None => {
-                self.unclaim();
+                self.unpin();
                 let (_, reference) = self.remove(change)?;
                 Ok((true, reference))
             }
@@ -92,7 +92,7 @@ impl Store {
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             if found.as_ref().is_none_or(|(_, item)| item.incarnation != now || !item.is_live(now_ms)) {
-                locked.unclaim();
+                locked.unpin();
                 return Ok(false);
             }
             locked

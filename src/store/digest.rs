@@ -187,10 +187,10 @@ impl Store {
         let hash = self.inner.area.hash(key);
         let dropped = self.attempt(hash, |locked| {
             let Some(reference) = locked.find(key, hash) else { return Ok(false) };
-            locked.claim(reference);
+            locked.pin(reference);
             let item = locked.load(reference);
             if item.diverged.is_some() || item.has(Meta::PENDING) {
-                locked.unclaim();
+                locked.unpin();
                 return Ok(false);
             }
             locked.free_entry(reference);

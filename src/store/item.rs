@@ -283,7 +283,7 @@ impl Locked<'_> {
         (key, hash)
     }
 
-    /// Reads an entry. Unless the caller has claimed it, lock-free increments may still change a counter.
+    /// Reads an entry. Unless the caller has pinned it, lock-free increments may still change a counter.
     pub fn load(&self, reference: u32) -> Item {
         let (value, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
         let shape = Shape::decode(self.area.word(reference, 7).load(Ordering::Relaxed));
@@ -550,7 +550,7 @@ impl Locked<'_> {
     /// Frees an entry and its chain. The current transaction must be empty.
     pub fn free_entry(&mut self, reference: u32) {
         let area = self.area;
-        let (_, meta) = self.claim(reference);
+        let (_, meta) = self.pin(reference);
         let mut bytes = Vec::new();
         let (_, hash) = self.key_of(reference, &mut bytes);
         let next = area.word(reference, 2).load(Ordering::Relaxed) & 0xffff_ffff;

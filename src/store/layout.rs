@@ -65,7 +65,7 @@ pub(super) struct Shard {
     /// The number of word writes in a committed transaction that may not be fully applied yet.
     pub committed: AtomicU64,
     /// Reference of the counter whose meta has CLAIMED set.
-    pub claimed: AtomicU64,
+    pub pinned: AtomicU64,
     /// A chain under construction, not yet linked to an entry.
     pub building: AtomicU64,
     /// An unlinked chain that is being freed.

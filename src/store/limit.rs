@@ -21,7 +21,7 @@ impl Locked<'_> {
             let count = held.map_or(0, |(_, item)| item.total(self.inner.origin()));
             let (decision, delta) = rule.count(hit, count, held.map(|(_, item)| item.expires_at - now_ms));
             if delta == 0 {
-                self.unclaim();
+                self.unpin();
                 return Ok((decision, None));
             }
             if held.is_some() || found.as_ref().is_none_or(|(_, item)| !item.is_live(now_ms)) {
@@ -41,7 +41,7 @@ impl Locked<'_> {
         let bytes = held.map(|(reference, item)| (self.load_bytes(*reference, item), item.expires_at - now_ms));
         let (decision, memory) = rule.weigh(hit, bytes.as_ref().map(|(bytes, left_ms)| (&bytes[..], *left_ms)));
         let Some((bytes, left_ms)) = memory else {
-            self.unclaim();
+            self.unpin();
             return Ok((decision, None));
         };
         let expires_at = self.inner.expiry_after(now_ms, Some(left_ms));
@@ -67,7 +67,7 @@ impl Store {
         let change = self.change(key, role);
         if rule.policy == Policy::Fixed {
             let mut decision = None;
-            let counted = self.inner.hit(key, change.hash, role, |count, left_ms| {
+            let counted = self.inner.try_increment(key, change.hash, role, |count, left_ms| {
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);
                 count.checked_add(delta)

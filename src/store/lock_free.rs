@@ -75,7 +75,7 @@ impl StoreCore {
     /// Changes a counter without the lock. `next` maps the value and the remaining milliseconds to the new value, which
     /// may be the same. `None`: the caller must take the lock.
     #[inline]
-    pub(super) fn hit(
+    pub(super) fn try_increment(
         &self,
         key: Key<'_>,
         hash: u64,
@@ -90,7 +90,7 @@ impl StoreCore {
         let (mut value, mut meta) = self.area.halves(reference);
         loop {
             if !meta.has(Meta::LIVE | Meta::COUNTER)
-                || meta.0 & (Meta::CLAIMED | Meta::SHARES) != 0
+                || meta.0 & (Meta::PINNED | Meta::SHARES) != 0
                 || !same_revision(meta, first)
             {
                 return None;

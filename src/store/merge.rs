@@ -376,7 +376,7 @@ impl Locked<'_> {
     fn apply(&mut self, key: Key<'_>, hash: u64, state: &State, sender_owns: bool) -> Result<Applied, Fail> {
         let found = self.find(key, hash);
         let local = found.map(|reference| {
-            self.claim(reference);
+            self.pin(reference);
             self.load(reference)
         });
         let now_ms = self.inner.clock.now_ms();
@@ -384,7 +384,7 @@ impl Locked<'_> {
         let state = kept.as_ref().unwrap_or(state);
         match self.verdict(local.as_ref(), state, now_ms, sender_owns) {
             Verdict::Stale => {
-                self.unclaim();
+                self.unpin();
                 Ok(Applied::Stale)
             }
             Verdict::Write(item, content, lost) => {
@@ -404,7 +404,7 @@ impl Locked<'_> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         let local = found.map(|reference| {
-            self.claim(reference);
+            self.pin(reference);
             self.load(reference)
         });
         let now_ms = self.inner.clock.now_ms();
@@ -438,13 +438,13 @@ impl Locked<'_> {
         if over || bytes || state.ttl_ms == Some(0) {
             let Some((reference, mut item)) = found.zip(local) else { return Ok(Joined::Ended(None)) };
             if !expired {
-                self.unclaim();
+                self.unpin();
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
             // The reply reports an expired key as a tombstone.
             item.term = item.term.max(term);
             if item.diverged.take().is_none() {
-                self.unclaim();
+                self.unpin();
                 (item.kind, item.expires_at, item.stamp) = (Kind::Tombstone, 0, self.inner.hlc());
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
@@ -467,13 +467,13 @@ impl Locked<'_> {
         if before.as_ref().is_some_and(|item| item.kind == Kind::Tombstone && sent_at < item.stamp) {
             // The share was sent before the delete, and its host may have ended the incarnation since. If not, that
             // host sends the share again, and knows of the delete by then.
-            self.unclaim();
+            self.unpin();
             return Ok(Joined::Early);
         }
         if live.is_none() && state.diverged.is_some() {
             // The diverged write must be replayed first. Shares alone would begin its incarnation without the integer
             // that it set. That would change the stamp, and the replay would fail.
-            self.unclaim();
+            self.unpin();
             return Ok(Joined::Ended(None));
         }
         let item = match live {
@@ -510,10 +510,10 @@ impl Locked<'_> {
     /// the owner lacks it.
     fn acknowledge(&mut self, key: Key<'_>, hash: u64, sent: &Share, owner_shares: &[Share]) -> Result<(), Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
-        self.claim(reference);
+        self.pin(reference);
         let mut item = self.load(reference);
         if item.kind != Kind::Counter || !item.has(Meta::PENDING) {
-            self.unclaim();
+            self.unpin();
             return Ok(());
         }
         let origin = self.inner.origin();
@@ -545,7 +545,7 @@ impl Locked<'_> {
         if acknowledged && item.diverged.is_none() {
             item.flags &= !Meta::PENDING;
         } else if lost == 0 {
-            self.unclaim();
+            self.unpin();
             return Ok(());
         }
         let content = if item.shares.len() == before { Content::Keep } else { Content::Shares };
@@ -618,7 +618,7 @@ impl Store {
         let settled = self.attempt(hash, |locked| {
             debug_assert_eq!(shard_of(hash), locked.index);
             let Some(reference) = locked.find(key, hash) else { return Ok(false) };
-            locked.claim(reference);
+            locked.pin(reference);
             let mut item = locked.load(reference);
             item.flags |= Meta::DIRTY;
             let converges = raise && item.diverged.is_some();

@@ -22,19 +22,19 @@ impl Locked<'_> {
         let live = item.is_some_and(|item| item.is_live(now_ms));
         let ended = matches!(state.body, Body::Tombstone(_)) || !made.sets;
         if Self::was_written(item, live, state, made.at) || state.ttl_ms == Some(0) || ended && !live {
-            self.unclaim();
+            self.unpin();
             return Ok(Replayed::Yielded(self.owner_state(found, live, state, now_ms)));
         }
         let reference = match &state.body {
             Body::Tombstone(_) => {
-                self.unclaim();
+                self.unpin();
                 self.remove(change)?.1
             }
             Body::Placeholder { .. } | Body::Bytes(_) | Body::Counter(_) if !made.sets => {
                 if let (Body::Counter(theirs), Some((reference, item))) = (&state.body, &found) {
                     self.join_before(change, *reference, item, theirs)?;
                 }
-                self.unclaim();
+                self.unpin();
                 self.set_expiry(change, state.ttl_ms)?.1
             }
             Body::Bytes(bytes) => {
@@ -44,7 +44,7 @@ impl Locked<'_> {
             }
             // A set cannot be replayed without its bytes. Another host may still have them.
             Body::Placeholder { .. } => {
-                self.unclaim();
+                self.unpin();
                 return Ok(Replayed::Yielded(self.owner_state(found, live, state, now_ms)));
             }
             Body::Counter(theirs) => Some(self.adopt(change, found, state, theirs, now_ms)?),
@@ -111,10 +111,10 @@ impl Locked<'_> {
     fn settle_replay(&mut self, copy: &KeyState, hash: u64, sent: Diverged, applied: bool) -> Result<(), Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
-        self.claim(reference);
+        self.pin(reference);
         let mut item = self.load(reference);
         let Some(diverged) = item.diverged else {
-            self.unclaim();
+            self.unpin();
             return Ok(());
         };
         if applied && diverged.at > sent.at {

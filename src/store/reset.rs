@@ -25,10 +25,10 @@ enum Walk {
 impl Locked<'_> {
     fn forget_copy(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
-        self.claim(reference);
+        self.pin(reference);
         let mut item = self.load(reference);
         if item.diverged.is_some() {
-            self.unclaim();
+            self.unpin();
             return Ok(());
         }
         if item.kind != Kind::Counter || !item.has(Meta::PENDING) {
@@ -49,7 +49,7 @@ impl Locked<'_> {
         let unconfirmed = |item: &Item| (item.term, item.stamp) == (0, UNCONFIRMED) && item.diverged.is_none();
         let Some(reference) = self.find(key, hash) else { return };
         if unconfirmed(&self.load(reference)) {
-            self.claim(reference);
+            self.pin(reference);
             let item = self.load(reference);
             self.free_entry(reference);
             self.inner.lose(item.own_amount(self.inner.origin()));

@@ -156,7 +156,7 @@ impl Store {
                 }
             };
             if found.as_ref().is_some_and(|(_, held)| wins(held)) {
-                locked.unclaim();
+                locked.unpin();
                 return Ok(false);
             }
             locked

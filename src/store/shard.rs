@@ -63,7 +63,7 @@ impl StoreCore {
         let area = &self.area;
         let mut locked = Locked { inner: self, area, shard, index, writes: 0, global: None, _guard: guard };
         let unfinished = shard.committed.load(Ordering::Acquire)
-            | shard.claimed.load(Ordering::Relaxed)
+            | shard.pinned.load(Ordering::Relaxed)
             | shard.building.load(Ordering::Relaxed)
             | shard.freeing.load(Ordering::Relaxed);
         if unfinished != 0 {
@@ -116,7 +116,7 @@ impl Locked<'_> {
             self.shard.committed.store(0, Ordering::Release);
             drop(global);
         }
-        self.unclaim();
+        self.unpin();
         self.drain_freeing()?;
         self.drop_building()
     }
@@ -182,23 +182,23 @@ impl Locked<'_> {
     /// cleared. Otherwise a recovery, which repeats the write, could undo a lock-free increment.
     pub fn put_pair(&mut self, reference: u32, value: i64, mut meta: Meta) {
         if meta.has(Meta::LIVE | Meta::COUNTER) {
-            self.shard.claimed.store(u64::from(reference), Ordering::Release);
+            self.shard.pinned.store(u64::from(reference), Ordering::Release);
             compiler_fence(Ordering::SeqCst);
-            meta = Meta(meta.0 | Meta::CLAIMED);
+            meta = Meta(meta.0 | Meta::PINNED);
         }
         let offset = reference as u64 * 16;
         self.push(offset | PAIR, value as u64);
         self.push((offset + 8) | PAIR, meta.0);
     }
 
-    /// Commits and applies. A claim stays.
+    /// Commits and applies. A pin stays.
     pub fn commit(&mut self) {
         self.commit_then(|_| {});
     }
 
-    /// Commits and applies the transaction, then releases the claim.
+    /// Commits and applies the transaction, then releases the pin.
     pub fn finish(&mut self) {
-        self.commit_then(|locked| locked.unclaim());
+        self.commit_then(|locked| locked.unpin());
     }
 
     fn commit_then(&mut self, then: impl FnOnce(&mut Self)) {
@@ -229,42 +229,42 @@ impl Locked<'_> {
         self.global = None;
     }
 
-    /// Discards the transaction being built, releases the claim and frees the unlinked chains.
+    /// Discards the transaction being built, releases the pin and frees the unlinked chains.
     pub fn abort(&mut self) {
         self.forget();
-        self.unclaim();
+        self.unpin();
         // If the global lock is busy, the shard's next holder frees the rest.
         let _ = self.drain_freeing();
         let _ = self.drop_building();
     }
 
-    /// Stops lock-free increments of a live counter until the claim ends, and gives its pair (without the flag).
-    pub fn claim(&mut self, reference: u32) -> (i64, Meta) {
+    /// Stops lock-free increments of a live counter until the pin ends, and gives its pair (without the flag).
+    pub fn pin(&mut self, reference: u32) -> (i64, Meta) {
         let cell = self.area.pair(reference);
         let mut now = cell.load(Ordering::Acquire);
         let (value, meta) = unpair(now);
         if !meta.has(Meta::LIVE | Meta::COUNTER) {
             return (value, meta);
         }
-        self.shard.claimed.store(u64::from(reference), Ordering::Release);
+        self.shard.pinned.store(u64::from(reference), Ordering::Release);
         compiler_fence(Ordering::SeqCst);
         loop {
             let (value, meta) = unpair(now);
-            let claimed = pair(value, Meta(meta.0 | Meta::CLAIMED));
-            match cell.compare_exchange(now, claimed, Ordering::AcqRel, Ordering::Acquire) {
-                Ok(_) => return (value, Meta(meta.0 & !Meta::CLAIMED)),
+            let pinned = pair(value, Meta(meta.0 | Meta::PINNED));
+            match cell.compare_exchange(now, pinned, Ordering::AcqRel, Ordering::Acquire) {
+                Ok(_) => return (value, Meta(meta.0 & !Meta::PINNED)),
                 Err(other) => now = other,
             }
         }
     }
 
-    /// Ends the claim, if there is one: clears the flag where it is still set.
-    pub fn unclaim(&mut self) {
-        let reference = self.shard.claimed.load(Ordering::Relaxed) as u32;
+    /// Ends the pin, if there is one: clears the flag where it is still set.
+    pub fn unpin(&mut self) {
+        let reference = self.shard.pinned.load(Ordering::Relaxed) as u32;
         if reference != 0 {
-            self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::CLAIMED))));
+            self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::PINNED))));
             compiler_fence(Ordering::SeqCst);
-            self.shard.claimed.store(0, Ordering::Release);
+            self.shard.pinned.store(0, Ordering::Release);
         }
     }
 
@@ -290,9 +290,9 @@ impl Locked<'_> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        // After an early return or a panic, uncommitted writes need no cleanup, but the claim must be released.
+        // After an early return or a panic, uncommitted writes need no cleanup, but the pin must be released.
         if self.shard.committed.load(Ordering::Relaxed) == 0 && !self.area.segment().is_damaged() {
-            self.unclaim();
+            self.unpin();
         }
     }
 }

@@ -207,9 +207,9 @@ impl Locked<'_> {
         if self.needs_tombstone(reference, meta) && self.leave_tombstone(reference).is_ok() {
             return;
         }
-        // Claim first: a degraded increment may have run since `meta` was read.
-        let (_, claimed) = self.claim(reference);
-        let lost = self.undelivered(reference, meta.has(Meta::PENDING) || claimed.has(Meta::PENDING));
+        // Pin first: a degraded increment may have run since `meta` was read.
+        let (_, pinned) = self.pin(reference);
+        let lost = self.undelivered(reference, meta.has(Meta::PENDING) || pinned.has(Meta::PENDING));
         self.free_entry(reference);
         self.inner.lose(lost);
     }
@@ -234,15 +234,15 @@ impl Locked<'_> {
     /// Turns an expired entry into a tombstone that ends older copies elsewhere. The tombstone keeps the (term, stamp),
     /// so every later state also comes after it.
     pub(super) fn leave_tombstone(&mut self, reference: u32) -> Result<(), Fail> {
-        let (_, claimed) = self.claim(reference);
+        let (_, pinned) = self.pin(reference);
         let item = self.load(reference);
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
         let dirty = if matches!(self.entry_owner(key), EntryOwner::Own(_)) { Meta::DIRTY } else { 0 };
-        self.end_entry(key, hash, reference, item, claimed.has(Meta::PENDING), dirty).map(|_| ())
+        self.end_entry(key, hash, reference, item, pinned.has(Meta::PENDING), dirty).map(|_| ())
     }
 
-    /// Replaces the claimed entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is
+    /// Replaces the pinned entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is
     /// `pending`, its undelivered amount counts as lost.
     pub(super) fn end_entry(
         &mut self,

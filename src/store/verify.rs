@@ -94,7 +94,7 @@ impl Store {
                 ensure!(placed && tag_of(hash) == (word >> 32) as u32, "{reference} is in the wrong chain");
                 ensure!(keys.insert((namespace_len, bytes.clone())), "a key is there twice: {bytes:?}");
                 let (_, meta) = unpair(area.pair(reference).load(Ordering::Relaxed));
-                ensure!(!meta.has(Meta::CLAIMED), "{reference} is claimed");
+                ensure!(!meta.has(Meta::PINNED), "{reference} is claimed");
                 let live = meta.has(Meta::LIVE);
                 counts[0] += u64::from(live);
                 counts[1] += u64::from(meta.has_bytes());
