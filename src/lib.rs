@@ -9,7 +9,7 @@ pub mod cluster;
 pub mod config;
 pub mod dataplane;
 pub mod error;
-pub mod handoff;
+pub mod hinted_handoff;
 pub mod log_throttle;
 pub mod metrics;
 pub mod node;

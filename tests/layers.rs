@@ -14,7 +14,7 @@ const LAYERS: [&[&str]; 10] = [
     &["cluster", "dataplane", "caller"],
     &["peers"],
     &["replicator"],
-    &["router", "handoff"],
+    &["router", "hinted_handoff"],
     &["ownership", "session"],
     &["node"],
     &["bridge"],

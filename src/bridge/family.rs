@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mm::{MapFlags, ProtFlags};
 
-use super::find::HANDED_ON;
+use super::find_segment::HANDED_ON;
 use super::fork::pid;
 use super::launcher::LEAVE_SLACK;
 use crate::clock::Clock;

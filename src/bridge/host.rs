@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::family::Family;
-use super::find::{AttachResult, SegmentSource, attach_to_node, find};
+use super::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
 use super::fork::CHILD_HOOK;
 use super::launcher::NodeLauncher;
 use super::sapi::Sapi;

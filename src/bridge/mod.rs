@@ -8,7 +8,7 @@ mod channel;
 mod combine;
 mod direct;
 mod family;
-mod find;
+mod find_segment;
 mod forget;
 mod fork;
 mod host;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::peer::Phase;
+use super::gossip_peer::Phase;
 use super::quorum::Voters;
 use super::vote::{Ballot, Vote};
 

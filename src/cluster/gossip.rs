@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::peer::{Phase, Snapshot};
+use super::gossip_peer::{Phase, Snapshot};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;

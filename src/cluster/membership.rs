@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::election::{Election, PROPAGATION_MS};
-use super::peer::{GossipPeer, NodeInfo, Phase, Snapshot};
+use super::gossip_peer::{GossipPeer, NodeInfo, Phase, Snapshot};
 use super::quorum::Voters;
 use crate::config::testing_number;
 

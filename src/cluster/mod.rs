@@ -5,9 +5,9 @@
 
 mod election;
 pub mod gossip;
+mod gossip_peer;
 mod handle;
 pub mod membership;
-mod peer;
 mod quorum;
 mod schema;
 mod seeds;
@@ -15,9 +15,9 @@ mod transport;
 mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
+pub use gossip_peer::{GossipPeer, NodeInfo, Phase, Snapshot};
 pub use handle::GossipHandle;
 pub use membership::{Member, Membership, View};
-pub use peer::{GossipPeer, NodeInfo, Phase, Snapshot};
 pub use quorum::Voters;
 pub use schema::parse_peer;
 pub use seeds::names_others;

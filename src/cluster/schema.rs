@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::peer::{GossipPeer, NodeInfo, Phase};
+use super::gossip_peer::{GossipPeer, NodeInfo, Phase};
 use super::vote::Vote;
 
 /// A [`Phase`].

@@ -13,7 +13,7 @@ use crate::caller::can_be_abandoned;
 use crate::cluster::{Membership, NodeInfo, View};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
-use crate::handoff::HintedHandoff;
+use crate::hinted_handoff::HintedHandoff;
 use crate::ownership::Ownership;
 use crate::peers::{PeerEvent, Peers};
 use crate::record::RequestId;

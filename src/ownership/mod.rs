@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::cluster::membership::View;
 use crate::dataplane::Peer;
-use crate::handoff::HintedHandoff;
+use crate::hinted_handoff::HintedHandoff;
 use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{KeyState, term_after};

@@ -10,7 +10,7 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use tokio::sync::{Notify, watch};
 
 use super::{GossipConfig, PublishedState};
-use crate::cluster::peer::{GossipPeer, Phase, Snapshot};
+use crate::cluster::gossip_peer::{GossipPeer, Phase, Snapshot};
 use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, parse_peer};
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
