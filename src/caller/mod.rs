@@ -15,7 +15,8 @@
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
 //! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
 //!
-//! With `ephpm_kv.log_level=debug` the router logs the cause of each write that it degrades.
+//! With `ephpm_kv.log_level=debug` the router logs the cause of each write that it degrades. A timeout on a direct
+//! connection is not logged.
 
 mod degraded;
 mod group;

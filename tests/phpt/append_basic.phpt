@@ -1,5 +1,5 @@
 --TEST--
-ephpm_kv_append(): adds at the end and keeps the deadline
+ephpm_kv_append(): adds at the end and keeps the expiry
 --EXTENSIONS--
 ephpm_kv
 --FILE--

@@ -1,5 +1,5 @@
 --TEST--
-ephpm_kv_expire(): sets and removes the deadline, never the value
+ephpm_kv_expire(): sets and removes the expiry, never the value
 --EXTENSIONS--
 ephpm_kv
 --FILE--

@@ -1,5 +1,5 @@
 --TEST--
-ephpm_kv_expire(): a negative TTL throws and keeps the deadline
+ephpm_kv_expire(): a negative TTL throws and keeps the expiry
 --EXTENSIONS--
 ephpm_kv
 --FILE--

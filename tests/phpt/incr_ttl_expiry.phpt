@@ -1,5 +1,5 @@
 --TEST--
-ephpm_kv_incr_ttl(): after the deadline a new window starts at the delta
+ephpm_kv_incr_ttl(): after the expiry a new window starts at the delta
 --EXTENSIONS--
 ephpm_kv
 --FILE--

@@ -1,5 +1,5 @@
 --TEST--
-A refusal by any counting function leaves value and deadline as they were, and creates nothing
+A refusal by any counting function leaves value and expiry as they were, and creates nothing
 --EXTENSIONS--
 ephpm_kv
 --FILE--

@@ -1,5 +1,5 @@
 --TEST--
-ephpm_kv_set(): stores bytes, replaces value and deadline
+ephpm_kv_set(): stores bytes, replaces value and expiry
 --EXTENSIONS--
 ephpm_kv
 --FILE--

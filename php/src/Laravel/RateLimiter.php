@@ -5,7 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Laravel;
 
 /**
- * Laravel's rate limiter over one counter per key, which is created with its deadline in one step. (Laravel's own keeps a counter
+ * Laravel's rate limiter over one counter per key, which is created with its expiry in one step. (Laravel's own keeps a counter
  * and a timer, in separate steps: a request that ends, or a key that expires, between them leaves a counter without an end.)
  * It keeps what `RateLimiter::for` was told.
  */

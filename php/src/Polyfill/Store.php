@@ -4,13 +4,13 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Polyfill;
 
-/** Keys with their values and deadlines. A counter is an int, any other value a string, what a rate limit remembers a list. */
+/** Keys with their values and expiries. A counter is an int, any other value a string, what a rate limit remembers a list. */
 final class Store
 {
     /** About what PHP needs for an entry besides the bytes of its key and value. */
     private const OVERHEAD = 200;
 
-    /** @var array<array{int|string|array<list<int>>, ?int, int}> by key: value, deadline (milliseconds; null: none), size */
+    /** @var array<array{int|string|array<list<int>>, ?int, int}> by key: value, expiry (milliseconds; null: none), size */
     private array $entries = [];
 
     /** The sum of their sizes. */
@@ -23,7 +23,7 @@ final class Store
     /** The TTL is for a counter that begins here. */
     public function add(string $key, int|float $by, int|float|null $ttl = null): int
     {
-        [$value, $deadline] = $this->find($key) ?? [0, self::deadline($ttl)];
+        [$value, $expiry] = $this->find($key) ?? [0, self::expiry($ttl)];
         // PHP makes a float of what does not fit, as of -PHP_INT_MIN.
         if (is_float($by) || is_int($value) && is_float($value + $by)) {
             throw new Refusal('the result would overflow a 64-bit integer');
@@ -32,7 +32,7 @@ final class Store
             throw new Refusal('the value is not an integer');
         }
         $sum = $value + $by;
-        $this->put($key, $sum, $deadline);
+        $this->put($key, $sum, $expiry);
         return $sum;
     }
 
@@ -44,7 +44,7 @@ final class Store
 
     public function set(string $key, string $value, int|float|null $ttl): bool
     {
-        $this->put($key, self::parse($value), self::deadline($ttl));
+        $this->put($key, self::parse($value), self::expiry($ttl));
         return true;
     }
 
@@ -63,12 +63,12 @@ final class Store
 
     public function append(string $key, string $more): int
     {
-        [$value, $deadline] = $this->find($key) ?? ['', null];
+        [$value, $expiry] = $this->find($key) ?? ['', null];
         $value .= $more;
         if (strlen($value) > $this->valueMax) {
             throw new Refusal('the value is longer than ephpm_kv.value_max');
         }
-        $this->put($key, self::parse($value), $deadline);
+        $this->put($key, self::parse($value), $expiry);
         return strlen($value);
     }
 
@@ -76,7 +76,7 @@ final class Store
     {
         $found = $this->find($key);
         if ($found !== null) {
-            $this->entries[$key][1] = self::deadline($ttl);
+            $this->entries[$key][1] = self::expiry($ttl);
         }
         return $found !== null;
     }
@@ -100,14 +100,14 @@ final class Store
         [$this->entries, $this->used] = [$other->entries, $other->used];
     }
 
-    /** Milliseconds until the deadline; -1: there is none; -2: there is no such key. */
+    /** Milliseconds until the expiry; -1: there is none; -2: there is no such key. */
     public function left(string $key): int
     {
-        [$value, $deadline] = $this->find($key) ?? [null, null];
+        [$value, $expiry] = $this->find($key) ?? [null, null];
         return match (true) {
             $value === null => -2,
-            $deadline === null => -1,
-            default => self::until($deadline),
+            $expiry === null => -1,
+            default => self::until($expiry),
         };
     }
 
@@ -141,12 +141,12 @@ final class Store
     }
 
     /** At least 1: it may have passed just now. */
-    private static function until(int $deadline): int
+    private static function until(int $expiry): int
     {
-        return max(1, $deadline - self::now());
+        return max(1, $expiry - self::now());
     }
 
-    private static function deadline(int|float|null $ttl): ?int
+    private static function expiry(int|float|null $ttl): ?int
     {
         return $ttl == 0 ? null : self::now() + max(1, (int)round($ttl * 1000));
     }
@@ -171,7 +171,7 @@ final class Store
     }
 
     /** @param int|string|array<list<int>> $value */
-    private function put(string $key, int|string|array $value, ?int $deadline): void
+    private function put(string $key, int|string|array $value, ?int $expiry): void
     {
         $size = self::OVERHEAD + strlen($key) + (is_string($value) ? strlen($value) : 0);
         if (!$this->fits($size - ($this->entries[$key][2] ?? 0), $key)) {
@@ -179,7 +179,7 @@ final class Store
             throw new Refusal('memory is full (ephpm_kv.memory)');
         }
         $this->remove($key);
-        $this->entries[$key] = [$value, $deadline, $size];
+        $this->entries[$key] = [$value, $expiry, $size];
         $this->used += $size;
     }
 
