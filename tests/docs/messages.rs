@@ -7,12 +7,11 @@ use crate::sources::{files, root};
 const PAGE: &str = "docs/LOG.md";
 
 /// What begins a message for operators: the node's log, php's start-up warnings, refusals of operations.
-const SAY: [&str; 13] = [
-    "LOG_WARNING,\n            format_args!(",
+const SAY: &[&str] = &[
     "|why| StackText::new(format_args!(",
-    "LOG_NOTICE,\n                format_args!(",
-    "log(libc::LOG_WARNING, format_args!(",
-    "log_throttled(&THROTTLE, format_args!(",
+    "LOG_NOTICE, format_args!(",
+    "LOG_WARNING, format_args!(",
+    "THROTTLE, format_args!(",
     "tracing::error!(",
     "tracing::warn!(",
     "tracing::info!(",
@@ -100,7 +99,10 @@ fn messages() -> Vec<Message> {
         }
         let text = std::fs::read_to_string(&file).expect("source");
         let text = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        for say in SAY {
+        // rustfmt may put the message on a line of its own.
+        let parts: Vec<&str> = text.split(" format_args!(").map(str::trim_end).collect();
+        let text = parts.join(" format_args!(");
+        for &say in SAY {
             let elsewhere = match say {
                 "#[error(" => name != REFUSALS,
                 "let reason = format!(" => !REASONS.contains(&name.as_str()),
