@@ -1,4 +1,5 @@
-//! To a node that is a thread of this process: a bounded queue, a bell, and a slot to wait in.
+//! Calls to a node that is a thread of this process: a bounded queue, an eventfd that wakes the node, and a cell for
+//! the reply.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,28 +13,28 @@ use crate::error::{CallResult, Cause, SetupError};
 use crate::node::Job;
 use crate::record::RequestId;
 
-/// Most calls that wait for the node to look at them.
+/// The capacity of the queue.
 const JOBS_MAX: usize = 1_024;
 
 /// The PHP side of the queue.
 pub(super) struct NodeQueue {
     jobs: Sender<Job>,
-    bell: OwnedFd,
+    wake_fd: OwnedFd,
 }
 
 impl NodeQueue {
     /// A queue and its node side.
     pub(super) fn new() -> Result<(Self, Receiver<Job>), SetupError> {
-        let bell =
+        let wake_fd =
             rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC | rustix::event::EventfdFlags::NONBLOCK)
                 .map_err(|error| SetupError::new("eventfd", error))?;
         let (jobs, receiver) = crossbeam_channel::bounded(JOBS_MAX);
-        Ok((Self { jobs, bell }, receiver))
+        Ok((Self { jobs, wake_fd }, receiver))
     }
 
-    /// The descriptor that rings.
-    pub(super) fn bell(&self) -> RawFd {
-        self.bell.as_raw_fd()
+    /// The eventfd that wakes the node.
+    pub(super) fn wake_fd(&self) -> RawFd {
+        self.wake_fd.as_raw_fd()
     }
 
     /// A new name for a call.
@@ -46,7 +47,7 @@ impl NodeQueue {
     pub(super) fn post(&self, job: Job) -> bool {
         let posted = self.jobs.try_send(job).is_ok();
         // An eventfd that is already ringing refuses more: that is as good.
-        let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+        let _ = rustix::io::write(&self.wake_fd, &1_u64.to_ne_bytes());
         posted
     }
 

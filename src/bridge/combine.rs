@@ -199,7 +199,7 @@ impl Open {
         bytes
     }
 
-    /// Nothing says that nothing was applied.
+    /// Decodes the reply in a cell. An empty response means that the call was not applied.
     fn read_reply(&self, mut response: &[u8]) -> Option<Reply> {
         let written_ms = response.try_get_u64_le().ok()?;
         let frame = decode_frame(&mut BytesMut::from(response), RESPONSE_MAX).ok()??;
@@ -215,7 +215,7 @@ fn processors() -> usize {
     *COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
 }
 
-/// Puts a call with those it can travel with.
+/// Adds a call to a request of its group, or starts a new request.
 fn join(frames: &mut Vec<CombinedRequest>, ticket: Ticket, request: &[u8]) {
     let frame = decode_frame(&mut BytesMut::from(request), REQUEST_MAX);
     let Some(Ok((_, request))) = frame.ok().flatten().map(decode_request) else { return };

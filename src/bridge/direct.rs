@@ -70,7 +70,7 @@ pub(super) struct OwnerConnection {
     pub(super) blocking: Blocking,
     /// The node id and the origin of the owner.
     pub(super) of: (String, u64),
-    /// The cell that its thread has had, to find it free again.
+    /// The thread's last cell, which is probably still free.
     pub(super) cell: usize,
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mm::{MapFlags, ProtFlags};
 
-use super::find_segment::HANDED_ON;
+use super::find_segment::SEGMENT_VARIABLE;
 use super::fork::pid;
 use super::launcher::LEAVE_SLACK;
 use crate::clock::Clock;
@@ -75,7 +75,7 @@ impl Family {
         if self.handed_on && me != self.founder {
             self.segment.descriptors().set_inherited(false);
             // SAFETY: a process of a server that forks has one thread here, and no script runs yet.
-            unsafe { std::env::remove_var(HANDED_ON) };
+            unsafe { std::env::remove_var(SEGMENT_VARIABLE) };
         }
         let parent = || rustix::process::getppid().map_or(0, |parent| parent.as_raw_nonzero().get() as u32);
         let master = if me == self.founder { me } else { parent() };
@@ -87,7 +87,7 @@ impl Family {
 
 fn hand_on(text: String) {
     // SAFETY: the module is being started; no other thread of the process reads the environment.
-    unsafe { std::env::set_var(HANDED_ON, text) };
+    unsafe { std::env::set_var(SEGMENT_VARIABLE, text) };
 }
 
 /// A word, zero at first, that this process shares with those that are forked from it.

@@ -1,5 +1,5 @@
-//! Which segment this process belongs to: the one it had before, one that its former self left to it, that of the
-//! host's node, or a fresh one.
+//! Finds the segment of this process: its previous one, one inherited over `exec`, that of the host's node, or a new
+//! one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ use crate::segment::Segment;
 use crate::segment::cgroup::memory_limit;
 use crate::segment::descriptors::Descriptors;
 
-/// How php-fpm's master tells its next self which descriptors are the segment's.
-pub(super) const HANDED_ON: &str = "EPHPM_KV_SEGMENT";
+/// The environment variable that names the segment's descriptors over php-fpm's `exec`.
+pub(super) const SEGMENT_VARIABLE: &str = "EPHPM_KV_SEGMENT";
 
 /// How long the host's node may take to hand its segment out.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -67,11 +67,11 @@ fn fresh(config: &Config, warn: &mut dyn FnMut(&str)) -> Result<Arc<Segment>, Se
 
 fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {
     let kept = KEPT.lock().take();
-    let handed_on = sapi.executes_itself().then(|| std::env::var(HANDED_ON).ok()).flatten();
+    let handed_on = sapi.executes_itself().then(|| std::env::var(SEGMENT_VARIABLE).ok()).flatten();
     let segment = match (kept, handed_on) {
         (Some(segment), _) => segment,
         (None, Some(text)) => {
-            let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(HANDED_ON, why));
+            let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why));
             match inherited.and_then(Segment::join) {
                 Ok(segment) => segment,
                 Err(error) => {
@@ -92,14 +92,14 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
     if segment.size() != wanted {
         let had = segment.size();
         warn(&format!("ephpm_kv.memory has changed ({had} bytes before, {wanted} now): starting with an empty store"));
-        make_room(&segment, Duration::from_millis(config.leave_timeout_ms));
+        retire_node(&segment, Duration::from_millis(config.leave_timeout_ms));
         return None;
     }
     Some(segment)
 }
 
-/// Has the node of a segment that is given up leave, and waits for that: the host's place is the next one's.
-fn make_room(segment: &Segment, timeout: Duration) {
+/// Makes the node of an abandoned segment leave, and waits for that. The next node needs the port and the host socket.
+fn retire_node(segment: &Segment, timeout: Duration) {
     let begun = Instant::now();
     segment.table().retire();
     while segment.has_node() && begun.elapsed() < timeout {

@@ -21,7 +21,7 @@ use crate::segment::Segment;
 use crate::segment::table::NodeState;
 use crate::store::{Store, StoreOptions, Value, WriteRole};
 
-/// Time between two looks at whether the node has joined.
+/// Time between two checks of whether the node has joined.
 const JOIN_POLL: Duration = Duration::from_millis(2);
 
 /// The extension in this process.

@@ -19,7 +19,7 @@ use crate::dataplane::is_served;
 use crate::node::{self, Job, LogSink, NodeRole, RunsAs, Start, host_address};
 use crate::segment::Segment;
 
-/// Time between two looks at whether the segment's node is gone.
+/// Time between two checks of whether the segment's node is gone.
 const LOOK_EVERY_MS: u64 = 100;
 
 /// Time between two starts of a segment's node: a pile of requests that find it gone starts one.
@@ -39,7 +39,7 @@ pub(super) struct NodeLauncher {
     config_hash: u64,
     /// A request has begun: not before that.
     armed: AtomicBool,
-    /// The host's place is another segment's: a node of this one is a guest.
+    /// Another segment's node holds the host socket, so this segment's node is a guest.
     guest: AtomicBool,
     running: Mutex<Option<OfProcess<Running>>>,
     next_look_ms: AtomicU64,
@@ -72,12 +72,12 @@ impl NodeLauncher {
         self.armed.store(true, Ordering::Relaxed);
     }
 
-    /// The settings or the module may have changed: a node that was started with others makes room.
+    /// The settings or the module may have changed. A node with another config hash then exits.
     pub(super) fn renew(&self) {
         self.segment.table().wanted_config_hash.store(self.config_hash, Ordering::Release);
     }
 
-    /// Another segment has the host's place and is not for this process, because `why`.
+    /// Another segment's node holds the host socket, and has refused this process because of `why`.
     pub(super) fn be_guest(&self, why: &str) {
         if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() {
             let _here = self.log.install();
@@ -100,7 +100,7 @@ impl NodeLauncher {
         }
     }
 
-    /// Whether the segment has no node and this process may start one. Looks now and then only.
+    /// Whether the segment has no node and this process may start one. The check is throttled.
     pub(super) fn is_missing(&self, now_ms: u64) -> bool {
         let looked = now_ms < self.next_look_ms.load(Ordering::Relaxed);
         let seems_there = self.segment.table().node_pid.load(Ordering::Relaxed) != 0;
@@ -129,7 +129,7 @@ impl NodeLauncher {
             return;
         }
         if self.guest.load(Ordering::Relaxed) && !host_address(&self.config).is_some_and(|host| is_served(&host)) {
-            // The host's place has become free: it is this segment's.
+            // The host socket is free, so this segment's node can take it.
             self.guest.store(false, Ordering::Relaxed);
         }
         match self.runtime {
@@ -165,7 +165,7 @@ impl NodeLauncher {
         }
         let Ok((channel, jobs)) = NodeQueue::new() else { return };
         let channel = Arc::new(channel);
-        let start = self.plan(RunsAs::Thread { jobs, bell: channel.bell() });
+        let start = self.plan(RunsAs::Thread { jobs, wake_fd: channel.wake_fd() });
         let builder = std::thread::Builder::new().name("ephpm_kv".to_string());
         // A thread inherits the mask: PHP's signals must be PHP's.
         let spawned = with_signals_blocked(|| builder.spawn(move || node::run(start)));

@@ -29,8 +29,8 @@ impl Host {
         Ok(decision)
     }
 
-    /// The same for a request whose script has not begun; whether it was decided without the owner, which is none of the
-    /// script's business.
+    /// The same for a request whose script has not begun. Also returns whether it was degraded; the script does not see
+    /// that flag.
     pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
         let decision = self.limit(key, rule, Hit { cost: 1, counts: true });
         let degraded = thread_stats::set_degraded(false);

@@ -60,7 +60,7 @@ impl Host {
             Ok(value)
         };
         if open.clustered {
-            // The way of most increments: one look for the slot and one at the clock.
+            // The fast path of most increments: one read of the slot and one of the clock.
             let (table, slot) = (open.segment.table(), placement::slot(key.name));
             if let Some(role) = as_owner(table, slot) {
                 let done = open.store.incr(key, by, ttl_ms, role);
@@ -313,7 +313,7 @@ impl Open {
         done
     }
 
-    /// Whether this host spoke for the key all the time since its place was looked up.
+    /// Whether this host has owned the key under a lease since the call was routed.
     pub(super) fn still_holds_lease(&self, key: Key<'_>, role: WriteRole) -> bool {
         let holds_lease = |now_ms| still_holds_lease(self.segment.table(), placement::slot(key.name), role, now_ms);
         !self.clustered || holds_lease(self.store.clock().now_ms())

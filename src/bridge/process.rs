@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const NAME: &std::ffi::CStr = c"ephpm_kv";
 
 /// Runs `main` in a process of its own, which keeps the descriptors `keep` and shows `title` in `ps`. Returns once it
-/// is on its way. Errors: no process can be had.
+/// has started. Error: a fork failed.
 pub(super) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
     super::fork::with_signals_blocked(|| {
         // SAFETY: the child runs `middle`, which does not return. It uses only functions that the C library makes safe

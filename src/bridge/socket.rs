@@ -71,7 +71,7 @@ impl NodeSocket {
         deadline: Instant,
     ) -> CallResult<Response> {
         let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
-        // A node that is not there refuses at once; one that is busy is waited for as its answer would be.
+        // A missing node refuses at once. A busy one gets the call's whole timeout.
         let timeout = deadline.saturating_duration_since(Instant::now());
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
         let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);

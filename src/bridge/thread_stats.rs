@@ -36,7 +36,7 @@ pub(super) fn record(metrics: &Metrics, op: OpKind, path: Path) {
     });
 }
 
-/// Tells the segment everything.
+/// Adds this thread's counts to the segment.
 pub(super) fn flush(metrics: &Metrics) {
     STATS.with(|stats| {
         for (op, local) in OpKind::ALL.into_iter().zip(&stats.local).filter(|(_, local)| local.get() > 0) {

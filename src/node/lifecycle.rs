@@ -37,8 +37,8 @@ const PREDECESSOR_TIMEOUT: Duration = Duration::from_millis(100);
 /// Attempts to find a port that is free on both protocols.
 const PORT_TRIES: u32 = 16;
 
-/// Time between two looks at secrets and strangers.
-const LOOK_AFTER: Duration = Duration::from_millis(200);
+/// Time between two updates of the secrets and of the count of rejected datagrams.
+const SYNC_EVERY: Duration = Duration::from_millis(200);
 
 /// Gossip rounds in which the cluster hears of a departure.
 const ROUNDS_TO_SAY_GOODBYE: u32 = 2;
@@ -213,7 +213,7 @@ pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
 async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
     let mut refused = 0;
     loop {
-        tokio::time::sleep(LOOK_AFTER).await;
+        tokio::time::sleep(SYNC_EVERY).await;
         let so_far = gossip.stats().refused();
         segment.metrics().refuse(Plane::Gossip, so_far - refused);
         refused = so_far;
@@ -291,7 +291,7 @@ async fn calls_listener(segment: &Segment) -> Option<server::HostListener> {
     }
 }
 
-/// Binds, and while the place is taken tries again for as long as that may be a killed node of this segment.
+/// Binds. If the address is in use, retries for as long as a killed node of this segment may hold it.
 async fn after_predecessor<T>(segment: &Segment, bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let until = Instant::now() + PREDECESSOR_TIMEOUT;
     let may_be_held = || segment.table().has_had_node();

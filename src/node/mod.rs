@@ -41,7 +41,7 @@ pub use shutdown::stop_signals;
 /// How long another process may hold the node mutex that runs no node, in milliseconds.
 const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
 
-/// Time between two looks at whether the segment is damaged.
+/// Time between two checks of whether the segment is damaged.
 const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// A request from a PHP thread of the node's own process.
@@ -79,8 +79,8 @@ pub enum RunsAs {
     Thread {
         /// Jobs of this process.
         jobs: Receiver<Job>,
-        /// Rings when `jobs` has something: an eventfd that this process shares with the node's thread.
-        bell: RawFd,
+        /// Signals new `jobs`: an eventfd that this process shares with the node's thread.
+        wake_fd: RawFd,
     },
     /// A process of its own, which ends when no PHP process of the segment is left.
     Process,
@@ -126,12 +126,12 @@ pub struct Start {
 /// of its own, so that PHP's children inherit none of the node's descriptors, and the node holds none of PHP's.
 pub fn run(start: Start) {
     let segment = start.segment.clone();
-    // Others hold it for a moment only, to look.
-    let Ok((claim, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) else { return };
-    if let RunsAs::Thread { bell, .. } = &start.runs_as {
+    // Other processes hold it only for a moment, to probe it.
+    let Ok((node_mutex, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) else { return };
+    if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
-        isolate_descriptors(&[&[*bell, start.log.descriptor()], &of_segment[..]].concat());
+        isolate_descriptors(&[&[*wake_fd, start.log.descriptor()], &of_segment[..]].concat());
     }
     let table = segment.table();
     forget_predecessor(&segment);
@@ -154,9 +154,9 @@ pub fn run(start: Start) {
     table.members_live.store(0, Ordering::Release);
     table.set_state(NodeState::Alone, &reason);
     table.node_pid.store(0, Ordering::Release);
-    // Not unlocked but left to the kernel, which this thread's end tells: unlocking follows pointers that lie in the lock,
-    // where every process of the host can write.
-    std::mem::forget(claim);
+    // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
+    // can overwrite.
+    std::mem::forget(node_mutex);
 }
 
 /// Clears the state that a previous node left in the table.

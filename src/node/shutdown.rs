@@ -18,10 +18,10 @@ use crate::segment::Segment;
 /// After a signal to end: how long the PHP processes, which may have got it too, are waited for.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time between two looks at whether a node with other settings is wanted.
+/// Time between two checks of the wanted config hash.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Time between two looks of a guest at whether the host's node is gone.
+/// Time between two checks of a guest whether the host's node is gone.
 const GUEST_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The source of a node's orders.
@@ -34,7 +34,7 @@ pub(super) struct Shutdown {
 
 enum ShutdownSource {
     /// Of a node that is a thread.
-    Thread { jobs: Receiver<Job>, bell: AsyncFd<OwnedFd> },
+    Thread { jobs: Receiver<Job>, wake_fd: AsyncFd<OwnedFd> },
     /// Of a node that is a process.
     Process(Box<ProcessWatch>),
 }
@@ -52,7 +52,7 @@ struct ProcessWatch {
 
 /// Registers with this runtime a descriptor that must outlive it.
 fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: the bell and the lifeline are open in this thread's descriptor table for as long as the node runs.
+    // SAFETY: the eventfd and the lifeline are open in this thread's descriptor table for as long as the node runs.
     let borrowed = unsafe { BorrowedFd::borrow_raw(descriptor) };
     let own = rustix::io::fcntl_dupfd_cloexec(borrowed, 3)?;
     // SAFETY: `OwnedFd` names one open descriptor until the AsyncFd drops it.
@@ -63,7 +63,7 @@ impl Shutdown {
     /// Of a node that runs at `runs_as`. Must run on the node's runtime.
     pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, config_hash: u64) -> io::Result<Self> {
         let of = match runs_as {
-            RunsAs::Thread { jobs, bell } => ShutdownSource::Thread { jobs, bell: watch(bell)? },
+            RunsAs::Thread { jobs, wake_fd } => ShutdownSource::Thread { jobs, wake_fd: watch(wake_fd)? },
             RunsAs::Process => ShutdownSource::Process(Box::new(ProcessWatch {
                 segment: segment.clone(),
                 config_hash,
@@ -89,7 +89,7 @@ impl Shutdown {
         let Self { of, leave_timeout, host } = self;
         let told = async {
             match of {
-                ShutdownSource::Thread { jobs, bell } => work(jobs, bell, take).await,
+                ShutdownSource::Thread { jobs, wake_fd } => work(jobs, wake_fd, take).await,
                 ShutdownSource::Process(process) => {
                     process.wait().await;
                     *leave_timeout
@@ -117,10 +117,10 @@ async fn is_free(host: &mut Option<(UnixAddr, tokio::time::Interval)>) {
     }
 }
 
-/// Takes jobs until one says stop.
-async fn work(jobs: &Receiver<Job>, bell: &AsyncFd<OwnedFd>, take: &mut dyn FnMut(Job)) -> Duration {
+/// Takes jobs until [`Job::Stop`].
+async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: &mut dyn FnMut(Job)) -> Duration {
     loop {
-        ring(bell).await;
+        wait_for_wake(wake_fd).await;
         while let Ok(job) = jobs.try_recv() {
             match job {
                 Job::Stop { timeout } => return timeout,
@@ -208,10 +208,10 @@ async fn hung_up(hangup: &AsyncFd<OwnedFd>) {
     }
 }
 
-/// Waits for the bell and silences it.
-async fn ring(bell: &AsyncFd<OwnedFd>) {
-    if let Ok(mut ready) = bell.readable().await {
-        let _ = rustix::io::read(bell.get_ref(), &mut [0_u8; 8]);
+/// Waits for the eventfd and resets it.
+async fn wait_for_wake(wake_fd: &AsyncFd<OwnedFd>) {
+    if let Ok(mut ready) = wake_fd.readable().await {
+        let _ = rustix::io::read(wake_fd.get_ref(), &mut [0_u8; 8]);
         ready.clear_ready();
     }
 }

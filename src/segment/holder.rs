@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
-/// A process of this host, or one that was.
+/// A live or ended process of this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     id: u32,
@@ -49,9 +49,9 @@ impl Process {
     /// Whether it has ended.
     pub fn is_gone(self) -> bool {
         match stat(self.id) {
-            // One that waits for its parent to notice its end holds nothing any more.
+            // A zombie holds no lock.
             Ok((state, began)) => began != self.began || matches!(state, b'Z' | b'X'),
-            // Those of other users can be hidden.
+            // `/proc` may hide the processes of other users.
             Err(_) => Pid::from_raw(self.id as i32).is_none_or(|id| test_kill_process(id) == Err(Errno::SRCH)),
         }
     }

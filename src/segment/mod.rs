@@ -117,7 +117,7 @@ impl Segment {
     }
 
     /// Maps a segment that another process made. Errors: it cannot be trusted (see [`Descriptors::trusted_size`]), is
-    /// none, or one of another layout.
+    /// no segment, or has another layout.
     pub fn join(descriptors: Descriptors) -> Result<Arc<Self>, SetupError> {
         let refuse = |why: String| SetupError::new("host segment of another process", why);
         let size = descriptors.trusted_size().map_err(refuse)?;
@@ -240,7 +240,7 @@ impl Segment {
     pub fn node_mutex(&self) -> &RobustMutex {
         let node_mutex = &self.header().node_mutex;
         if !node_mutex.is_sound() {
-            // It can never be had again, which looks as if there was a node.
+            // The mutex is unrecoverable, which would look like a running node.
             self.mark_damaged("a lock");
         }
         node_mutex

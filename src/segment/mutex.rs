@@ -17,7 +17,7 @@ unsafe impl Send for RobustMutex {}
 // SAFETY: as above.
 unsafe impl Sync for RobustMutex {}
 
-/// The lock was not had in time: its holder is stopped or very busy.
+/// The lock timed out: its holder is paused or very busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
