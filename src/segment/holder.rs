@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
@@ -60,7 +61,11 @@ impl Process {
 impl Holder {
     /// A new request of this process, on the host with this segment; `None`: the kernel does not say when the process began.
     pub fn new(segment: u64) -> Option<Self> {
-        Some(Self { segment, process: Process::own()?, request: RandomState::new().hash_one(segment) })
+        // The node sorts locks by their values, and a simulation seed must repeat its run.
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let request =
+            if cfg!(test) { NEXT.fetch_add(1, Ordering::Relaxed) } else { RandomState::new().hash_one(segment) };
+        Some(Self { segment, process: Process::own()?, request })
     }
 
     /// The same as the value of a lock. Where the kernel does not name the process, the value is only random.
