@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::gossip_peer::{Phase, Snapshot};
+use super::gossip_peer::{GossipState, Phase};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
@@ -79,7 +79,7 @@ enum Command {
 /// A running gossip. Dropping it stops it without notifying the peers.
 pub struct Gossip {
     commands: mpsc::UnboundedSender<Command>,
-    snapshots: watch::Receiver<Arc<Snapshot>>,
+    gossip_states: watch::Receiver<Arc<GossipState>>,
     stats: Arc<GossipStats>,
     advertise: SocketAddr,
     supervisor: JoinHandle<()>,
@@ -113,8 +113,8 @@ impl Gossip {
         let stats = Arc::new(GossipStats::default());
         let seeds = Seeds::start(&cfg.seeds, cfg.listen, advertise, &lookup, retry);
         let seeds_are_me = seeds.are_me();
-        let first = Snapshot { seeds_are_me, seeds_silent: !seeds_are_me, ..Snapshot::default() };
-        let (publish, snapshots) = watch::channel(Arc::new(first));
+        let first = GossipState { seeds_are_me, seeds_silent: !seeds_are_me, ..GossipState::default() };
+        let (publish, gossip_states) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
             published: PublishedState { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
@@ -132,12 +132,12 @@ impl Gossip {
         };
         let task = supervisor.begin().await.map_err(|error| SetupError::new("gossip", error))?;
         let supervisor = tokio::spawn(supervisor.run(task));
-        Ok(Self { commands, snapshots, stats, advertise, supervisor })
+        Ok(Self { commands, gossip_states, stats, advertise, supervisor })
     }
 
-    /// The current snapshot, refreshed on every change and at least once per interval.
-    pub fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
-        self.snapshots.clone()
+    /// The current gossip state, refreshed on every change and at least once per interval.
+    pub fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
+        self.gossip_states.clone()
     }
 
     /// Counters of the socket and the supervisor.
@@ -206,7 +206,7 @@ struct Supervisor {
     socket: UdpSocket,
     stats: Arc<GossipStats>,
     seeds: Seeds,
-    publish: watch::Sender<Arc<Snapshot>>,
+    publish: watch::Sender<Arc<GossipState>>,
     commands: mpsc::UnboundedReceiver<Command>,
     /// The peers that the current task last saw.
     seen: Vec<Seen>,
@@ -283,7 +283,7 @@ impl Supervisor {
         }
     }
 
-    /// Handles commands and refreshes the snapshot until the task ends.
+    /// Handles commands and refreshes the gossip state until the task ends.
     async fn supervise(&mut self, task: GossipTask) -> GossipEnd {
         let mut tick = tokio::time::interval(self.interval());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -390,9 +390,9 @@ impl Supervisor {
                 }
             }
         }
-        let snapshot = task::snapshot(&self.cfg, &self.seen, self.seeds.are_me());
+        let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
         let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));
-        self.publish.send_replace(Arc::new(Snapshot { seeds_silent, ..snapshot }));
+        self.publish.send_replace(Arc::new(GossipState { seeds_silent, ..gossip_state }));
     }
 }
 

@@ -75,7 +75,7 @@ pub struct GossipPeer {
 
 /// The gossip state at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct GossipState {
     /// The other nodes, sorted by node id and then newest generation first. A node id appears once for each address,
     /// with its newest live generation there, or its newest if none is live.
     pub peers: Vec<GossipPeer>,

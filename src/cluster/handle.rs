@@ -5,13 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use super::{Gossip, Phase, Snapshot, Vote};
+use super::{Gossip, GossipState, Phase, Vote};
 
 /// Publishes this node's state and reports the state of its peers.
 #[async_trait]
 pub trait GossipHandle: Send + Sync {
-    /// The current snapshot, refreshed on every change and periodically.
-    fn watch(&self) -> watch::Receiver<Arc<Snapshot>>;
+    /// The current gossip state, refreshed on every change and periodically.
+    fn watch(&self) -> watch::Receiver<Arc<GossipState>>;
 
     /// Publishes this node's phase. Does not wait until peers have it.
     async fn set_phase(&self, phase: Phase);
@@ -25,7 +25,7 @@ pub trait GossipHandle: Send + Sync {
 
 #[async_trait]
 impl GossipHandle for Gossip {
-    fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
+    fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
         Gossip::watch(self)
     }
 

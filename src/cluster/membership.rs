@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::election::{Election, PROPAGATION_MS};
-use super::gossip_peer::{GossipPeer, NodeInfo, Phase, Snapshot};
+use super::gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
 use super::quorum::Voters;
 use crate::config::testing_number;
 
@@ -181,15 +181,15 @@ impl Membership {
         self.in_sync_ms = as_of_ms;
     }
 
-    /// Applies a gossip snapshot.
-    pub fn observe(&mut self, snapshot: &Snapshot, now_ms: u64) {
-        self.joined |= snapshot.seeds_are_me;
-        self.observe_namesakes(&snapshot.namesakes, now_ms);
+    /// Applies a gossip state.
+    pub fn observe(&mut self, gossip_state: &GossipState, now_ms: u64) {
+        self.joined |= gossip_state.seeds_are_me;
+        self.observe_namesakes(&gossip_state.namesakes, now_ms);
         let mut by_id: BTreeMap<&str, Vec<&GossipPeer>> = BTreeMap::new();
-        for peer in snapshot.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id) {
+        for peer in gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id) {
             by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
-        // A node that is missing from the snapshot is not live either.
+        // A node that is missing from the gossip state is not live either.
         for known in self.known.values_mut() {
             known.peer.live = false;
         }

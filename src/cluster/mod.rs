@@ -1,7 +1,7 @@
 //! Tracks the nodes of the cluster, their liveness and the quorum. See `docs/design/membership.md`.
 //!
-//! [`gossip`] runs chitchat over UDP and reports its state as a [`Snapshot`]. [`membership`] does no I/O. It turns
-//! snapshots and the results of TCP pings into the [`View`], from which placement and quorum are computed.
+//! [`gossip`] runs chitchat over UDP and reports its state as a [`GossipState`]. [`membership`] does no I/O. It turns
+//! gossip states and the results of TCP pings into the [`View`], from which placement and quorum are computed.
 
 mod election;
 pub mod gossip;
@@ -15,7 +15,7 @@ mod transport;
 mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
-pub use gossip_peer::{GossipPeer, NodeInfo, Phase, Snapshot};
+pub use gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
 pub use handle::GossipHandle;
 pub use membership::{Member, Membership, View};
 pub use quorum::Voters;

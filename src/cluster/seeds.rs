@@ -35,7 +35,7 @@ pub(super) fn system_lookup() -> Lookup {
 }
 
 /// Whether `seeds` include another node, judged without a lookup. Every name counts as another node, except `localhost`
-/// with this node's port. After the lookups, [`Snapshot::seeds_are_me`](super::Snapshot::seeds_are_me) has the exact
+/// with this node's port. After the lookups, [`GossipState::seeds_are_me`](super::GossipState::seeds_are_me) has the exact
 /// answer.
 pub fn names_others(seeds: &[HostPort], listen: SocketAddr, advertise: SocketAddr) -> bool {
     let own = Own { listen, advertise };

@@ -1,7 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use super::parts::Node;
-use crate::cluster::{GossipHandle, GossipPeer, Snapshot, View, Vote};
+use crate::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote};
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -19,10 +19,10 @@ const MINORITY: &str = "minority";
 const MISSES: &str = "misses";
 
 /// The number that the view's generation of `node_id` publishes under `name`.
-fn number_of(snapshot: &Snapshot, view: &View, node_id: &str, name: &str) -> Option<u64> {
+fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
     let member = view.member(node_id)?;
     let same = |s: &&GossipPeer| s.info.node_id == node_id && s.info.generation == member.info.generation;
-    snapshot.peers.iter().find(same)?.numbers.get(name).copied()
+    gossip_state.peers.iter().find(same)?.numbers.get(name).copied()
 }
 
 /// The numbers that this node has published.
@@ -71,23 +71,23 @@ impl PublishedNumbers {
 }
 
 /// Reads the peers' batch positions, and whether any peer misses a default voter.
-pub(super) fn read_numbers(node: &Node, view: &View, snapshot: &Snapshot) {
+pub(super) fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let mut misses = false;
     for member in view.members.iter().filter(|member| !member.is_me) {
-        if let Some(position) = number_of(snapshot, view, &member.info.node_id, POSITION) {
+        if let Some(position) = number_of(gossip_state, view, &member.info.node_id, POSITION) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
-        misses |= number_of(snapshot, view, &member.info.node_id, MISSES) == Some(1);
+        misses |= number_of(gossip_state, view, &member.info.node_id, MISSES) == Some(1);
     }
     node.peers.others_miss(misses);
 }
 
 /// Returns a test for whether a member reports that it is isolated.
-pub(super) fn is_isolated<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
-    move |node_id| number_of(snapshot, view, node_id, ISOLATED) == Some(1)
+pub(super) fn is_isolated<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
+    move |node_id| number_of(gossip_state, view, node_id, ISOLATED) == Some(1)
 }
 
 /// Returns a test for whether a member reports that it has no quorum.
-pub(super) fn is_in_minority<'a>(snapshot: &'a Snapshot, view: &'a View) -> impl Fn(&str) -> bool + 'a {
-    move |node_id| number_of(snapshot, view, node_id, MINORITY) == Some(1)
+pub(super) fn is_in_minority<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
+    move |node_id| number_of(gossip_state, view, node_id, MINORITY) == Some(1)
 }

@@ -252,7 +252,7 @@ pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
 mod tests {
     use super::*;
     use crate::cluster::NodeInfo;
-    use crate::cluster::{GossipPeer, Membership, Snapshot};
+    use crate::cluster::{GossipPeer, GossipState, Membership};
     use crate::segment::Segment;
 
     const AWAY: u64 = 600_000 - 60_000;
@@ -287,7 +287,7 @@ mod tests {
 
         fn view(&mut self, others: &[(&str, Phase)], now: u64) -> Arc<View> {
             let peers = others.iter().map(|(node_id, phase)| peer(node_id, *phase)).collect();
-            self.membership.observe(&Snapshot { peers, heard_anyone: true, ..Snapshot::default() }, now);
+            self.membership.observe(&GossipState { peers, heard_anyone: true, ..GossipState::default() }, now);
             for suspect in self.membership.suspects() {
                 self.membership.ping(&suspect.node_id, false, now);
             }

@@ -14,7 +14,7 @@ use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, read_
 use super::isolation::{self, Isolation};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
-use crate::cluster::{GossipHandle, Phase, Snapshot, View};
+use crate::cluster::{GossipHandle, GossipState, Phase, View};
 use crate::config::Config;
 use crate::error::Cause;
 use crate::error::NoReply::Unknown;
@@ -224,7 +224,7 @@ async fn ping_members(node: Arc<Node>) {
 
 /// Follows gossip, confirms deaths, publishes views, becomes ready, renews the lease.
 async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
-    let mut snapshots = gossip.watch();
+    let mut gossip_states = gossip.watch();
     let timing = Timing::of(&node.config);
     let mut tick = every(timing.membership);
     let mut before = node.peers.view();
@@ -241,15 +241,15 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         tokio::select! {
             biased;
             _ = tick.tick() => {}
-            _ = snapshots.changed() => {}
+            _ = gossip_states.changed() => {}
         }
         let now = node.now_ms();
-        let snapshot = snapshots.borrow_and_update().clone();
+        let gossip_state = gossip_states.borrow_and_update().clone();
         let (mut view, suspects, vote) = {
             let in_sync = in_sync_as_of(&node, now);
             let mut membership = node.membership.lock();
             membership.set_in_sync(in_sync);
-            membership.observe(&snapshot, now);
+            membership.observe(&gossip_state, now);
             if node.config.two_host_failover
                 && node.config.join.len() <= 2
                 && !before.me().info.client
@@ -307,21 +307,21 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             }
             continue;
         }
-        let let_in = is_let_in(&view, is_in_minority(&snapshot, &view));
+        let let_in = is_let_in(&view, is_in_minority(&gossip_state, &view));
         if view.me().phase == Phase::Joining
             && view.refused.is_none()
             && let_in
             && !isolation.is_quarantined()
-            && may_be_ready(&node, &view, &snapshot, now - settled_since)
+            && may_be_ready(&node, &view, &gossip_state, now - settled_since)
         {
             isolation::confirm(&node, &mut isolation).await;
-            isolation.joined(table, &view, is_isolated(&snapshot, &view));
+            isolation.joined(table, &view, is_isolated(&gossip_state, &view));
             node.membership.lock().set_phase(Phase::Ready);
             gossip.set_phase(Phase::Ready).await;
         }
         let minority = view.me().phase == Phase::Ready && !hears_quorum(&node, &view, now);
         published.publish(&node, gossip.as_ref(), &view, minority).await;
-        read_numbers(&node, &view, &snapshot);
+        read_numbers(&node, &view, &gossip_state);
         if view.me().phase != Phase::Ready {
             member_since = now;
         }
@@ -358,14 +358,14 @@ fn names(view: &View) -> Vec<(&str, u64)> {
 
 /// Whether a joining node may become ready: it has met the cluster and has all keys of the ready members. A node that
 /// founds a cluster first waits for silent seeds, because they may be founding one too.
-fn may_be_ready(node: &Node, view: &View, snapshot: &Snapshot, settled_for_ms: u64) -> bool {
+fn may_be_ready(node: &Node, view: &View, gossip_state: &GossipState, settled_for_ms: u64) -> bool {
     let timing = Timing::of(&node.config);
     let founding = !view.me().info.client && ready_others(view).next().is_none();
     // Gossip needs a few rounds to report a node live after its first message.
-    let is_greeted = snapshot.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
+    let is_greeted = gossip_state.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
     let settle_ms = match founding {
-        true if snapshot.seeds_silent || is_greeted => timing.founding_ms,
-        true if snapshot.seeds_are_me => 2 * timing.settle_ms,
+        true if gossip_state.seeds_silent || is_greeted => timing.founding_ms,
+        true if gossip_state.seeds_are_me => 2 * timing.settle_ms,
         _ => timing.settle_ms,
     };
     view.joined && settled_for_ms >= settle_ms && awaited(node, view).next().is_none()

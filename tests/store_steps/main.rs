@@ -82,7 +82,7 @@ fn fill(world: &World) {
     for name in fillers() {
         world.store.set(filler(&name), &FILLER, None, OWNER).unwrap();
         if evictions() > 0 {
-            let (before, there) = (Snapshot::of(segment), evictions());
+            let (before, there) = (GossipState::of(segment), evictions());
             world.store.set(KEY, &BIG, None, OWNER).unwrap();
             let evicts = evictions() > there;
             before.restore(segment);
@@ -329,12 +329,12 @@ fn cases() -> Vec<Case> {
 }
 
 /// What the store's part of the segment holds.
-struct Snapshot {
+struct GossipState {
     memory: Vec<u8>,
     sweep_cursor: u64,
 }
 
-impl Snapshot {
+impl GossipState {
     fn of(segment: &Segment) -> Self {
         let (start, len) = segment.area();
         // SAFETY: mapped, and nobody changes it: the children that use it are gone.
@@ -370,7 +370,7 @@ fn killed_after_each_instruction(name: &str) {
     world.round += 1;
     (case.prepare)(&world);
     // Every child finds exactly this, so that all take the same path.
-    let start = Snapshot::of(&segment);
+    let start = GossipState::of(&segment);
     let path = Traced::new(|| (case.act)(&world)).record();
     assert_eq!((case.happened)(&world), Ok(true));
     let (total, kills) = (path.len(), kills(&path));

@@ -1,4 +1,4 @@
-//! Wraps one run of chitchat's task, and builds snapshots from its state.
+//! Wraps one run of chitchat's task, and builds gossip states from its state.
 
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
@@ -10,7 +10,7 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use tokio::sync::{Notify, watch};
 
 use super::{GossipConfig, PublishedState};
-use crate::cluster::gossip_peer::{GossipPeer, Phase, Snapshot};
+use crate::cluster::gossip_peer::{GossipPeer, GossipState, Phase};
 use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, parse_peer};
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
@@ -160,8 +160,8 @@ fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
     Some(Seen { peer, task_generation: id.generation_id })
 }
 
-/// Builds a snapshot from `seen`. The caller sets `seeds_silent`.
-pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> Snapshot {
+/// Builds a gossip state from `seen`. The caller sets `seeds_silent`.
+pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> GossipState {
     // Prefer a live generation to a newer dead one: a clock that was set back makes a restart look older.
     let better = |a: &Seen, b: &Seen| (a.peer.live, a.task_generation) > (b.peer.live, b.task_generation);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
@@ -176,7 +176,7 @@ pub(super) fn snapshot(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) ->
     others
         .sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.task_generation.cmp(&a.task_generation)));
     let is_me = |s: &GossipPeer| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
-    Snapshot {
+    GossipState {
         heard_anyone: others.iter().any(|seen| seen.peer.live),
         peers: others.into_iter().map(|seen| seen.peer.clone()).collect(),
         namesakes: own.into_iter().map(|seen| &seen.peer).filter(|peer| peer.live && !is_me(peer)).cloned().collect(),
@@ -224,27 +224,27 @@ mod tests {
         }
     }
 
-    fn shown(snapshot: &Snapshot) -> Vec<(&str, u64, u16)> {
-        snapshot.peers.iter().map(|s| (s.info.node_id.as_str(), s.info.generation, s.info.address.port())).collect()
+    fn shown(gossip_state: &GossipState) -> Vec<(&str, u64, u16)> {
+        gossip_state.peers.iter().map(|s| (s.info.node_id.as_str(), s.info.generation, s.info.address.port())).collect()
     }
 
     #[test]
     fn the_newest_live_generation_is_shown_once_per_address() {
         let all = [seen("b", 1, 3, true), seen("a", 1, 2, true), seen("a", 2, 2, true), seen("a", 9, 2, false)];
-        assert_eq!(shown(&snapshot(&config(), &all, false)), [("a", 2, 2), ("b", 1, 3)]);
+        assert_eq!(shown(&gossip_state(&config(), &all, false)), [("a", 2, 2), ("b", 1, 3)]);
         let dead = [seen("a", 1, 2, false), seen("a", 2, 2, false)];
-        assert_eq!(shown(&snapshot(&config(), &dead, false)), [("a", 2, 2)]);
+        assert_eq!(shown(&gossip_state(&config(), &dead, false)), [("a", 2, 2)]);
         let two_addresses = [seen("a", 1, 2, true), seen("a", 2, 3, true)];
-        assert_eq!(shown(&snapshot(&config(), &two_addresses, false)), [("a", 2, 3), ("a", 1, 2)]);
+        assert_eq!(shown(&gossip_state(&config(), &two_addresses, false)), [("a", 2, 3), ("a", 1, 2)]);
     }
 
     #[test]
     fn namesakes_exclude_dead_nodes_and_this_generation() {
         let all = [seen("me", 5, 1, true), seen("me", 4, 2, true), seen("me", 6, 3, false)];
-        let snapshot = snapshot(&config(), &all, true);
-        assert!(snapshot.peers.is_empty());
-        assert!(!snapshot.heard_anyone);
-        assert!(snapshot.seeds_are_me);
-        assert_eq!(snapshot.namesakes.iter().map(|s| s.info.address.port()).collect::<Vec<_>>(), [2]);
+        let gossip_state = gossip_state(&config(), &all, true);
+        assert!(gossip_state.peers.is_empty());
+        assert!(!gossip_state.heard_anyone);
+        assert!(gossip_state.seeds_are_me);
+        assert_eq!(gossip_state.namesakes.iter().map(|s| s.info.address.port()).collect::<Vec<_>>(), [2]);
     }
 }

@@ -47,28 +47,28 @@ async fn cluster(size: usize) -> Vec<Gossip> {
         nodes.push(start(&format!("n{index}"), &[nodes[0].advertise()]).await);
     }
     for node in &nodes {
-        wait(node, "everybody is live", |snapshot| live(snapshot).len() == size - 1).await;
+        wait(node, "everybody is live", |gossip_state| live(gossip_state).len() == size - 1).await;
     }
     nodes
 }
 
-fn live(snapshot: &Snapshot) -> Vec<&GossipPeer> {
-    snapshot.peers.iter().filter(|peer| peer.live).collect()
+fn live(gossip_state: &GossipState) -> Vec<&GossipPeer> {
+    gossip_state.peers.iter().filter(|peer| peer.live).collect()
 }
 
-fn sees(snapshot: &Snapshot, node_id: &str) -> bool {
-    live(snapshot).iter().any(|peer| peer.info.node_id == node_id)
+fn sees(gossip_state: &GossipState, node_id: &str) -> bool {
+    live(gossip_state).iter().any(|peer| peer.info.node_id == node_id)
 }
 
-/// Waits until the node's snapshot satisfies `holds`. Returns the snapshot and the time waited.
-async fn wait(node: &Gossip, what: &str, holds: impl Fn(&Snapshot) -> bool) -> (Arc<Snapshot>, Duration) {
+/// Waits until the node's gossip state satisfies `holds`. Returns the gossip state and the time waited.
+async fn wait(node: &Gossip, what: &str, holds: impl Fn(&GossipState) -> bool) -> (Arc<GossipState>, Duration) {
     let start = Instant::now();
-    let mut snapshots = node.watch();
-    let found = tokio::time::timeout(TIMEOUT, snapshots.wait_for(|snapshot| holds(snapshot)))
+    let mut gossip_states = node.watch();
+    let found = tokio::time::timeout(TIMEOUT, gossip_states.wait_for(|gossip_state| holds(gossip_state)))
         .await
         .map(|found| found.expect("the gossip runs").clone());
     match found {
-        Ok(snapshot) => (snapshot, start.elapsed()),
+        Ok(gossip_state) => (gossip_state, start.elapsed()),
         Err(_) => panic!("not within {TIMEOUT:?}: {what}; last: {:#?}", node.watch().borrow()),
     }
 }
@@ -80,14 +80,14 @@ async fn three_nodes_find_each_other_within_a_second() {
     let begin = Instant::now();
     let (second, third) = (start("n1", &seed).await, start("n2", &seed).await);
     for node in [&first, &second, &third] {
-        wait(node, "two others", |snapshot| live(snapshot).len() == 2).await;
+        wait(node, "two others", |gossip_state| live(gossip_state).len() == 2).await;
     }
     let took = begin.elapsed();
     println!("joined after {took:?}");
     assert!(took < Duration::from_secs(1), "{took:?}");
-    let snapshot = first.watch().borrow().clone();
-    assert!(snapshot.heard_anyone && snapshot.seeds_are_me && snapshot.namesakes.is_empty());
-    let peer = &snapshot.peers[0];
+    let gossip_state = first.watch().borrow().clone();
+    assert!(gossip_state.heard_anyone && gossip_state.seeds_are_me && gossip_state.namesakes.is_empty());
+    let peer = &gossip_state.peers[0];
     assert_eq!((peer.info.node_id.as_str(), peer.info.address), ("n1", second.advertise()));
     assert_eq!((peer.phase, peer.info.client, peer.info.protocol), (Phase::Joining, false, 1));
     assert_eq!(peer.info.origin, u64::from(second.advertise().port()));
@@ -99,10 +99,10 @@ async fn a_joining_node_reports_and_retries_a_silent_seed() {
     let absent = socket();
     let first = start("n0", &[absent.local_addr().unwrap()]).await;
     let second = start("n1", &[first.advertise(), absent.local_addr().unwrap()]).await;
-    wait(&second, "n0", |snapshot| sees(snapshot, "n0")).await;
+    wait(&second, "n0", |gossip_state| sees(gossip_state, "n0")).await;
     assert!(second.watch().borrow().seeds_silent, "it has heard one of two");
     let third = Gossip::start(config("n2", &absent, &[]), Some(absent)).await.unwrap();
-    let (_, took) = wait(&second, "every seed", |snapshot| !snapshot.seeds_silent).await;
+    let (_, took) = wait(&second, "every seed", |gossip_state| !gossip_state.seeds_silent).await;
     println!("heard {took:?} after it was there");
     assert!(!third.watch().borrow().seeds_silent, "it has none");
 }
@@ -115,13 +115,13 @@ async fn published_state_reaches_the_peers() {
     nodes[1].set_number("", 1).await;
     nodes[1].set_number("\u{e9}", 1).await;
     for index in [0, 2] {
-        let (snapshot, took) = wait(&nodes[index], "ready, 42", |snapshot| {
-            let n1 = snapshot.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
+        let (gossip_state, took) = wait(&nodes[index], "ready, 42", |gossip_state| {
+            let n1 = gossip_state.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
             n1.phase == Phase::Ready && !n1.numbers.is_empty()
         })
         .await;
         println!("published after {took:?}");
-        let n1 = snapshot.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
+        let n1 = gossip_state.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
         assert_eq!(n1.numbers, BTreeMap::from([("position".to_owned(), 42)]));
     }
 }
@@ -132,7 +132,7 @@ async fn a_client_publishes_its_role() {
     let socket = socket();
     let cfg = GossipConfig { client: true, ..config("cli", &socket, &[first.advertise()]) };
     let _client = Gossip::start(cfg, Some(socket)).await.unwrap();
-    wait(&first, "a client", |snapshot| live(snapshot).iter().any(|s| s.info.client)).await;
+    wait(&first, "a client", |gossip_state| live(gossip_state).iter().any(|s| s.info.client)).await;
 }
 
 #[tokio::test]
@@ -143,7 +143,7 @@ async fn a_killed_node_is_seen_dead_within_one_and_a_half_seconds() {
     drop(nodes.remove(1));
     let begin = Instant::now();
     for node in &nodes {
-        wait(node, "n1 is dead", |snapshot| !sees(snapshot, "n1")).await;
+        wait(node, "n1 is dead", |gossip_state| !sees(gossip_state, "n1")).await;
         let took = begin.elapsed();
         println!("seen dead after {took:?}");
         assert!(took < Duration::from_millis(1500), "{took:?}");
@@ -161,8 +161,8 @@ async fn a_leaving_node_is_known_to_leave_before_it_is_gone() {
     last.shutdown(2).await;
     UdpSocket::bind(address).expect("the port is free");
     for node in &nodes {
-        let (snapshot, _) = wait(node, "n2 is dead", |snapshot| !sees(snapshot, "n2")).await;
-        let n2 = snapshot.peers.iter().find(|s| s.info.node_id == "n2").unwrap();
+        let (gossip_state, _) = wait(node, "n2 is dead", |gossip_state| !sees(gossip_state, "n2")).await;
+        let n2 = gossip_state.peers.iter().find(|s| s.info.node_id == "n2").unwrap();
         assert_eq!(n2.phase, Phase::Leaving);
     }
 }
@@ -185,16 +185,16 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_generation() {
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
     let newest = cfg.generation;
     let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
-    let (snapshot, took) = wait(&nodes[0], "the new generation", |snapshot| {
-        live(snapshot).iter().any(|peer| peer.info.generation == newest)
+    let (gossip_state, took) = wait(&nodes[0], "the new generation", |gossip_state| {
+        live(gossip_state).iter().any(|peer| peer.info.generation == newest)
     })
     .await;
     println!("restart seen after {took:?}");
-    assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
+    assert_eq!(gossip_state.peers.len(), 1, "{gossip_state:#?}");
     // The restarted node does not mistake its previous generation for another node.
-    let (snapshot, _) = wait(&restarted, "n0", |snapshot| sees(snapshot, "n0")).await;
-    assert_eq!(snapshot.peers.len(), 1, "{snapshot:#?}");
-    assert!(snapshot.namesakes.iter().all(|namesake| namesake.info.address == address));
+    let (gossip_state, _) = wait(&restarted, "n0", |gossip_state| sees(gossip_state, "n0")).await;
+    assert_eq!(gossip_state.peers.len(), 1, "{gossip_state:#?}");
+    assert!(gossip_state.namesakes.iter().all(|namesake| namesake.info.address == address));
 }
 
 #[tokio::test]
@@ -204,12 +204,12 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
         node.set_phase(Phase::Ready).await;
     }
     let intruder = start("n1", &[nodes[0].advertise()]).await;
-    wait(&intruder, "its namesake", |snapshot| {
-        snapshot.namesakes.iter().any(|s| s.info.address == nodes[1].advertise())
+    wait(&intruder, "its namesake", |gossip_state| {
+        gossip_state.namesakes.iter().any(|s| s.info.address == nodes[1].advertise())
     })
     .await;
-    wait(&nodes[1], "its namesake", |snapshot| {
-        snapshot.namesakes.iter().any(|s| s.info.address == intruder.advertise())
+    wait(&nodes[1], "its namesake", |gossip_state| {
+        gossip_state.namesakes.iter().any(|s| s.info.address == intruder.advertise())
     })
     .await;
     let judge = |gossip: &Gossip, node_id: &str, phase: Phase| {
@@ -223,15 +223,15 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
         };
         let mut membership = Membership::new(me, true);
         membership.set_phase(phase);
-        let snapshot = gossip.watch().borrow().clone();
-        membership.observe(&snapshot, 0);
-        membership.observe(&snapshot, 3_000);
+        let gossip_state = gossip.watch().borrow().clone();
+        membership.observe(&gossip_state, 0);
+        membership.observe(&gossip_state, 3_000);
         membership.view(3_000)
     };
     let why = judge(&intruder, "n1", Phase::Joining).refused.clone().unwrap();
     assert!(why.contains(&nodes[1].advertise().to_string()), "{why}");
     assert_eq!(judge(&nodes[1], "n1", Phase::Ready).refused, None);
-    let (_, _) = wait(&nodes[0], "both", |snapshot| live(snapshot).len() == 2).await;
+    let (_, _) = wait(&nodes[0], "both", |gossip_state| live(gossip_state).len() == 2).await;
     assert_eq!(judge(&nodes[0], "n0", Phase::Ready).member("n1").unwrap().info.address, nodes[1].advertise());
 }
 
@@ -275,7 +275,7 @@ async fn a_seed_name_that_does_not_resolve_yet_delays_nothing_and_works_once_it_
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(!second.watch().borrow().heard_anyone);
     known.store(true, Ordering::Relaxed);
-    let (_, took) = wait(&second, "n0", |snapshot| sees(snapshot, "n0")).await;
+    let (_, took) = wait(&second, "n0", |gossip_state| sees(gossip_state, "n0")).await;
     println!("joined {took:?} after the name appeared");
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
@@ -328,7 +328,7 @@ async fn random_datagrams_end_nothing() {
     tokio::time::timeout(TIMEOUT, noticed).await.unwrap_or_else(|_| panic!("dropped {}", dropped()));
     assert_eq!(node.stats().restarts.load(Ordering::Relaxed), 0);
     let joins = Gossip::start(plain(config("n1", &other, &[target])), Some(other)).await.unwrap();
-    wait(&joins, "n0", |snapshot| live(snapshot).len() == 1).await;
+    wait(&joins, "n0", |gossip_state| live(gossip_state).len() == 1).await;
 }
 
 #[tokio::test]
@@ -350,26 +350,26 @@ async fn a_node_without_the_secret_neither_sees_nor_is_seen() {
 }
 
 #[tokio::test]
-async fn a_restart_of_the_gossip_task_changes_no_snapshot() {
+async fn a_restart_of_the_gossip_task_changes_no_gossip_state() {
     let nodes = cluster(3).await;
     nodes[1].set_phase(Phase::Ready).await;
     nodes[1].set_number("position", 7).await;
-    let (before, _) = wait(&nodes[0], "n1 ready", |snapshot| {
-        snapshot.peers[0].phase == Phase::Ready && snapshot.peers[0].numbers.contains_key("position")
+    let (before, _) = wait(&nodes[0], "n1 ready", |gossip_state| {
+        gossip_state.peers[0].phase == Phase::Ready && gossip_state.peers[0].numbers.contains_key("position")
     })
     .await;
     nodes[1].end_task();
     let begin = Instant::now();
-    let mut snapshots = (nodes[0].watch(), nodes[1].watch());
+    let mut gossip_states = (nodes[0].watch(), nodes[1].watch());
     // Well past the time after which the dead task would be noticed.
     while begin.elapsed() < Duration::from_secs(3) {
         tokio::select! {
-            _ = snapshots.0.changed() => {
-                let seen = snapshots.0.borrow_and_update();
+            _ = gossip_states.0.changed() => {
+                let seen = gossip_states.0.borrow_and_update();
                 assert_eq!(seen.peers[0], before.peers[0], "after {:?}", begin.elapsed());
             }
-            _ = snapshots.1.changed() => {
-                let seen = snapshots.1.borrow_and_update();
+            _ = gossip_states.1.changed() => {
+                let seen = gossip_states.1.borrow_and_update();
                 assert_eq!(live(&seen).len(), 2, "after {:?}: {seen:#?}", begin.elapsed());
                 assert!(seen.namesakes.is_empty());
             }
@@ -377,7 +377,7 @@ async fn a_restart_of_the_gossip_task_changes_no_snapshot() {
     }
     assert_eq!(nodes[1].stats().restarts.load(Ordering::Relaxed), 1);
     nodes[1].set_phase(Phase::Leaving).await;
-    wait(&nodes[0], "n1 leaves", |snapshot| snapshot.peers[0].phase == Phase::Leaving).await;
+    wait(&nodes[0], "n1 leaves", |gossip_state| gossip_state.peers[0].phase == Phase::Leaving).await;
 }
 
 #[tokio::test]
@@ -392,8 +392,8 @@ async fn the_gossip_task_restarts_after_every_failure() {
         };
         tokio::time::timeout(TIMEOUT, restarted).await.unwrap();
     }
-    wait(&nodes[0], "n1", |snapshot| sees(snapshot, "n1")).await;
-    wait(&nodes[1], "n0", |snapshot| sees(snapshot, "n0")).await;
+    wait(&nodes[0], "n1", |gossip_state| sees(gossip_state, "n1")).await;
+    wait(&nodes[1], "n0", |gossip_state| sees(gossip_state, "n0")).await;
 }
 
 #[tokio::test]
@@ -449,17 +449,17 @@ async fn a_stall_of_half_a_second_is_no_death() {
     let nodes = cluster(2).await;
     let stallable = Stallable::start("n2", nodes[0].advertise());
     for node in &nodes {
-        wait(node, "n2", |snapshot| sees(snapshot, "n2")).await;
+        wait(node, "n2", |gossip_state| sees(gossip_state, "n2")).await;
     }
     let mut deaths = 0;
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(600)).await;
         stallable.stalls.send(Duration::from_millis(500)).unwrap();
         let until = Instant::now() + Duration::from_millis(900);
-        let mut snapshots = nodes[0].watch();
+        let mut gossip_states = nodes[0].watch();
         let mut alive = true;
-        while let Ok(Ok(())) = tokio::time::timeout_at(until, snapshots.changed()).await {
-            alive &= sees(&snapshots.borrow_and_update(), "n2");
+        while let Ok(Ok(())) = tokio::time::timeout_at(until, gossip_states.changed()).await {
+            alive &= sees(&gossip_states.borrow_and_update(), "n2");
         }
         deaths += u32::from(!alive);
     }
@@ -482,13 +482,13 @@ async fn measure_detection() {
             let begin = Instant::now();
             let victim = format!("n{}", size - 1);
             for node in &nodes {
-                wait(node, "the victim is dead", |snapshot| !sees(snapshot, &victim)).await;
+                wait(node, "the victim is dead", |gossip_state| !sees(gossip_state, &victim)).await;
                 took.push(begin.elapsed().as_millis());
             }
             let begin = Instant::now();
             nodes.push(start(&victim, &seed).await);
             for node in &nodes {
-                wait(node, "all are live", |snapshot| live(snapshot).len() >= size - 1).await;
+                wait(node, "all are live", |gossip_state| live(gossip_state).len() >= size - 1).await;
             }
             joins.push(begin.elapsed().as_millis());
         }
@@ -509,17 +509,17 @@ async fn measure_detection() {
 async fn measure_stalls() {
     let nodes = cluster(2).await;
     let stallable = Stallable::start("n2", nodes[0].advertise());
-    wait(&nodes[0], "n2", |snapshot| sees(snapshot, "n2")).await;
+    wait(&nodes[0], "n2", |gossip_state| sees(gossip_state, "n2")).await;
     for stall_ms in [500, 600, 700, 1000] {
         let mut deaths = 0;
         for _ in 0..8 {
             tokio::time::sleep(Duration::from_millis(700)).await;
             stallable.stalls.send(Duration::from_millis(stall_ms)).unwrap();
             let until = Instant::now() + Duration::from_millis(stall_ms + 400);
-            let mut snapshots = nodes[0].watch();
+            let mut gossip_states = nodes[0].watch();
             let mut alive = true;
-            while let Ok(Ok(())) = tokio::time::timeout_at(until, snapshots.changed()).await {
-                alive &= sees(&snapshots.borrow_and_update(), "n2");
+            while let Ok(Ok(())) = tokio::time::timeout_at(until, gossip_states.changed()).await {
+                alive &= sees(&gossip_states.borrow_and_update(), "n2");
             }
             deaths += u32::from(!alive);
         }

@@ -56,9 +56,9 @@ fn dead(peer: GossipPeer) -> GossipPeer {
     GossipPeer { live: false, ..peer }
 }
 
-fn seen(peers: impl Into<Vec<GossipPeer>>) -> Snapshot {
+fn seen(peers: impl Into<Vec<GossipPeer>>) -> GossipState {
     let peers = peers.into();
-    Snapshot {
+    GossipState {
         heard_anyone: peers.iter().any(|s| s.live),
         peers,
         namesakes: vec![],
@@ -67,8 +67,8 @@ fn seen(peers: impl Into<Vec<GossipPeer>>) -> Snapshot {
     }
 }
 
-fn namesakes(peers: impl Into<Vec<GossipPeer>>) -> Snapshot {
-    Snapshot { namesakes: peers.into(), ..Snapshot::default() }
+fn namesakes(peers: impl Into<Vec<GossipPeer>>) -> GossipState {
+    GossipState { namesakes: peers.into(), ..GossipState::default() }
 }
 
 fn ids(view: &View) -> Vec<&str> {
@@ -89,9 +89,9 @@ fn three() -> Membership {
     membership
 }
 
-/// Applies `snapshot` and reports a failed ping for each of `node_ids`.
-fn declare_dead(membership: &mut Membership, snapshot: &Snapshot, node_ids: &[&str], now_ms: u64) {
-    membership.observe(snapshot, now_ms);
+/// Applies `gossip state` and reports a failed ping for each of `node_ids`.
+fn declare_dead(membership: &mut Membership, gossip_state: &GossipState, node_ids: &[&str], now_ms: u64) {
+    membership.observe(gossip_state, now_ms);
     node_ids.iter().for_each(|id| membership.ping(id, false, now_ms));
 }
 
@@ -142,7 +142,7 @@ fn a_member_has_joined_once_it_sees_a_ready_client() {
 #[test]
 fn seeds_that_turn_out_to_be_this_node_make_a_cluster_of_one() {
     let mut membership = Membership::new(me("b"), true);
-    membership.observe(&Snapshot { seeds_are_me: true, ..Snapshot::default() }, 0);
+    membership.observe(&GossipState { seeds_are_me: true, ..GossipState::default() }, 0);
     assert!(membership.view(0).joined);
 }
 
@@ -441,7 +441,7 @@ fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
     let why = view.refused.as_deref().unwrap();
     assert!(why.contains("\"b\"") && why.contains("10.0.0.1:7"), "{why}");
     membership.set_phase(Phase::Ready);
-    membership.observe(&Snapshot { peers: vec![node("a", 2)], ..namesakes([elder]) }, 5_000);
+    membership.observe(&GossipState { peers: vec![node("a", 2)], ..namesakes([elder]) }, 5_000);
     let view = membership.view(5_000);
     assert!(!view.quorum);
     assert_eq!(owners(&view), ["a"]);

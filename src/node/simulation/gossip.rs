@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::network::{HostIndex, Life};
 use super::random::Random;
-use crate::cluster::{GossipHandle, GossipPeer, Phase, Snapshot, Vote};
+use crate::cluster::{GossipHandle, GossipPeer, GossipState, Phase, Vote};
 
 /// Nodes that one tells in a round.
 const FANOUT: usize = 3;
@@ -34,13 +34,13 @@ struct Said {
 /// A node's own part in the gossip.
 pub struct SimulatedHandle {
     said: Arc<Mutex<Said>>,
-    snapshots: watch::Receiver<Arc<Snapshot>>,
+    gossip_states: watch::Receiver<Arc<GossipState>>,
 }
 
 #[async_trait]
 impl GossipHandle for SimulatedHandle {
-    fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
-        self.snapshots.clone()
+    fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
+        self.gossip_states.clone()
     }
 
     async fn set_phase(&self, phase: Phase) {
@@ -69,12 +69,12 @@ struct Talker {
     life: Life,
     me: GossipPeer,
     said: Arc<Mutex<Said>>,
-    publish: watch::Sender<Arc<Snapshot>>,
+    publish: watch::Sender<Arc<GossipState>>,
     heartbeat: u64,
     next_at: u64,
     dead_after: u64,
     heard: BTreeMap<(HostIndex, u64), Heard>,
-    shown: Arc<Snapshot>,
+    shown: Arc<GossipState>,
 }
 
 impl Talker {
@@ -121,7 +121,7 @@ impl Gossips {
 
     /// A node begins to talk.
     pub fn begin(&mut self, place: HostIndex, life: Life, me: GossipPeer, now: u64) -> Arc<SimulatedHandle> {
-        let (publish, snapshots) = watch::channel(Arc::default());
+        let (publish, gossip_states) = watch::channel(Arc::default());
         let said = Said { phase: me.phase, numbers: BTreeMap::new(), vote: Arc::default(), urgent: false };
         let said = Arc::new(Mutex::new(said));
         self.talkers[place] = Some(Talker {
@@ -135,7 +135,7 @@ impl Gossips {
             heard: BTreeMap::new(),
             shown: Arc::default(),
         });
-        Arc::new(SimulatedHandle { said, snapshots })
+        Arc::new(SimulatedHandle { said, gossip_states })
     }
 
     /// A node is gone.
@@ -271,11 +271,11 @@ impl Gossips {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
         let seeds_silent = !(0..self.seeds).all(is_lease_status_held);
-        let snapshot = Snapshot { peers, heard_anyone, namesakes: Vec::new(), seeds_are_me, seeds_silent };
-        if snapshot == *talker.shown {
+        let gossip_state = GossipState { peers, heard_anyone, namesakes: Vec::new(), seeds_are_me, seeds_silent };
+        if gossip_state == *talker.shown {
             return false;
         }
-        talker.shown = Arc::new(snapshot);
+        talker.shown = Arc::new(gossip_state);
         talker.publish.send_replace(talker.shown.clone());
         true
     }
