@@ -12,6 +12,8 @@ logs=target/tests
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 . scripts/results.sh
+# The servers of the tests write their snapshots here.
+export STATE_DIRECTORY=$work/state
 
 # Dependencies are compiled once, for the module and for the tests.
 options=(--config .config/cargo-tests.toml --release --locked --features testing)
@@ -64,7 +66,7 @@ prepare() { # builds the Rust tests, and sets the nextest options `own` and `wit
     scripts/released.sh
     case $? in
     0) without=() ;;
-    75) without=(-E 'not (binary(cluster) & test(/^released::/))') ;;
+    75) without=(-E 'not (test(/^released::|the_released_module/))') ;;
     *) exit 1 ;;
     esac
     own=()

@@ -1,7 +1,7 @@
 //! Reads the system's clocks, or a manual clock in tests.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 /// Host-monotonic milliseconds, comparable between all processes of this host.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +37,7 @@ impl Clock {
         }
     }
 
-    /// Wall-clock milliseconds since 1970. They only seed stamps; no expiry or deadline uses them.
+    /// Wall-clock milliseconds since 1970. They seed stamps, and measure how long a host was stopped.
     pub fn wall_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_REALTIME_COARSE),
@@ -52,14 +52,40 @@ pub fn generation() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
+/// Formats milliseconds since 1970 for a log line, in UTC.
+pub fn show_time(wall_ms: u64) -> impl std::fmt::Display {
+    const END_OF_YEAR_9999_S: u64 = 253_402_300_799;
+    humantime::format_rfc3339_seconds(
+        std::time::UNIX_EPOCH + std::time::Duration::from_secs((wall_ms / 1_000).min(END_OF_YEAR_9999_S)),
+    )
+}
+
 fn read_ms(id: libc::clockid_t) -> u64 {
     let time = read(id);
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
 }
 
+type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> libc::c_int;
+
+/// The function that PHP's own `time()` sees. PHP binds a module straight to the C library, past a preloaded libfaketime.
+static WALL_CLOCK: LazyLock<ClockGettime> = LazyLock::new(|| {
+    // SAFETY: this looks a symbol up in the program. It is NULL or has this type.
+    let found = unsafe {
+        let symbol = libc::dlsym(libc::dlopen(std::ptr::null(), libc::RTLD_LAZY), c"clock_gettime".as_ptr());
+        std::mem::transmute::<*mut libc::c_void, Option<ClockGettime>>(symbol)
+    };
+    found.unwrap_or(libc::clock_gettime)
+});
+
+#[inline]
 fn read(id: libc::clockid_t) -> libc::timespec {
+    let read = if matches!(id, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE) {
+        *WALL_CLOCK
+    } else {
+        libc::clock_gettime
+    };
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec to write to, and these clock ids exist on every supported kernel.
-    unsafe { libc::clock_gettime(id, &mut time) };
+    unsafe { read(id, &mut time) };
     time
 }

@@ -25,5 +25,6 @@ pub mod router;
 pub mod seal;
 pub mod segment;
 pub mod session;
+pub mod snapshot;
 pub mod store;
 pub mod wire;

@@ -138,6 +138,10 @@ pub struct Gauges {
     pub replication_lag_ms: u64,
     /// Whether this host has every key of the cluster.
     pub complete: bool,
+    /// When the snapshot file was last current, in seconds since 1970.
+    pub snapshot_time: u64,
+    /// Failed loads and writes of it.
+    pub snapshot_failures: u64,
 }
 
 impl Metrics {
@@ -225,7 +229,7 @@ impl Metrics {
             }
         }
         let seconds = gauges.replication_lag_ms as f64 / 1e3;
-        let plain: [(&str, &str, String, &str); 16] = [
+        let plain: [(&str, &str, String, &str); 18] = [
             (
                 "ephpm_kv_degraded_total",
                 "counter",
@@ -289,6 +293,18 @@ impl Metrics {
                 "gauge",
                 u8::from(gauges.complete).to_string(),
                 "1 while this host has every key, so that reads are local.",
+            ),
+            (
+                "ephpm_kv_snapshot_timestamp_seconds",
+                "gauge",
+                gauges.snapshot_time.to_string(),
+                "When the snapshot file was last current.",
+            ),
+            (
+                "ephpm_kv_snapshot_failures_total",
+                "counter",
+                gauges.snapshot_failures.to_string(),
+                "Snapshots that could not be loaded or written.",
             ),
             (
                 "ephpm_ratelimit_local_rejections_total",

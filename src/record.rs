@@ -3,6 +3,7 @@
 //! These are plain values. Nothing here reads a clock, allocates shared memory or does I/O.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::ratelimit::{Hit, Rule};
 
@@ -83,7 +84,7 @@ impl KeyBuf {
 }
 
 /// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation {
     /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). For a session this is its version,
     /// see `store::session`.
@@ -94,7 +95,7 @@ pub struct Incarnation {
 
 /// The cumulative amount that one segment has counted in one incarnation. Of two shares with the same (origin,
 /// incarnation), a merge keeps the one with the larger sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     /// The segment that counted, not 0.
     pub origin: u64,
@@ -204,7 +205,7 @@ impl State {
 ///
 /// The state keeps the (term, stamp) of the state that it overwrote, its *base*. If the key still has that stamp, the
 /// owner applies the write on replay. Otherwise the write is discarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diverged {
     /// Hybrid logical clock of the write, which orders writes with the same base. 0: there was no memory to store it.
     pub at: u64,

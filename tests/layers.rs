@@ -11,7 +11,7 @@ use sources::{files, root};
 const LAYERS: [&[&str]; 10] = [
     &["record", "error", "clock", "log_throttle", "config", "metrics", "ratelimit"],
     &["segment", "store", "placement", "wire", "seal", "request_limits"],
-    &["cluster", "dataplane", "caller"],
+    &["cluster", "dataplane", "caller", "snapshot"],
     &["peers"],
     &["replicator"],
     &["router", "hinted_handoff"],

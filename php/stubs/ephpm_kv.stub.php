@@ -236,7 +236,10 @@ function ephpm_kv_owner(string $key): string {}
  *     memory_total: int,
  *     layout: int,
  *     protocol: int,
- *     origin: string
+ *     origin: string,
+ *     snapshot: string,
+ *     snapshot_time: int,
+ *     snapshot_error: string
  * } `state` is disabled, alone, joining, ready or leaving, and `reason` says why in words. `node_pid` is the process
  *     that runs the node, 0 if none does. `clustered` says whether a cluster is configured. `epoch` counts changes of
  *     the view. `owner_slots` is how many of the 16,384 slots a member owns. Memory is in bytes. `layout` and

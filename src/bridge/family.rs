@@ -7,15 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::find_segment::SEGMENT_VARIABLE;
 use super::fork::pid;
-use super::launcher::LEAVE_SLACK;
+use super::snapshot::{save_without_node, wait_for_node};
 use crate::clock::Clock;
+use crate::node::LogSink;
 use crate::segment::Segment;
+use crate::segment::annex::Usage;
+use crate::segment::descriptors::Notice;
 use crate::segment::table::NodeState;
+use crate::snapshot::Snapshots;
 
 /// How long the last workers may take to end after their master.
 const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,6 +36,7 @@ pub(super) struct Family {
     entered: AtomicU32,
     /// Shared by the family: its master's process, 0 before the first request.
     master: &'static AtomicU32,
+    snapshots: Option<(Snapshots, LogSink)>,
 }
 
 /// The family of this process's last start of the module, for the end of the process.
@@ -46,6 +50,7 @@ impl Family {
         forks: bool,
         executes_itself: bool,
         leave_timeout: Duration,
+        snapshots: Option<(Snapshots, LogSink)>,
     ) -> std::io::Result<&'static Self> {
         let handed_on = executes_itself && segment.descriptors().describe().map(hand_on).is_ok();
         segment.descriptors().set_inherited(handed_on);
@@ -56,13 +61,25 @@ impl Family {
             Some(before) => before.master,
             None => shared_word()?,
         };
-        let family = Self { founder, segment, handed_on, leave_timeout, entered, master };
+        let family = Self { founder, segment, handed_on, leave_timeout, entered, master, snapshots };
         let family: &'static Self = Box::leak(Box::new(family));
         if forks && FAMILY.swap(ptr::from_ref(family).cast_mut(), Ordering::AcqRel).is_null() {
             // SAFETY: the handler is a function of this module, which stays mapped (`-z nodelete`).
             unsafe { libc::atexit(at_exit) };
         }
         Ok(family)
+    }
+
+    /// Whether this process is the master. Before the first request, any process of the family may be.
+    fn may_be_master(&self) -> bool {
+        [0, std::process::id()].contains(&self.master.load(Ordering::Acquire))
+    }
+
+    /// Has the master write a snapshot if no node does.
+    pub(super) fn save_without_node(&self) {
+        if let Some((snapshots, log)) = self.snapshots.as_ref().filter(|_| self.may_be_master()) {
+            save_without_node(snapshots, log);
+        }
     }
 
     /// Whether a request is this process's first. From then on scripts may start programs, which inherit nothing.
@@ -104,26 +121,36 @@ fn shared_word() -> std::io::Result<&'static AtomicU32> {
 extern "C" fn at_exit() {
     // SAFETY: the stored family is never freed.
     let Some(family) = (unsafe { FAMILY.load(Ordering::Acquire).as_ref() }) else { return };
-    if family.master.load(Ordering::Acquire) != std::process::id() {
+    if !family.may_be_master() {
         return;
+    }
+    let (segment, is_master) = (&family.segment, family.master.load(Ordering::Acquire) != 0);
+    // A standalone host ends with its master, even if a script has forked a process that outlives it.
+    let ends_host = is_master && segment.annex().standalone_hash.load(Ordering::Acquire) != 0;
+    if ends_host {
+        segment.descriptors().notify(Notice::Abandoned);
     }
     // SAFETY: the descriptor is the segment's, which is not used in this process any more; the process ends.
     unsafe { libc::close(family.segment.descriptors().alive.as_raw_fd()) };
     let begun = Instant::now();
-    let segment = &family.segment;
-    // A node that was just forked has not taken the node mutex yet.
-    let is_starting = || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
-    while (segment.has_node() || is_starting()) && begun.elapsed() < family.leave_timeout + LEAVE_SLACK {
-        if begun.elapsed() >= WORKERS_TIMEOUT && has_processes(segment) && segment.table().state() != NodeState::Leaving
-        {
+
+    let is_ending = || {
+        ends_host || segment.descriptors().is_hung_up() || is_master && segment.table().state() == NodeState::Leaving
+    };
+    while !is_ending() {
+        if !is_master || begun.elapsed() >= WORKERS_TIMEOUT {
             return;
         }
         std::thread::sleep(Duration::from_millis(2));
     }
-}
-
-/// Whether a PHP process still holds the lifeline, and so keeps the node.
-fn has_processes(segment: &Segment) -> bool {
-    let mut lifeline = [PollFd::new(&segment.descriptors().hangup, PollFlags::empty())];
-    poll(&mut lifeline, Some(&Timespec::default())) == Ok(0)
+    // A node that was just forked has not taken the node mutex yet.
+    let is_starting = || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
+    while !segment.has_node() && is_starting() && segment.annex().usage() == Usage::Open {
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    wait_for_node(segment, family.leave_timeout);
+    family.save_without_node();
+    if let Some((snapshots, _)) = family.snapshots.as_ref().filter(|_| !segment.has_node()) {
+        snapshots.file.unlock();
+    }
 }

@@ -2,18 +2,24 @@
 //! one.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::identity::local_sockets;
 use super::sapi::Sapi;
-use crate::config::Config;
+use super::snapshot::move_entries;
+use crate::clock::Clock;
+use crate::config::{Config, SnapshotPath};
 use crate::dataplane::attach::{Attached, attach};
+use crate::dataplane::{UnixAddr, is_served};
 use crate::error::SetupError;
 use crate::node::host_address;
 use crate::segment::Segment;
 use crate::segment::cgroup::memory_limit;
-use crate::segment::descriptors::Descriptors;
+use crate::segment::descriptors::{Descriptors, Notice};
+use crate::store::{Store, StoreOptions};
 
 /// The environment variable that names the segment's descriptors over php-fpm's `exec`.
 pub(super) const SEGMENT_VARIABLE: &str = "EPHPM_KV_SEGMENT";
@@ -28,8 +34,10 @@ static KEPT: Mutex<Option<Arc<Segment>>> = Mutex::new(None);
 /// Where the segment comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentSource {
-    /// Made here.
+    /// Made here, and empty.
     Fresh,
+    /// Made here, with the entries of this process's previous segment, which had another size.
+    Resized,
     /// This process had it before a reload. The settings may have changed since.
     Former,
     /// That of the host's node.
@@ -44,8 +52,9 @@ pub(super) fn find(
     warn: &mut dyn FnMut(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let (segment, source) = match former(config, sapi, warn) {
-        Some(segment) => (segment, SegmentSource::Former),
-        None => match attach_to_node(config) {
+        Some(segment) if segment.size() == Segment::size_of(config.memory) => (segment, SegmentSource::Former),
+        Some(segment) => resize(&segment, config, warn)?,
+        None => match attach_to_node(config, sapi) {
             AttachResult::Attached(segment) => (segment, SegmentSource::Node),
             AttachResult::NoListener | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
         },
@@ -72,12 +81,12 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
         (Some(segment), _) => segment,
         (None, Some(text)) => {
             let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why));
+            let again = inherited.as_ref().ok().and_then(|descriptors| descriptors.duplicate().ok());
             match inherited.and_then(Segment::join) {
                 Ok(segment) => segment,
                 Err(error) => {
-                    warn(&format!(
-                        "cannot reuse the segment from before the reload, starting with an empty store: {error}"
-                    ));
+                    again.inspect(|descriptors| abandon(descriptors, config));
+                    warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
                     return None;
                 }
             }
@@ -85,26 +94,48 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
         (None, None) => return None,
     };
     if segment.is_damaged() {
-        warn("the host's shared memory was damaged: starting with an empty store");
+        abandon(segment.descriptors(), config);
+        warn(&format!("the host's shared memory was damaged: {}", fallback(config)));
         return None;
     }
-    let wanted = Segment::size_of(config.memory);
-    if segment.size() != wanted {
-        let had = segment.size();
-        warn(&format!("ephpm_kv.memory has changed ({had} bytes before, {wanted} now): starting with an empty store"));
-        retire_node(&segment, Duration::from_millis(config.leave_timeout_ms));
-        return None;
-    }
+
     Some(segment)
 }
 
-/// Makes the node of an abandoned segment leave, and waits for that. The next node needs the port and the host socket.
-fn retire_node(segment: &Segment, timeout: Duration) {
+fn fallback(config: &Config) -> &'static str {
+    if config.snapshot == SnapshotPath::Off { "starting with an empty store" } else { "starting from the snapshot" }
+}
+
+/// Has the node of a segment that this module cannot read write its snapshot and exit. Waits for its host socket.
+fn abandon(descriptors: &Descriptors, config: &Config) {
+    descriptors.notify(Notice::Abandoned);
     let begun = Instant::now();
-    segment.table().retire();
-    while segment.has_node() && begun.elapsed() < timeout {
+    while host_address(config).is_some_and(|address| is_served(&address)) && begun.elapsed() < 4 * ATTACH_TIMEOUT {
         std::thread::sleep(Duration::from_millis(5));
     }
+}
+
+/// A segment of the configured size, with the entries of `old`.
+fn resize(
+    old: &Arc<Segment>,
+    config: &Config,
+    warn: &mut dyn FnMut(&str),
+) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
+    let segment = fresh(config, warn)?;
+    if old.annex().snapshot.must_load.load(Ordering::Acquire) != 0 {
+        return Ok((segment, SegmentSource::Fresh));
+    }
+    segment.table().set_keyring(&old.table().keyring());
+    let options = StoreOptions { clustered: config.wants_cluster(), value_max: config.value_max };
+    match move_entries(old, &Store::try_open(segment.clone(), Clock::System, options)?, config) {
+        Ok(0) => {}
+        Ok(left_out) => warn(&format!("ephpm_kv.memory has become too small: {left_out} keys are left out")),
+        Err(error) => {
+            warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
+            return Ok((segment, SegmentSource::Fresh));
+        }
+    }
+    Ok((segment, SegmentSource::Resized))
 }
 
 /// The result of asking the host's node for its segment.
@@ -117,10 +148,15 @@ pub(super) enum AttachResult {
     Refused(String),
 }
 
-/// Asks the node of this host, if one serves, for its segment.
-pub(super) fn attach_to_node(config: &Config) -> AttachResult {
-    let Some(address) = host_address(config) else { return AttachResult::NoListener };
-    match attach(&address, ATTACH_TIMEOUT) {
+/// Asks the node of this host, if one serves, for its segment. Without a cluster only scripts ask: each server is a host.
+pub(super) fn attach_to_node(config: &Config, sapi: &Sapi) -> AttachResult {
+    let local = if sapi.is_cli() { local_sockets(config, sapi) } else { Vec::new() };
+    let mut results = host_address(config).into_iter().chain(local).map(|address| attach_at(&address));
+    results.find(|result| !matches!(result, AttachResult::NoListener)).unwrap_or(AttachResult::NoListener)
+}
+
+fn attach_at(address: &UnixAddr) -> AttachResult {
+    match attach(address, ATTACH_TIMEOUT) {
         Attached::Segment(descriptors) => match Segment::join(descriptors) {
             Ok(segment) => AttachResult::Attached(segment),
             Err(error) => AttachResult::Refused(error.to_string()),

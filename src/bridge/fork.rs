@@ -7,8 +7,9 @@
 //!   dropped (a join would wait for ever), and the child reaches the node over a connection of its own. The parent
 //!   reports the thread's unflushed statistics.
 
+use std::os::fd::RawFd;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 
 /// A value that belongs to the process that made it.
 pub(super) struct OfProcess<T> {
@@ -74,6 +75,32 @@ extern "C" fn in_child() {
     if let Some(hook) = CHILD_HOOK.get() {
         hook();
     }
+}
+
+/// Has php-fpm close `log` if that is a pipe and php-fpm puts itself into the background. The program that started it
+/// may wait for the end of the pipe.
+pub(super) fn close_pipe_in_daemon(log: RawFd) {
+    static LOG: AtomicI32 = AtomicI32::new(-1);
+    extern "C" fn in_child() {
+        let log = LOG.swap(-1, Ordering::Relaxed);
+        // SAFETY: these calls are allowed after a fork, and write only to the zeroed structs. `log` stays open.
+        unsafe {
+            let (mut action, mut stat): (libc::sigaction, libc::stat) = std::mem::zeroed();
+            libc::sigaction(libc::SIGCHLD, std::ptr::null(), &mut action);
+            // The master handles SIGCHLD before it forks workers, but not yet when it forks the daemon.
+            if action.sa_sigaction == libc::SIG_DFL
+                && libc::fstat(log, &mut stat) == 0
+                && stat.st_mode & libc::S_IFMT == libc::S_IFIFO
+            {
+                let null = libc::open(c"/dev/null".as_ptr(), libc::O_WRONLY);
+                libc::dup3(null, log, libc::O_CLOEXEC);
+                libc::close(null);
+            }
+        }
+    }
+    LOG.store(log, Ordering::Relaxed);
+    // SAFETY: see the handler.
+    unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
 /// Runs `run` with every signal blocked on this thread: new threads and processes inherit the mask, and PHP's handlers

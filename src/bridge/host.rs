@@ -6,20 +6,24 @@ use std::time::Duration;
 
 use super::family::Family;
 use super::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
-use super::fork::CHILD_HOOK;
+use super::follow::{Follower, is_in_cluster};
+use super::fork::{CHILD_HOOK, close_pipe_in_daemon};
+use super::identity::local_sockets;
 use super::launcher::NodeLauncher;
 use super::sapi::Sapi;
+use super::snapshot::open_file;
 use super::socket::NodeSocket;
 use super::thread_stats;
 use crate::clock::Clock;
 use crate::config::secret::Keyring;
-use crate::config::{Config, LogTarget, Runtime};
+use crate::config::{Config, LogTarget, Runtime, SnapshotPath, SocketName};
 use crate::error::{Refusal, SetupError};
-use crate::node::LogSink;
-use crate::record::Body;
+use crate::node::{LogSink, NO_CLUSTER};
 use crate::segment::Segment;
+use crate::segment::descriptors::Notice;
 use crate::segment::table::NodeState;
-use crate::store::{Store, StoreOptions, Value, WriteRole};
+use crate::snapshot::{SnapshotFile, Snapshots};
+use crate::store::{Store, StoreOptions};
 
 /// Time between two checks of whether the node has joined.
 const JOIN_POLL: Duration = Duration::from_millis(2);
@@ -41,11 +45,16 @@ pub(super) struct Open {
     pub(super) store: Store,
     /// Absent without a cluster.
     pub(super) launcher: Option<NodeLauncher>,
+    /// The launcher of a server without a cluster. Its node takes no calls.
+    standalone: Option<NodeLauncher>,
+    pub(super) snapshots: Option<Snapshots>,
+    /// Present in a script that follows the host's server from segment to segment.
+    pub(super) follower: Option<Follower>,
     pub(super) socket: NodeSocket,
     /// A cluster is configured, whether or not it may start.
     pub(super) clustered: bool,
-    sapi: Sapi,
-    log: Option<LogSink>,
+    pub(super) sapi: Sapi,
+    pub(super) log: Option<LogSink>,
     /// The segment has (or has had) a node, or needs none: it stays this process's, and calls wait for no join.
     settled: AtomicBool,
     /// The host's segment, when it turned out later that there is one.
@@ -67,24 +76,27 @@ impl Host {
         if let Some(refusal) = &config.refusal {
             warn(&format!("no cluster is started, this host counts alone: {refusal}"));
         }
-        let log = match (&config.refusal, config.bind) {
-            (None, Some(_)) => Some(open_log(&config, &sapi, warn)?),
-            _ => None,
-        };
-        let forks = sapi.runtime(config.runtime) == Runtime::Process;
+        let must_load = &segment.annex().snapshot.must_load;
+        let will_load = source == SegmentSource::Fresh || must_load.load(Ordering::Acquire) != 0;
+        let is_visitor = source == SegmentSource::Node && !config.wants_cluster();
+        let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
+        must_load.store((will_load && file.is_some()).into(), Ordering::Release);
+        if file.is_none() {
+            config.snapshot = SnapshotPath::Off;
+        }
+        let has_node =
+            config.starts_cluster() || file.is_some() || sapi.is_server() && !local_sockets(&config, &sapi).is_empty();
+        let log = has_node.then(|| open_log(&config, &sapi, warn)).transpose()?;
+        if let Some(log) = log.as_ref().filter(|_| sapi.executes_itself() && !config.starts_cluster()) {
+            close_pipe_in_daemon(log.descriptor());
+        }
+
+        let (forks, executes_itself) = (sapi.runtime_for(&config) == Runtime::Process, sapi.executes_itself());
         let leave_timeout = Duration::from_millis(config.leave_timeout_ms);
-        let family = Family::found(segment.clone(), forks, sapi.executes_itself(), leave_timeout)
+        let open = Open::over(config, sapi, (segment.clone(), source), log.clone(), file)?;
+        let family = Family::found(segment, forks, executes_itself, leave_timeout, open.snapshots.clone().zip(log))
             .map_err(|error| SetupError::new("ephpm_kv process family", error))?;
-        let open = Open::over(config, sapi, segment, log)?;
-        if source == SegmentSource::Former && open.launcher.is_none() {
-            // The cluster is gone from the settings.
-            open.segment.table().retire();
-        }
-        if source == SegmentSource::Fresh || open.launcher.is_none() {
-            open.describe();
-        } else if let (SegmentSource::Former, Some(launcher)) = (source, &open.launcher) {
-            launcher.renew();
-        }
+        open.publish_settings(source);
         Ok(Self { inner: Ok(EnabledHost { open, family }) })
     }
 
@@ -108,6 +120,7 @@ impl Host {
             thread_stats::set_degraded(false);
             return Err(Refusal::Disabled);
         };
+        let open = if open.must_follow() { self.follow(open) } else { open };
         if open.settled.load(Ordering::Relaxed) { Ok(open) } else { Ok(self.wait_for_join(open)) }
     }
 
@@ -116,7 +129,7 @@ impl Host {
         loop {
             open = self.settle(self.current().unwrap_or(open));
             if open.store.clock().now_ms() >= open.segment.annex().join_until_ms.load(Ordering::Acquire) {
-                open.settled.store(open.segment.table().has_had_node(), Ordering::Relaxed);
+                open.settled.store(open.launcher.is_none() || open.segment.table().has_had_node(), Ordering::Relaxed);
                 return open;
             }
             std::thread::sleep(JOIN_POLL);
@@ -126,6 +139,10 @@ impl Host {
     /// As long as this process's segment has never had a node, the host's node may be another segment's (two servers
     /// that start at once, say): then that one is the host's, and this process moves there.
     pub(super) fn settle<'a>(&'a self, open: &'a Open) -> &'a Open {
+        open.load_snapshot();
+        if let Some(standalone) = &open.standalone {
+            standalone.ensure(open.store.clock().now_ms());
+        }
         let Some(launcher) = open.launcher.as_ref().filter(|_| !open.segment.table().has_had_node()) else {
             return open;
         };
@@ -134,15 +151,13 @@ impl Host {
         if !launcher.is_missing(now) {
             return open;
         }
-        match attach_to_node(&open.config) {
+        match attach_to_node(&open.config, &open.sapi) {
             AttachResult::Attached(segment) => {
-                if let Ok(found) = Open::over(open.config.clone(), open.sapi.clone(), segment, open.log.clone()) {
-                    found.enter();
-                    if open.successor.set(Box::new(found)).is_ok() {
-                        self.move_counters(&open.store);
-                    }
-                    return open.successor.get().map_or(open, |found| found);
+                // The counts of a snapshot are in the cluster already.
+                if self.move_to(open, segment) && open.segment.annex().history.predecessors().is_empty() {
+                    self.move_keys(&open.store);
                 }
+                return self.current().unwrap_or(open);
             }
             AttachResult::Refused(why) => {
                 launcher.be_guest(&why);
@@ -153,27 +168,20 @@ impl Host {
         open
     }
 
-    /// Moves the counters of a segment that only this family has used into the current one.
-    fn move_counters(&self, from: &Store) {
-        let mut cursor = Some(0);
-        while let Some(at) = cursor {
-            let (copies, next) = from.scan(at, 256 * 1024, &|_| true);
-            for copy in copies.into_iter().filter(|copy| matches!(copy.state.body, Body::Counter(_))) {
-                let key = copy.key.as_key();
-                let counted = from.read(key, |value| match value {
-                    Value::Int(amount) => amount,
-                    Value::Bytes(_) | Value::Placeholder(_) => 0,
-                });
-                let amount = counted.ok().flatten().unwrap_or(0);
-                // Other processes may still count there, so subtract exactly the amount that moves.
-                let taken = amount != 0
-                    && amount.checked_neg().is_some_and(|by| from.incr(key, by, None, WriteRole::Degraded).is_ok());
-                if taken && self.incr(key, amount, copy.state.ttl_ms).is_err() {
-                    let _ = from.incr(key, amount, None, WriteRole::Degraded);
-                }
-            }
-            cursor = next;
-        }
+    /// Makes the host's `segment` the successor of `open`. Returns whether this thread did.
+    pub(super) fn move_to(&self, open: &Open, segment: Arc<Segment>) -> bool {
+        let file = open.snapshots.as_ref().map(|snapshots| snapshots.file.clone());
+        let found =
+            Open::over(open.config.clone(), open.sapi.clone(), (segment, SegmentSource::Node), open.log.clone(), file);
+        found.inspect(Open::enter).is_ok_and(|found| open.successor.set(Box::new(found)).is_ok())
+    }
+
+    /// Frees the segments before `open`. A call in progress may still use `open` itself.
+    pub(super) fn release_before(&self, open: &Open) {
+        let all = std::iter::successors(self.inner.as_ref().ok().map(|inner| &inner.open), |it| {
+            it.successor.get().map(Box::as_ref)
+        });
+        all.take_while(|it| !Arc::ptr_eq(&it.segment, &open.segment)).for_each(|it| it.segment.release());
     }
 
     /// At the start of a request (`real`: not the one in which opcache preloads): under a server the node starts here,
@@ -183,7 +191,7 @@ impl Host {
         if real && inner.family.enter() {
             open.enter();
         }
-        if !open.sapi.is_cli() {
+        if real && !open.sapi.is_cli() {
             let open = self.settle(open);
             // Also while the lease holds: it outlives a node that is killed by a second.
             open.ensure_node(open.store.clock().now_ms());
@@ -194,6 +202,9 @@ impl Host {
     /// At the end of a request.
     pub fn request_end(&self) {
         if let Ok(open) = self.current() {
+            if open.is_orphan() {
+                self.follow(open);
+            }
             thread_stats::flush(open.segment.metrics());
             open.sweep();
         }
@@ -201,9 +212,9 @@ impl Host {
 
     /// Makes the node leave gracefully, at the end of the process or before the module restarts in it.
     pub fn shutdown(&self) {
-        if let Ok(Open { launcher: Some(launcher), .. }) = self.current() {
-            launcher.stop();
-        }
+        let (Ok(inner), Ok(open)) = (&self.inner, self.current()) else { return };
+        open.any_launcher().inspect(|launcher| launcher.stop());
+        inner.family.save_without_node();
     }
 }
 
@@ -244,20 +255,76 @@ fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<
 }
 
 impl Open {
-    fn over(config: Config, sapi: Sapi, segment: Arc<Segment>, log: Option<LogSink>) -> Result<Self, SetupError> {
-        let clustered = config.bind.is_some() || config.refusal.is_some();
+    fn over(
+        config: Config,
+        sapi: Sapi,
+        (segment, source): (Arc<Segment>, SegmentSource),
+        log: Option<LogSink>,
+        file: Option<Arc<SnapshotFile>>,
+    ) -> Result<Self, SetupError> {
+        let attached = source == SegmentSource::Node;
+        let clustered = config.wants_cluster() || attached && is_in_cluster(&segment);
         let options = StoreOptions { clustered, value_max: config.value_max };
         let store = Store::try_open(segment.clone(), Clock::System, options)?;
-        let launcher = log.clone().map(|log| NodeLauncher::new(config.clone(), &sapi, segment.clone(), log));
+        let snapshots = file.map(|file| Snapshots { file, store: store.clone(), config: config.clone() });
+        let any =
+            log.clone().map(|log| NodeLauncher::new(config.clone(), &sapi, segment.clone(), log, snapshots.clone()));
+        let (launcher, standalone) = if config.starts_cluster() { (any, None) } else { (None, any) };
+        let follows =
+            sapi.is_cli() && snapshots.is_none() && (attached || !clustered && config.socket != SocketName::Off);
+        let follower = follows.then(|| Follower::new(attached, store.clock().now_ms()));
         let socket = NodeSocket::new(&config, &segment);
-        let (settled, successor) = (AtomicBool::new(launcher.is_none()), OnceLock::new());
-        Ok(Self { config, segment, store, launcher, socket, clustered, sapi, log, settled, successor })
+        let (settled, successor) = (AtomicBool::new(false), OnceLock::new());
+        Ok(Self {
+            config,
+            segment,
+            store,
+            launcher,
+            standalone,
+            snapshots,
+            follower,
+            socket,
+            clustered,
+            sapi,
+            log,
+            settled,
+            successor,
+        })
+    }
+
+    fn any_launcher(&self) -> Option<&NodeLauncher> {
+        self.launcher.as_ref().or(self.standalone.as_ref())
+    }
+
+    /// Tells the segment which node this start of the module wants. Any other node exits.
+    fn publish_settings(&self, source: SegmentSource) {
+        if source == SegmentSource::Node {
+            return;
+        }
+        self.segment
+            .annex()
+            .snapshot
+            .path
+            .set(&self.snapshots.as_ref().map(|it| it.file.path().to_string_lossy()).unwrap_or_default());
+        match self.any_launcher() {
+            Some(launcher) => launcher.renew(),
+            None => {
+                self.segment.table().retire();
+                self.segment.annex().standalone_hash.store(u64::MAX, Ordering::Release);
+            }
+        }
+        if self.segment.has_node() {
+            self.segment.descriptors().notify(Notice::Reloaded);
+        }
+        if source != SegmentSource::Former || self.launcher.is_none() {
+            self.describe();
+        }
     }
 
     /// A request has begun in this process: it may start the node, and its user's processes may attach.
     fn enter(&self) {
         self.segment.table().add_user(rustix::process::geteuid().as_raw());
-        if let Some(launcher) = &self.launcher {
+        if let Some(launcher) = self.any_launcher() {
             launcher.arm();
         }
     }
@@ -267,7 +334,7 @@ impl Open {
         let (state, reason) = match (&self.config.refusal, &self.launcher) {
             (Some(refusal), _) => (NodeState::Alone, refusal.as_str()),
             (None, Some(_)) => (NodeState::Joining, "not started yet: it starts at the first use"),
-            (None, None) => (NodeState::Alone, "no cluster is configured"),
+            (None, None) => (NodeState::Alone, NO_CLUSTER),
         };
         self.segment.table().set_state(state, reason);
     }
@@ -278,10 +345,10 @@ impl Open {
         }
     }
 
-    /// Sweeps a segment that has no node. Runs at the ends of requests and when keys are created, since a request may
+    /// Sweeps a segment without a cluster. Runs at the ends of requests and when keys are created, since a request may
     /// last for days.
     pub(super) fn sweep(&self) {
-        if self.launcher.is_none() {
+        if self.launcher.is_none() && self.segment.annex().snapshot.must_load.load(Ordering::Relaxed) == 0 {
             self.store.sweep_if_due(self.config.sweep_interval_s * 1_000);
         }
     }

@@ -50,6 +50,12 @@ pub struct Info {
     pub protocol: u16,
     /// The segment's id, hexadecimal.
     pub origin: String,
+    /// The path of the snapshot file; empty: this host writes none.
+    pub snapshot: String,
+    /// When that file was last current, in seconds since 1970; 0: never.
+    pub snapshot_time: u64,
+    /// Why the last snapshot failed; empty after a success.
+    pub snapshot_error: String,
 }
 
 impl Host {
@@ -81,7 +87,7 @@ impl Host {
     /// A script asks for the host's state: as good a first use as any.
     pub fn touch(&self) {
         if let Ok(open) = self.current() {
-            self.settle(open).holds_lease();
+            self.settle(if open.must_follow() { self.follow(open) } else { open }).holds_lease();
         }
     }
 
@@ -92,7 +98,7 @@ impl Host {
             Err(reason) => return Info::disabled(reason.to_string()),
         };
         let table = open.segment.table();
-        let stats = open.store.stats();
+        let (stats, snapshot) = (open.store.stats(), &open.segment.annex().snapshot);
         let mut slots = vec![0_u32; table.members.len()];
         for slot in 0..SLOTS as u16 {
             if let Owner::Member(index) = table.owner(slot) {
@@ -132,6 +138,9 @@ impl Host {
             layout: crate::segment::LAYOUT,
             protocol: crate::wire::hello::protocol(),
             origin: format!("{:016x}", open.segment.origin()),
+            snapshot: snapshot.path.get(),
+            snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
+            snapshot_error: snapshot.error.get(),
         }
     }
 
@@ -140,9 +149,11 @@ impl Host {
         let Ok(open) = self.current() else { return String::new() };
         super::thread_stats::flush(open.segment.metrics());
         let table = open.segment.table();
-        let stats = open.store.stats();
+        let (stats, snapshot) = (open.store.stats(), &open.segment.annex().snapshot);
         open.segment.metrics().render(Gauges {
             complete: table.is_complete(),
+            snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
+            snapshot_failures: snapshot.failures.load(Ordering::Relaxed),
             entries: stats.entries,
             memory_bytes: stats.bytes_used,
             members: u64::from(table.members_live.load(Ordering::Acquire)),
@@ -169,6 +180,9 @@ impl Info {
             layout: crate::segment::LAYOUT,
             protocol: crate::wire::hello::protocol(),
             origin: String::new(),
+            snapshot: String::new(),
+            snapshot_time: 0,
+            snapshot_error: String::new(),
         }
     }
 }

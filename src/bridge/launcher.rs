@@ -2,7 +2,7 @@
 //! segment, or as a process of its own.
 
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -12,12 +12,15 @@ use parking_lot::Mutex;
 
 use super::channel::NodeQueue;
 use super::fork::{OfProcess, pid, with_signals_blocked};
+use super::identity::{config_hash, local_sockets};
 use super::process;
 use super::sapi::Sapi;
 use crate::config::{Config, Role, Runtime};
-use crate::dataplane::is_served;
+use crate::dataplane::{UnixAddr, is_served};
 use crate::node::{self, Job, LogSink, NodeRole, RunsAs, Start, host_address};
 use crate::segment::Segment;
+use crate::segment::annex::Usage;
+use crate::snapshot::{Snapshots, WRITE_TIMEOUT};
 
 /// Time between two checks of whether the segment's node is gone.
 const LOOK_EVERY_MS: u64 = 100;
@@ -25,6 +28,8 @@ const LOOK_EVERY_MS: u64 = 100;
 /// Time between two starts of a segment's node: a pile of requests that find it gone starts one.
 const START_PAUSE_MS: u64 = 500;
 
+/// After a request has found the node of a script, scripts leave the node to the server for so many milliseconds.
+const SERVER_WAITS_MS: u64 = 3_000;
 /// How much longer than `leave_timeout_ms` the end of PHP may take.
 pub(super) const LEAVE_SLACK: Duration = Duration::from_millis(500);
 
@@ -35,6 +40,8 @@ pub(super) struct NodeLauncher {
     cli: bool,
     segment: Arc<Segment>,
     log: LogSink,
+    snapshots: Option<Snapshots>,
+    local_sockets: Vec<UnixAddr>,
     /// Hash of the node's settings and of the module's file.
     config_hash: u64,
     /// A request has begun: not before that.
@@ -52,9 +59,17 @@ struct Running {
 
 impl NodeLauncher {
     /// Starts nothing.
-    pub(super) fn new(config: Config, sapi: &Sapi, segment: Arc<Segment>, log: LogSink) -> Self {
+    pub(super) fn new(
+        config: Config,
+        sapi: &Sapi,
+        segment: Arc<Segment>,
+        log: LogSink,
+        snapshots: Option<Snapshots>,
+    ) -> Self {
         Self {
-            runtime: sapi.runtime(config.runtime),
+            snapshots,
+            local_sockets: local_sockets(&config, sapi),
+            runtime: sapi.runtime_for(&config),
             cli: sapi.is_cli(),
             config_hash: config_hash(&config),
             config,
@@ -74,7 +89,13 @@ impl NodeLauncher {
 
     /// The settings or the module may have changed. A node with another config hash then exits.
     pub(super) fn renew(&self) {
-        self.segment.table().wanted_config_hash.store(self.config_hash, Ordering::Release);
+        let in_cluster = self.config.starts_cluster();
+        self.segment.annex().standalone_hash.store(if in_cluster { 0 } else { self.config_hash }, Ordering::Release);
+        if in_cluster {
+            self.segment.table().wanted_config_hash.store(self.config_hash, Ordering::Release);
+        } else {
+            self.segment.table().retire();
+        }
     }
 
     /// Another segment's node holds the host socket, and has refused this process because of `why`.
@@ -108,6 +129,9 @@ impl NodeLauncher {
             return false;
         }
         self.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
+        if !self.cli && self.segment.annex().script_node.load(Ordering::Acquire) != 0 {
+            self.segment.annex().server_waits_until_ms.store(now_ms + SERVER_WAITS_MS, Ordering::Relaxed);
+        }
         // This only probes the lock. A running node holds it all the time.
         self.segment.node_mutex().try_lock().is_some()
     }
@@ -125,7 +149,7 @@ impl NodeLauncher {
     pub(super) fn start(&self, now_ms: u64) {
         let table = self.segment.table();
 
-        if table.is_retired() || self.segment.is_damaged() || !table.may_start(now_ms, START_PAUSE_MS) {
+        if !self.is_wanted(now_ms) || self.segment.is_damaged() || !table.may_start(now_ms, START_PAUSE_MS) {
             return;
         }
         if self.guest.load(Ordering::Relaxed) && !host_address(&self.config).is_some_and(|host| is_served(&host)) {
@@ -138,14 +162,32 @@ impl NodeLauncher {
         }
     }
 
+    /// Whether the segment should get a node of this process.
+    fn is_wanted(&self, now_ms: u64) -> bool {
+        let annex = self.segment.annex();
+        match annex.usage() {
+            Usage::Open if !self.config.starts_cluster() => true,
+            Usage::Open if self.is_script() && now_ms < annex.server_waits_until_ms.load(Ordering::Relaxed) => false,
+            Usage::Open => !self.segment.table().is_retired(),
+            Usage::Closing => false,
+            // It delivers the script's shares, until the script has moved to the server's new segment.
+            Usage::Closed => self.is_script(),
+        }
+    }
+
     fn start_process(&self) {
         self.renew();
         let descriptors = self.segment.descriptors();
-        let keep = [descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd(), self.log.descriptor()];
         let start = self.plan(RunsAs::Process);
+        let keep = [vec![descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd()], start.files()].concat();
         let title = format!("ephpm_kv: node {}", start.node_id);
         if let Err(error) = process::detach(&title, &keep, || node::run(start)) {
-            let reason = format!("cannot start the node process, counting alone (degraded): {error}");
+            let effect = if self.config.starts_cluster() {
+                "counting alone (degraded)"
+            } else {
+                "writing a snapshot only at the stop"
+            };
+            let reason = format!("cannot start the node process, {effect}: {error}");
             let _here = self.log.install();
             tracing::error!("{reason}");
             self.segment.table().reason.set(&reason);
@@ -178,7 +220,7 @@ impl NodeLauncher {
         let script = self.is_script();
         let guest = script || self.guest.load(Ordering::Relaxed);
         Start {
-            node_id: if guest { self.guest_id() } else { self.host_id() },
+            node_id: if guest { self.guest_id() } else { self.config.host_id() },
             guest_id: self.guest_id(),
             client: guest || self.config.role == Role::Client,
             node_role: match (script, guest) {
@@ -190,6 +232,8 @@ impl NodeLauncher {
             segment: self.segment.clone(),
             runs_as,
             config_hash: self.config_hash,
+            snapshots: self.snapshots.clone(),
+            local_sockets: self.local_sockets.clone(),
             log: if script { self.log.clone().errors_only() } else { self.log.clone() },
         }
     }
@@ -201,23 +245,12 @@ impl NodeLauncher {
 
     /// The node id that a node started here has.
     pub(super) fn node_id(&self) -> String {
-        if self.is_script() || self.guest.load(Ordering::Relaxed) { self.guest_id() } else { self.host_id() }
-    }
-
-    /// `ephpm_kv.node_id`, or host name and port.
-    fn host_id(&self) -> String {
-        if !self.config.node_id.is_empty() {
-            return self.config.node_id.clone();
-        }
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let port = self.config.bind.map_or(0, |bind| bind.port());
-        let host: String = host.chars().take(48).collect();
-        format!("{host}:{port}")
+        if self.is_script() || self.guest.load(Ordering::Relaxed) { self.guest_id() } else { self.config.host_id() }
     }
 
     /// The same with this process's id.
     fn guest_id(&self) -> String {
-        let (mut node_id, suffix) = (self.host_id(), format!("#{}", pid()));
+        let (mut node_id, suffix) = (self.config.host_id(), format!("#{}", pid()));
         node_id.truncate(crate::segment::table::NODE_ID_LEN_MAX - suffix.len());
         node_id.push_str(&suffix);
         node_id
@@ -227,7 +260,7 @@ impl NodeLauncher {
     pub(super) fn stop(&self) {
         let Some(running) = self.running.lock().take().and_then(OfProcess::into_inner) else { return };
         let timeout = Duration::from_millis(self.config.leave_timeout_ms);
-        let deadline = Instant::now() + timeout + LEAVE_SLACK;
+        let deadline = Instant::now() + timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
         while !running.channel.post(Job::Stop { timeout }) {
             if running.thread.is_finished() || Instant::now() >= deadline {
                 break;
@@ -245,23 +278,4 @@ impl NodeLauncher {
             std::mem::forget(running);
         }
     }
-}
-
-/// Hash of everything that a node is started with: its settings, and which file the module is.
-fn config_hash(config: &Config) -> u64 {
-    use std::os::unix::fs::MetadataExt;
-    let mut info = std::mem::MaybeUninit::<libc::Dl_info>::zeroed();
-    // SAFETY: the address is one of this module's functions, `info` is valid to write to (and was zeroed).
-    let info = unsafe {
-        libc::dladdr(config_hash as *const libc::c_void, info.as_mut_ptr());
-        info.assume_init()
-    };
-    let file = (!info.dli_fname.is_null()).then(|| {
-        // SAFETY: the loader's own name of the module.
-        let path = unsafe { std::ffi::CStr::from_ptr(info.dli_fname) };
-        std::fs::metadata(std::ffi::OsStr::from_bytes(path.to_bytes()))
-    });
-    let file =
-        file.and_then(Result::ok).map(|file| (file.dev(), file.ino(), file.size(), file.mtime(), file.mtime_nsec()));
-    xxhash_rust::xxh3::xxh3_64(format!("{config:?} {file:?}").as_bytes())
 }

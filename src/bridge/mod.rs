@@ -4,14 +4,17 @@
 //! a queue when it is a thread of this process, over the host's socket when another process of the segment runs it. An owner
 //! that is often asked is asked directly.
 
+mod backlog;
 mod channel;
 mod combine;
 mod direct;
 mod family;
 mod find_segment;
+mod follow;
 mod forget;
 mod fork;
 mod host;
+mod identity;
 mod info;
 mod launcher;
 mod limit;
@@ -19,6 +22,7 @@ mod ops;
 mod process;
 mod sapi;
 mod session;
+mod snapshot;
 mod socket;
 mod thread_stats;
 

@@ -185,7 +185,7 @@ impl Host {
     /// Ends every incarnation of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
     pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
         let open = self.open_host()?;
-        if !open.clustered {
+        if !open.clustered && !open.is_orphan() {
             open.record(OpKind::Del, true);
             let flushed = guard(|| open.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
             return if flushed.is_err() || open.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
@@ -242,7 +242,7 @@ impl Open {
     #[inline]
     fn route_read(&self, key: Key<'_>) -> ReadRoute {
         if !self.clustered {
-            return ReadRoute::Here { holds_lease: true };
+            return ReadRoute::Here { holds_lease: !self.is_orphan() };
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
@@ -261,7 +261,7 @@ impl Open {
     #[inline]
     pub(super) fn route(&self, key: Key<'_>) -> Route {
         if !self.clustered {
-            return Route::Here(WriteRole::Owner { term: 0 }, true);
+            return if self.is_orphan() { Route::Node } else { Route::Here(WriteRole::Owner { term: 0 }, true) };
         }
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
@@ -327,7 +327,10 @@ impl Open {
     pub(super) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
         let call = Call { key: KeyBuf::new(key), op };
         let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
-        let reply = self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline));
+        let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
+            Some(follower) => follower.backlog.apply(&self.store, &call),
+            None => self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
+        };
         thread_stats::record(
             self.segment.metrics(),
             call.op.kind(),

@@ -113,11 +113,11 @@ fn close_range(first: u32, last: u32) {
     }
 }
 
-/// Resets signals to their defaults, and makes a broken pipe a write error. Termination signals stay blocked, so that
-/// even an early one causes a graceful leave.
+/// Resets signals to their defaults, and makes a broken pipe or a file size limit a write error. Termination signals
+/// stay blocked, so that even an early one causes a graceful leave.
 fn drop_signals() {
     for signal in 1..=libc::SIGRTMAX() {
-        let action = if signal == libc::SIGPIPE { libc::SIG_IGN } else { libc::SIG_DFL };
+        let action = if [libc::SIGPIPE, libc::SIGXFSZ].contains(&signal) { libc::SIG_IGN } else { libc::SIG_DFL };
         // SAFETY: replaces handlers of PHP's; the two that cannot be changed, and those of the C library, refuse.
         unsafe { libc::signal(signal, action) };
     }

@@ -1,18 +1,43 @@
 //! The kind of process that PHP runs in.
 
-use crate::config::Runtime;
+use crate::config::{Config, Runtime};
 
 /// The server interface (SAPI) that loaded the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sapi {
-    name: String,
+    pub(super) name: String,
     thread_safe: bool,
+    /// The path of the loaded php.ini; empty: there is none.
+    pub(super) ini_file: String,
 }
 
 impl Sapi {
     /// By PHP's name for it, and whether PHP was built thread-safe.
     pub fn new(name: &str, thread_safe: bool) -> Self {
-        Self { name: name.to_string(), thread_safe }
+        Self { name: name.to_string(), thread_safe, ini_file: String::new() }
+    }
+
+    /// The same with the path of the loaded php.ini.
+    pub fn with_ini_file(self, ini_file: String) -> Self {
+        Self { ini_file, ..self }
+    }
+
+    /// Whether it is known to serve many requests. `ephpm_kv.role=member` says so for any other, such as Swoole.
+    pub(super) fn is_server(&self) -> bool {
+        self.forks() || ["apache2handler", "frankenphp", "cli-server"].contains(&self.name.as_str())
+    }
+
+    /// Whether it writes snapshots by default. A development server should start empty.
+    pub(super) fn is_production_server(&self) -> bool {
+        self.is_server() && self.name != "cli-server"
+    }
+
+    /// Where the node of a host with these settings runs. A standalone one is a process if PHP has no threads, so that
+    /// it can write a snapshot however the server ends.
+    pub(super) fn runtime_for(&self, config: &Config) -> Runtime {
+        let may_fork =
+            config.runtime == Runtime::Auto && !config.starts_cluster() && self.is_server() && !self.thread_safe;
+        if may_fork { Runtime::Process } else { self.runtime(config.runtime) }
     }
 
     /// The command line: one script per process.
@@ -42,7 +67,7 @@ impl Sapi {
     }
 
     /// Where the node runs: never [`Runtime::Auto`].
-    pub(super) fn runtime(&self, configured: Runtime) -> Runtime {
+    fn runtime(&self, configured: Runtime) -> Runtime {
         match configured {
             Runtime::Auto if self.forks() => Runtime::Process,
             Runtime::Auto => Runtime::Thread,

@@ -320,6 +320,11 @@ impl Membership {
         self.known.values().map(|known| known.peer.info.origin).chain([self.me.origin]).collect()
     }
 
+    /// The phase in which another node was last seen, also if it has left the view.
+    pub fn last_phase(&self, node_id: &str) -> Option<Phase> {
+        self.known.get(node_id).map(|known| known.peer.phase)
+    }
+
     /// Sets this node's own phase.
     pub fn set_phase(&mut self, phase: Phase) {
         self.phase = phase;

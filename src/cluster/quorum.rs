@@ -42,6 +42,11 @@ impl Voters {
         self.0.iter().map(in_set).min().flatten()
     }
 
+    /// The node ids of all sets.
+    pub fn names(&self) -> BTreeSet<String> {
+        self.0.iter().flatten().cloned().collect()
+    }
+
     /// Whether any voter matches `pick`.
     pub fn any(&self, pick: impl Fn(&str) -> bool) -> bool {
         self.0.iter().flatten().any(|node_id| pick(node_id))

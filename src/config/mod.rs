@@ -60,6 +60,17 @@ pub enum SocketName {
     Off,
 }
 
+/// The file for the host's snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotPath {
+    /// A file of this server in the state directory.
+    Auto,
+    /// This file.
+    Path(PathBuf),
+    /// No snapshots.
+    Off,
+}
+
 /// `host:port`, the host a name or an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
@@ -122,6 +133,10 @@ pub struct Config {
     pub sweep_interval_s: u64,
     /// `ephpm_kv.socket`
     pub socket: SocketName,
+    /// `ephpm_kv.snapshot`
+    pub snapshot: SnapshotPath,
+    /// `ephpm_kv.snapshot_interval`, in seconds; 0: only at a stop.
+    pub snapshot_interval_s: u64,
     /// `ephpm_kv.leave_timeout_ms`
     pub leave_timeout_ms: u64,
     /// `ephpm_kv.join_wait_ms`: how long after the start of its first node a host's calls wait for the cluster.
@@ -141,6 +156,29 @@ pub struct Config {
     /// Why the configured cluster must not start, for the operator. If set, the host counts alone and every answer is
     /// degraded, regardless of `bind`, unless another process of the host runs a node.
     pub refusal: Option<String>,
+}
+
+impl Config {
+    /// `ephpm_kv.node_id`, or host name and port.
+    pub fn host_id(&self) -> String {
+        if !self.node_id.is_empty() {
+            return self.node_id.clone();
+        }
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let port = self.bind.map_or(0, |bind| bind.port());
+        let host: String = host.chars().take(48).collect();
+        format!("{host}:{port}")
+    }
+
+    /// Whether a cluster is configured, even if it must not start.
+    pub fn wants_cluster(&self) -> bool {
+        self.bind.is_some() || self.refusal.is_some()
+    }
+
+    /// Whether a cluster is configured and may start.
+    pub fn starts_cluster(&self) -> bool {
+        self.bind.is_some() && self.refusal.is_none()
+    }
 }
 
 impl Default for Config {
@@ -167,6 +205,8 @@ impl Default for Config {
             value_max: 1 << 20,
             sweep_interval_s: 10,
             socket: SocketName::Auto,
+            snapshot: SnapshotPath::Auto,
+            snapshot_interval_s: 60,
             leave_timeout_ms: 2000,
             join_wait_ms: 2000,
             two_host_failover: false,

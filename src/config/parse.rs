@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use super::{HostPort, LogTarget, Role, Runtime, SocketName};
+use super::{HostPort, LogTarget, Role, Runtime, SnapshotPath, SocketName};
 use crate::record::{LIMIT_PREFIX, NAMESPACE_LEN_MAX};
 
 /// Longest node or cluster id in bytes.
@@ -123,6 +123,17 @@ pub fn socket(value: &str) -> Option<SocketName> {
         "auto" => Some(SocketName::Auto),
         "off" | "" => Some(SocketName::Off),
         _ => absolute(value).filter(|_| value.len() <= SOCKET_PATH_LEN_MAX).map(SocketName::Path),
+    }
+}
+
+/// `auto`, a [`switch`], or the absolute path of a file.
+pub fn snapshot(value: &str) -> Option<SnapshotPath> {
+    match switch(value) {
+        Some(false) => Some(SnapshotPath::Off),
+        None if !value.eq_ignore_ascii_case("auto") => {
+            absolute(value).filter(|path| path.file_name().is_some() && !value.ends_with('/')).map(SnapshotPath::Path)
+        }
+        _ => Some(SnapshotPath::Auto),
     }
 }
 

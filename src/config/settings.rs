@@ -102,7 +102,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 }
 
 /// All settings except the log level and the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 26] = settings! { "ephpm_kv.":
+static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory", "64M", "size of the host segment", "4M to 64G",
@@ -149,6 +149,10 @@ static PLAIN: [Setting; 26] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.sweep_interval_s, parse::integer(value, 1..=3600));
     "socket", "auto", "where the processes of this host meet", "auto, off or an absolute path of at most 107 bytes",
         |draft, value| put(&mut draft.config.socket, parse::socket(value));
+    "snapshot", "auto", "file that keeps the keys over a stop", "auto, off or the absolute path of a file",
+        |draft, value| put(&mut draft.config.snapshot, parse::snapshot(value));
+    "snapshot_interval", "60", "time between two snapshots, in seconds; 0 for one at the stop only", "0 to 86400",
+        |draft, value| put(&mut draft.config.snapshot_interval_s, parse::integer(value, 0..=86_400));
     "leave_timeout_ms", "2000", "how long a stop waits for an orderly leave, in milliseconds", "0 to 60000",
         |draft, value| put(&mut draft.config.leave_timeout_ms, parse::integer(value, 0..=60_000));
     "namespace", "", "prefix of all keys", "at most 64 bytes",

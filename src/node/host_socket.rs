@@ -27,6 +27,17 @@ pub fn calls_address(segment: &Segment) -> UnixAddr {
     UnixAddr::Abstract(format!("ephpm_kv/{:016x}", segment.origin()).into_bytes())
 }
 
+/// How an attaching process gets its write end of the lifeline.
+#[derive(Clone, Copy)]
+pub(super) enum Lifeline {
+    /// The node is a thread, and copies that of its process.
+    Copied,
+    /// The node is a process and holds none, so it opens a new one.
+    Revived,
+    /// It gets none: a standalone node ends with its server.
+    Withheld,
+}
+
 /// The host's socket, while the node hands its segment out there.
 pub(super) struct HostSockets {
     task: tokio::task::JoinHandle<()>,
@@ -39,12 +50,11 @@ impl HostSockets {
         server::bind_unix(address)
     }
 
-    /// Passes `segment` to the processes that may have it. `own_process`: the node must hold no write end of the
-    /// lifeline.
-    pub(super) fn begin(listener: HostListener, address: &UnixAddr, segment: Arc<Segment>, own_process: bool) -> Self {
+    /// Passes `segment` to the processes that may have it.
+    pub(super) fn begin(listener: HostListener, address: &UnixAddr, segment: Arc<Segment>, lifeline: Lifeline) -> Self {
         let serving = attach::serve(listener, move |caller| {
             admit(&segment, caller)?;
-            duplicate(&segment, own_process).map_err(|error| error.to_string())
+            duplicate(&segment, lifeline).map_err(|error| error.to_string())
         });
         let path = match address {
             UnixAddr::Path(path) => Some(path.clone()),
@@ -63,14 +73,17 @@ impl Drop for HostSockets {
     }
 }
 
-fn duplicate(segment: &Segment, own_process: bool) -> std::io::Result<Descriptors> {
+fn duplicate(segment: &Segment, lifeline: Lifeline) -> std::io::Result<Descriptors> {
     let all = segment.descriptors();
-    if !own_process {
-        return all.duplicate();
-    }
+
     let again = |fd| rustix::io::fcntl_dupfd_cloexec(fd, 3);
     let (memory, hangup) = (again(all.memory.as_fd())?, again(all.hangup.as_fd())?);
-    Ok(Descriptors { memory, alive: Descriptors::revive(hangup.as_fd())?, hangup })
+    let alive = match lifeline {
+        Lifeline::Copied => again(all.alive.as_fd())?,
+        Lifeline::Revived => Descriptors::revive(hangup.as_fd())?,
+        Lifeline::Withheld => again(hangup.as_fd())?,
+    };
+    Ok(Descriptors { memory, hangup, alive })
 }
 
 /// Admits root, its owner, this node's user, and users whose PHP processes have it anyway.

@@ -17,9 +17,9 @@ use super::gossip_numbers::ISOLATED;
 use super::parts::Node;
 use crate::cluster::membership::remember_ms;
 use crate::cluster::{GossipHandle, Member, Phase, View};
-use crate::config::testing_number;
+use crate::config::{Config, SnapshotPath, testing_number};
 use crate::segment::table::{NodeState, Owner, SLOTS, Table};
-use crate::store::{TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS};
+use crate::store::{Inherited, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS};
 use crate::wire::message::{Request, Response};
 
 /// How long a member may take to say whether it was away.
@@ -47,8 +47,7 @@ pub(super) struct Isolation {
 
 impl Isolation {
     /// The state of a node that starts now.
-    pub(super) fn new(client: bool, now_ms: u64, since_boot_ms: u64) -> Self {
-        let grace_short_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS);
+    pub(super) fn new(client: bool, grace_short_ms: u64, now_ms: u64, since_boot_ms: u64) -> Self {
         let remember_ms = remember_ms();
         Self {
             grace_short_ms,
@@ -143,10 +142,20 @@ fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
 
 /// The time without a quorum after which a host is isolated. It is shorter than tombstones are kept, because other
 /// hosts' clocks and views differ. Members do not keep tombstones longer for an absent client.
-fn away_max_ms(client: bool) -> u64 {
-    let grace_short_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS);
+pub(super) fn away_max_ms(client: bool) -> u64 {
     let remember_ms = remember_ms();
-    if client { grace_short_ms / 2 } else { remember_ms - remember_ms / 10 }
+    if client { grace_margin_ms() } else { remember_ms - remember_ms / 10 }
+}
+
+/// Half of the shortest time that tombstones are kept. It covers differences between the hosts' clocks and views.
+pub(super) fn grace_margin_ms() -> u64 {
+    testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
+}
+
+/// How long tombstones are kept while no member is away. Another host's snapshot can be one interval older than this one's.
+pub(super) fn grace_short_ms(config: &Config) -> u64 {
+    let interval_s = if config.snapshot == SnapshotPath::Off { 0 } else { config.snapshot_interval_s };
+    (2 * grace_margin_ms() + interval_s * 1_000).min(TOMBSTONE_GRACE_MS)
 }
 
 /// Serves [`Request::WasConnected`]: whether this host has stayed connected to its cluster.
@@ -196,7 +205,7 @@ pub(super) async fn rejoin(
 }
 
 /// Makes this node a joining node again, which owns no slots and refuses pulls.
-async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle) {
+pub(super) async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     let table = node.segment.table();
     table.lease_until_ms.store(0, Ordering::Release);
     let view = {
@@ -225,13 +234,8 @@ async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle) {
 async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
     tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
-    let mut page = Some(0);
-    while let Some(from) = page {
-        page = node.store.forget_copies(from);
-        tokio::task::yield_now().await;
-    }
-    node.replicator.start_over();
-    node.replicator.open();
+
+    forget_copies(node, &Inherited::default()).await;
     isolation.companions.clear();
     (isolation.quarantined, isolation.confirming) = (false, true);
     table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
@@ -241,7 +245,25 @@ async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mu
 
 /// Ends the shares that [`drop_copies`] kept if their incarnation has ended meanwhile. Runs before the node is ready.
 pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
-    let mut page = std::mem::take(&mut isolation.confirming).then_some(0);
+    if std::mem::take(&mut isolation.confirming) {
+        end_unconfirmed(node).await;
+    }
+}
+
+/// Drops all copies, and pulls from every member again.
+pub(super) async fn forget_copies(node: &Node, inherited: &Inherited) {
+    let mut page = Some(0);
+    while let Some(from) = page {
+        page = node.store.forget_copies(from, inherited);
+        tokio::task::yield_now().await;
+    }
+    node.replicator.start_over();
+    node.replicator.open();
+}
+
+/// Ends the kept shares of keys that no owner has sent since [`forget_copies`].
+pub(super) async fn end_unconfirmed(node: &Node) {
+    let mut page = Some(0);
     while let Some(from) = page {
         page = node.store.end_unconfirmed(from);
         tokio::task::yield_now().await;
@@ -282,7 +304,11 @@ mod tests {
             let me = peer("b", Phase::Ready).info;
             let mut membership = Membership::new(me, true);
             membership.set_phase(Phase::Ready);
-            Self { segment: Segment::create(4 << 20).unwrap(), membership, isolation: Isolation::new(false, 0, 0) }
+            Self {
+                segment: Segment::create(4 << 20).unwrap(),
+                membership,
+                isolation: Isolation::new(false, TOMBSTONE_GRACE_SHORT_MS, 0, 0),
+            }
         }
 
         fn view(&mut self, others: &[(&str, Phase)], now: u64) -> Arc<View> {
@@ -314,7 +340,7 @@ mod tests {
 
     #[test]
     fn tombstones_are_kept_longer_during_and_just_after_an_absence() {
-        let mut isolation = Isolation::new(false, 0, 0);
+        let mut isolation = Isolation::new(false, TOMBSTONE_GRACE_SHORT_MS, 0, 0);
         assert_eq!(isolation.grace_ms(false, 0), TOMBSTONE_GRACE_MS, "others may be away that it has not met");
         assert_eq!(isolation.grace_ms(false, TOMBSTONE_GRACE_SHORT_MS), TOMBSTONE_GRACE_SHORT_MS);
         assert_eq!(isolation.grace_ms(true, 100_000), TOMBSTONE_GRACE_MS);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::host_socket::{HostSockets, calls_address, host_address};
+use super::host_socket::{HostSockets, Lifeline, calls_address, host_address};
 use super::leave::{find_owners, leave};
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
@@ -54,7 +54,7 @@ struct Ports {
 pub(super) async fn live(start: Start) {
     let Start { mut config, mut node_role, mut client, mut node_id, guest_id, segment, runs_as, config_hash, .. } =
         start;
-    let own_process = matches!(runs_as, RunsAs::Process);
+    let lifeline = if matches!(runs_as, RunsAs::Process) { Lifeline::Revived } else { Lifeline::Copied };
     let begun = Instant::now();
     let mut shutdown = match Shutdown::new(runs_as, &segment, &config, config_hash) {
         Ok(shutdown) => shutdown,
@@ -65,7 +65,7 @@ pub(super) async fn live(start: Start) {
         if node_role == NodeRole::Host {
             match after_predecessor(&segment, || HostSockets::listen(&address)).await {
                 Ok(listener) => {
-                    host_sockets = Some(HostSockets::begin(listener, &address, segment.clone(), own_process));
+                    host_sockets = Some(HostSockets::begin(listener, &address, segment.clone(), lifeline));
                 }
                 // Another node was faster. This segment's processes move to its segment.
                 Err(_) if !segment.table().has_had_node() && is_served(&address) => return,

@@ -13,6 +13,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 
 use crate::config::LogTarget;
 use crate::error::SetupError;
+use crate::snapshot::NOTICE;
 
 /// The descriptor of the module's last start in this process.
 static LAST: Mutex<Option<Arc<OwnedFd>>> = Mutex::new(None);
@@ -65,10 +66,15 @@ impl LogSink {
         let level = self.level;
         // `cluster` logs chitchat's events itself, throttled.
         let wanted = move |event: &tracing::Metadata<'_>| {
-            let most = if event.target().starts_with("chitchat") { tracing::Level::ERROR } else { level };
+            let most = match event.target() {
+                NOTICE if level == tracing::Level::WARN => tracing::Level::INFO,
+                target if target.starts_with("chitchat") => tracing::Level::ERROR,
+                _ => level,
+            };
             *event.level() <= most
         };
-        let filter = tracing_subscriber::filter::FilterFn::new(wanted).with_max_level_hint(level);
+        let filter =
+            tracing_subscriber::filter::FilterFn::new(wanted).with_max_level_hint(level.max(tracing::Level::INFO));
         tracing::subscriber::set_default(tracing_subscriber::registry().with(layer.with_filter(filter)))
     }
 }

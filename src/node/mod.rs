@@ -3,6 +3,7 @@
 #[cfg(feature = "testing")]
 pub mod fault_injection;
 mod gossip_numbers;
+mod history;
 mod host_socket;
 mod isolation;
 mod leave;
@@ -13,8 +14,11 @@ mod serve;
 mod shutdown;
 #[cfg(test)]
 mod simulation;
+mod snapshots;
+mod standalone;
 mod status;
 mod timers;
+mod wake;
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
@@ -24,25 +28,34 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 
 use crate::config::Config;
+use crate::dataplane::UnixAddr;
 use crate::error::SetupError;
 use crate::metrics::Lost;
 use crate::record::RequestId;
 use crate::router::Done;
 use crate::segment::Segment;
+use crate::segment::annex::Usage;
 use crate::segment::descriptors::Descriptors;
 use crate::segment::table::NodeState;
+use crate::snapshot::Snapshots;
 use crate::wire::message::Call;
 
 pub use host_socket::{calls_address, host_address};
 pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
 pub use shutdown::stop_signals;
+use snapshots::Writer;
 
 /// How long another process may hold the node mutex that runs no node, in milliseconds.
 const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
 
 /// Time between two checks of whether the segment is damaged.
 const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// The reason for the state of a standalone host.
+pub const NO_CLUSTER: &str = "no cluster is configured";
+/// The time that calls in progress get before the last snapshot of a closing segment.
+const LAST_CALLS: Duration = Duration::from_millis(20);
 
 /// A request from a PHP thread of the node's own process.
 pub enum Job {
@@ -118,6 +131,17 @@ pub struct Start {
     pub config_hash: u64,
     /// Where to log.
     pub log: LogSink,
+    /// The snapshots that it writes.
+    pub snapshots: Option<Snapshots>,
+    /// The host sockets of a standalone node.
+    pub local_sockets: Vec<UnixAddr>,
+}
+
+impl Start {
+    /// The descriptors of the log and of the snapshot's directory.
+    pub fn files(&self) -> Vec<RawFd> {
+        self.snapshots.iter().map(|it| it.file.descriptor()).chain([self.log.descriptor()]).collect()
+    }
 }
 
 /// Runs the node on this thread until it is stopped. Returns at once when another process of the segment has one.
@@ -131,13 +155,19 @@ pub fn run(start: Start) {
     if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
-        isolate_descriptors(&[&[*wake_fd, start.log.descriptor()], &of_segment[..]].concat());
+        isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
     }
     let table = segment.table();
     forget_predecessor(&segment);
-    table.set_state(NodeState::Joining, "starting");
+    let in_cluster = start.config.starts_cluster();
+    match (in_cluster, start.config.refusal.as_deref()) {
+        (true, _) => table.set_state(NodeState::Joining, "starting"),
+        (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
+    }
+    segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
     table.node_pid.store(std::process::id(), Ordering::Release);
     let guard = start.log.install();
+    let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start)));
     let reason = match ended {
         Ok(Ok(())) => String::new(),
@@ -148,11 +178,20 @@ pub fn run(start: Start) {
     if !reason.is_empty() {
         tracing::error!(reason = %reason, "node ended");
     }
-    drop(guard);
+
     table.lease_until_ms.store(0, Ordering::Release);
     table.set_lease_status_held(false);
     table.members_live.store(0, Ordering::Release);
-    table.set_state(NodeState::Alone, &reason);
+    if in_cluster || !reason.is_empty() {
+        table.set_state(NodeState::Alone, &reason);
+    }
+    if let Some(writer) = writer {
+        if segment.annex().usage() == Usage::Closing {
+            std::thread::sleep(LAST_CALLS);
+        }
+        writer.finish();
+    }
+    drop(guard);
     table.node_pid.store(0, Ordering::Release);
     // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
     // can overwrite.
@@ -169,6 +208,7 @@ fn forget_predecessor(segment: &Segment) {
     table.lease_until_ms.store(0, Ordering::Release);
     table.set_lease_status_held(false);
     table.set_complete(false, table.copies_dropped());
+    segment.annex().snapshot.writing.store(0, Ordering::Release);
     // A node that was killed took the answers to these with it.
     let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
     segment.metrics().lose(Lost::Unresolved, unresolved);
@@ -191,6 +231,9 @@ fn run_runtime(start: Start) -> Result<(), SetupError> {
         .map_err(|error| SetupError::new("ephpm_kv node", error))?;
     let segment = start.segment.clone();
     runtime.block_on(async {
+        if !start.config.starts_cluster() {
+            return standalone::live(start).await;
+        }
         tokio::select! {
             () = lifecycle::live(start) => {}
             () = damaged(&segment) => {}

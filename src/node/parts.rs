@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::wake::WaitsFor;
 use crate::caller::can_be_abandoned;
 use crate::cluster::{Membership, NodeInfo, View};
 use crate::config::Config;
@@ -21,6 +22,7 @@ use crate::replicator::Replicator;
 use crate::replicator::scope::Rules;
 use crate::router::{Done, Router};
 use crate::segment::Segment;
+use crate::segment::history::{History, WakeState};
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::codec::decode_unanswered;
@@ -44,6 +46,8 @@ pub(super) struct Node {
     pub(super) leaving: watch::Sender<bool>,
     /// The node takes no more calls.
     pub(super) closing: AtomicBool,
+    /// Why the node does not join yet, after a stop of the whole cluster.
+    pub(super) waits_for: Mutex<Option<WaitsFor>>,
 }
 
 impl Node {
@@ -64,6 +68,9 @@ impl Node {
         let peers = Arc::new(Peers::new(segment.clone(), dialer, view.clone(), events));
         peers.set_view(view);
         let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
+        if segment.annex().history.wake() == WakeState::Waiting {
+            replicator.close();
+        }
         let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
         let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
         let node = Self {
@@ -83,6 +90,7 @@ impl Node {
             answering: Mutex::default(),
             leaving: watch::channel(false).0,
             closing: AtomicBool::new(false),
+            waits_for: Mutex::default(),
             config,
         };
         (Arc::new(node), news)
@@ -106,6 +114,11 @@ impl Node {
             self.read_mail();
         }
         self.router.submit(ticket, call, deadline, done);
+    }
+
+    /// The host's place in the history of its cluster.
+    pub(super) fn history(&self) -> &History {
+        &self.segment.annex().history
     }
 
     /// Coarse monotonic milliseconds.

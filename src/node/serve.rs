@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::isolation::was_connected;
 use super::parts::Node;
+use super::wake;
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;
 use crate::record::RequestId;
@@ -150,7 +151,8 @@ impl Handler for HostHandler {
                 Response::Done
             })),
             Request::Forget(node_ids) => {
-                let forgotten = node.membership.lock().forget(&node_ids);
+                let forgotten =
+                    wake::forget(&node, &node_ids).unwrap_or_else(|| node.membership.lock().forget(&node_ids));
                 if forgotten.is_ok() {
                     tracing::warn!(?node_ids, "ephpm_kv_forget() has removed voters");
                 }

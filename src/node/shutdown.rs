@@ -11,9 +11,12 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 use super::{Job, NodeRole, RunsAs};
+use crate::clock::Clock;
 use crate::config::Config;
 use crate::dataplane::{UnixAddr, is_served};
 use crate::segment::Segment;
+use crate::segment::annex::Usage;
+use crate::segment::descriptors::Notice;
 
 /// After a signal to end: how long the PHP processes, which may have got it too, are waited for.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,6 +30,7 @@ const GUEST_LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The source of a node's orders.
 pub(super) struct Shutdown {
     of: ShutdownSource,
+    segment: Arc<Segment>,
     leave_timeout: Duration,
     /// A guest's: where the host's node serves.
     host: Option<(UnixAddr, tokio::time::Interval)>,
@@ -42,6 +46,7 @@ enum ShutdownSource {
 struct ProcessWatch {
     segment: Arc<Segment>,
     config_hash: u64,
+    in_cluster: bool,
     /// Hangs up when no PHP process of the segment is left.
     hangup: AsyncFd<OwnedFd>,
     /// SIGTERM, SIGQUIT and SIGINT.
@@ -67,13 +72,19 @@ impl Shutdown {
             RunsAs::Process => ShutdownSource::Process(Box::new(ProcessWatch {
                 segment: segment.clone(),
                 config_hash,
+                in_cluster: config.starts_cluster(),
                 hangup: watch(segment.descriptors().hangup.as_raw_fd())?,
                 signals: signals()?,
                 stop_at: None,
                 looks: tokio::time::interval(LOOK_EVERY),
             })),
         };
-        Ok(Self { of, leave_timeout: Duration::from_millis(config.leave_timeout_ms), host: None })
+        Ok(Self {
+            of,
+            segment: segment.clone(),
+            leave_timeout: Duration::from_millis(config.leave_timeout_ms),
+            host: None,
+        })
     }
 
     /// The node is a guest while another node listens at `host`.
@@ -86,7 +97,7 @@ impl Shutdown {
     /// Gives every job to `take` until the shutdown, and returns the timeout of the leave. May be dropped and called
     /// again.
     pub(super) async fn take_jobs(&mut self, take: &mut dyn FnMut(Job)) -> Duration {
-        let Self { of, leave_timeout, host } = self;
+        let Self { of, segment, leave_timeout, host } = self;
         let told = async {
             match of {
                 ShutdownSource::Thread { jobs, wake_fd } => work(jobs, wake_fd, take).await,
@@ -98,6 +109,7 @@ impl Shutdown {
         };
         tokio::select! {
             timeout = told => timeout,
+            () = server_waits(segment) => *leave_timeout,
             () = is_free(host) => {
                 tracing::info!("the host's node has exited: exiting so that this segment's next node can replace it");
                 *leave_timeout
@@ -117,6 +129,16 @@ async fn is_free(host: &mut Option<(UnixAddr, tokio::time::Interval)>) {
     }
 }
 
+/// Waits until a server wants to replace the node of a script. Never ends for other nodes.
+async fn server_waits(segment: &Segment) {
+    if segment.annex().script_node.load(Ordering::Acquire) == 0 {
+        return std::future::pending().await;
+    }
+    while Clock::System.now_ms() >= segment.annex().server_waits_until_ms.load(Ordering::Relaxed) {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
 /// Takes jobs until [`Job::Stop`].
 async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: &mut dyn FnMut(Job)) -> Duration {
     loop {
@@ -133,7 +155,13 @@ async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: &mut dyn F
 impl ProcessWatch {
     async fn wait(&mut self) {
         loop {
-            let Self { segment, config_hash, hangup, signals, stop_at, looks } = self;
+            let Self { segment, config_hash, in_cluster, hangup, signals, stop_at, looks } = self;
+            let wanted =
+                if *in_cluster { &segment.table().wanted_config_hash } else { &segment.annex().standalone_hash };
+            if wanted.load(Ordering::Acquire) != *config_hash {
+                tracing::info!("the settings or the module have changed: exiting so that a new node can start");
+                return;
+            }
             let deadline = async {
                 match stop_at {
                     Some(at) => tokio::time::sleep_until(*at).await,
@@ -141,8 +169,12 @@ impl ProcessWatch {
                 }
             };
             tokio::select! {
-                () = hung_up(hangup) => {
-                    tracing::info!("no PHP process is left");
+                notice = next_notice(hangup) => if notice == Notice::Abandoned {
+                    tracing::info!("no PHP process is left, or the server has moved to another segment");
+                    // In a cluster, a new server may have attached at this very moment.
+                    if !*in_cluster {
+                        segment.annex().advance_to(Usage::Closing);
+                    }
                     return;
                 },
                 () = deadline => return,
@@ -150,13 +182,8 @@ impl ProcessWatch {
                     tracing::info!("received a termination signal");
                     *stop_at = Some(Instant::now() + SIGNAL_TIMEOUT);
                 },
-                _ = looks.tick() => {
-                    let wanted = segment.table().wanted_config_hash.load(Ordering::Acquire);
-                    if wanted != 0 && wanted != *config_hash {
-                        tracing::info!("the settings or the module have changed: exiting so that a new node can start");
-                        return;
-                    }
-                }
+                // A master of an earlier release sends no notice.
+                _ = looks.tick(), if *in_cluster => {}
             }
         }
     }
@@ -196,16 +223,17 @@ async fn told(signals: &AsyncFd<OwnedFd>) {
     }
 }
 
-/// Waits until no process holds the lifeline's other end.
-async fn hung_up(hangup: &AsyncFd<OwnedFd>) {
+/// Waits for a notice on the lifeline. A hang-up counts as [`Notice::Abandoned`].
+async fn next_notice(hangup: &AsyncFd<OwnedFd>) -> Notice {
+    let mut byte = [0];
     while let Ok(mut ready) = hangup.readable().await {
-        match rustix::io::read(hangup.get_ref(), &mut [0_u8; 64]) {
-            Ok(0) => return,
-            // No process should write to the lifeline; ignore the bytes.
-            Ok(_) => {}
+        match rustix::io::read(hangup.get_ref(), &mut byte) {
+            Ok(1) if byte != [Notice::Abandoned as u8] => return Notice::Reloaded,
+            Ok(_) => break,
             Err(_) => ready.clear_ready(),
         }
     }
+    Notice::Abandoned
 }
 
 /// Waits for the eventfd and resets it.

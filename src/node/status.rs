@@ -101,8 +101,10 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     let may_begin = || (in_place() || member_for_ms >= MOVES_TIMEOUT_MS) && (holds_lease && votes() || !view.quorum);
     let ready = settled && (was_ready || may_begin());
     let incompatible = incompatible(view);
+    let waits_for = node.waits_for.lock().as_ref().map(ToString::to_string);
     let (state, reason) = match (&view.refused, ready) {
         (Some(why), _) => (NodeState::Alone, why.clone()),
+        (None, false) if waits_for.is_some() => (NodeState::Joining, waits_for.unwrap_or_default()),
         (None, false) if !view.joined => {
             (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())
         }

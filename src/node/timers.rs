@@ -11,9 +11,11 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, read_numbers};
-use super::isolation::{self, Isolation};
+use super::history::{Recorder, reports};
+use super::isolation::{self, Isolation, grace_short_ms};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
+use super::wake::{self, Wake};
 use crate::cluster::{GossipHandle, GossipState, Phase, View};
 use crate::config::Config;
 use crate::error::Cause;
@@ -233,8 +235,14 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut warned = false;
     let mut member_since = started;
     let mut probe_lost_at = 0;
-    let mut isolation = Isolation::new(before.me().info.client, started, node.store.clock().since_boot_ms());
+    let mut isolation = Isolation::new(
+        before.me().info.client,
+        grace_short_ms(&node.config),
+        started,
+        node.store.clock().since_boot_ms(),
+    );
     let mut published = PublishedNumbers::default();
+    let (mut wake, mut recorder) = (Wake::new(&node), Recorder::new(&node));
     // Suspects with a ping under way.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
@@ -271,6 +279,13 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             view = node.membership.lock().view(now);
             (before, settled_since) = (node.peers.view(), now);
         }
+        let seen = view.clone();
+        let others = reports(&gossip_state, &seen);
+        if wake.decide(&node, gossip.as_ref(), &seen, &others).await {
+            view = node.membership.lock().view(now);
+            (before, settled_since) = (node.peers.view(), now);
+        }
+        recorder.tick(&node, gossip.as_ref(), &view, &others).await;
         // Only gossip can judge a node with this node's id, because that node would refuse the connection.
         for suspect in suspects.into_iter().filter(|suspect| !view.is_me(&suspect.node_id)) {
             if !asking.lock().insert(suspect.node_id.clone()) {
@@ -313,8 +328,10 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             && let_in
             && !isolation.is_quarantined()
             && may_be_ready(&node, &view, &gossip_state, now - settled_since)
+            && wake::finish(&node, &others).await
         {
             isolation::confirm(&node, &mut isolation).await;
+
             isolation.joined(table, &view, is_isolated(&gossip_state, &view));
             node.membership.lock().set_phase(Phase::Ready);
             gossip.set_phase(Phase::Ready).await;
@@ -325,7 +342,12 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         if view.me().phase != Phase::Ready {
             member_since = now;
         }
-        if !view.joined && view.refused.is_none() && now - started >= SILENCE_TO_WARN_MS && !warned {
+        if !view.joined
+            && view.refused.is_none()
+            && now - started >= SILENCE_TO_WARN_MS
+            && !warned
+            && node.waits_for.lock().is_none()
+        {
             warned = true;
             let seeds: Vec<String> = node.config.join.iter().map(ToString::to_string).collect();
             tracing::warn!(join = seeds.join(","), "no node of ephpm_kv.join answers: counting alone (degraded)");

@@ -35,7 +35,7 @@ const LEASE_OVER_MS: u64 = LEASE_MS + 250;
 
 /// A takeover skips this many terms. Partitioned owners may have handed slots over while their leases ran out. Their
 /// writes in those terms must not outrank writes that a quorum confirms.
-const TERMS_UNSEEN: u64 = 16;
+pub const TERMS_UNSEEN: u64 = 16;
 
 /// Timeout of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);

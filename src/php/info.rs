@@ -35,6 +35,9 @@ pub fn as_array(info: &Info) -> Result<ZBox<ZendHashTable>> {
     array.insert("layout", i64::from(info.layout))?;
     array.insert("protocol", i64::from(info.protocol))?;
     array.insert("origin", info.origin.as_str())?;
+    array.insert("snapshot", info.snapshot.as_str())?;
+    array.insert("snapshot_time", signed(info.snapshot_time))?;
+    array.insert("snapshot_error", info.snapshot_error.as_str())?;
     Ok(array)
 }
 

@@ -56,6 +56,18 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     (config, keyring)
 }
 
+/// The path of the loaded php.ini; empty: there is none.
+pub fn loaded_file() -> String {
+    let name = c"cfg_file_path";
+    // SAFETY: the table exists since php.ini was read, and does not change after the start of the modules.
+    let path = unsafe {
+        ffi::zend_hash_str_find(ffi::php_ini_get_configuration_hash(), name.as_ptr(), name.count_bytes()).as_ref()
+    };
+    // SAFETY: the value is a live string.
+    path.filter(|path| path.is_string())
+        .map_or_else(String::new, |path| String::from_utf8_lossy(unsafe { bytes_of(path.value.str_) }).into_owned())
+}
+
 /// Wipes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`.
 fn forget_secret() {
     let (name, len) = (SECRET.as_ptr(), SECRET.count_bytes());

@@ -90,7 +90,7 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
             );
         }
         let host = if config.enabled {
-            let sapi = Sapi::new(sapi_name(), PHP_ZTS);
+            let sapi = Sapi::new(sapi_name(), PHP_ZTS).with_ini_file(ini::loaded_file());
             Host::open(config, &keyring, sapi, &mut warn_at_startup).unwrap_or_else(|error| {
                 warn_at_startup(&format!("the extension is disabled: {error}"));
                 Host::disabled(error.to_string())

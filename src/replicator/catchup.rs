@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Replicator;
+use crate::cluster::NodeInfo;
 
 /// How long a sender's gossiped position may be ahead of its received batches before this host pulls.
 const AHEAD_FOR: Duration = Duration::from_secs(1);
@@ -37,6 +38,13 @@ impl Replicator {
             tracing::debug!(peer = %node_id, position, "batches are missing");
             self.begin_pull(node_id, sender);
         }
+    }
+
+    /// Whether this generation of a member has sent a batch, and can still be reached.
+    pub fn hears(&self, member: &NodeInfo) -> bool {
+        let has_sent =
+            self.inner.lock().senders.get(&member.node_id).is_some_and(|sender| sender.generation == member.generation);
+        has_sent && self.peers.is_reachable(&member.node_id)
     }
 
     /// Whether a member may lack changes that were sent, or were to be sent, some time ago.

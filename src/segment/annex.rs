@@ -3,6 +3,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::history::History;
+use super::published::Text;
+
 /// Times are coarse monotonic milliseconds.
 #[repr(C)]
 pub struct Annex {
@@ -20,9 +23,70 @@ pub struct Annex {
     pub evicted_sessions: [AtomicU64; 2],
     /// When the next warning about them may be logged.
     pub next_warning_ms: AtomicU64,
+    /// The config hash that a standalone node must have; 0: the host is in a cluster.
+    pub standalone_hash: AtomicU64,
+    /// 1 while the running node is that of a CLI script.
+    pub script_node: AtomicU64,
+    /// Until when a server wants to run the node in place of a script.
+    pub server_waits_until_ms: AtomicU64,
+    /// A [`Usage`].
+    usage: AtomicU64,
+    /// The state of the snapshot file.
+    pub snapshot: SnapshotStatus,
+    /// What a snapshot says about the cluster.
+    pub history: History,
+}
+
+/// Whether a server still uses the segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// It does, or the segment never had a server.
+    Open,
+    /// The server has stopped or moved, and is taking its last snapshot.
+    Closing,
+    /// No snapshot is taken any more. Only scripts are left.
+    Closed,
+}
+
+/// The state of a host's snapshot file.
+#[repr(C)]
+pub struct SnapshotStatus {
+    /// 1 until a process has loaded the file, or found that it cannot.
+    pub must_load: AtomicU64,
+    /// The hash of a path that this segment must never write.
+    pub refused_path: AtomicU64,
+    /// 1 while a snapshot is being written.
+    pub writing: AtomicU64,
+    /// 1 if the next snapshot should not wait for its interval.
+    pub wanted: AtomicU64,
+    /// The store's fingerprint before the last snapshot.
+    pub fingerprint: AtomicU64,
+    /// When the file was last known to be current, in milliseconds since 1970; 0: never.
+    pub current_at_ms: AtomicU64,
+    /// Failed loads and writes.
+    pub failures: AtomicU64,
+    /// Why the last write failed; empty after a success.
+    pub error: Text<200>,
+    /// The path of the file, for operators; empty: there is none.
+    pub path: Text<504>,
 }
 
 impl Annex {
+    /// Whether a server still uses the segment.
+    #[inline]
+    pub fn usage(&self) -> Usage {
+        match self.usage.load(Ordering::Acquire) {
+            0 => Usage::Open,
+            1 => Usage::Closing,
+            _ => Usage::Closed,
+        }
+    }
+
+    /// Moves on to `usage`. A segment never opens again.
+    pub fn advance_to(&self, usage: Usage) {
+        self.usage.fetch_max(usage as u64, Ordering::AcqRel);
+    }
+
     /// Lets calls go on: the node has joined, or cannot.
     pub fn end_join_wait(&self) {
         self.join_until_ms.store(1, Ordering::Release);

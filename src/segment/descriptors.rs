@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
 use rustix::io::FdFlags;
 use rustix::pipe::PipeFlags;
@@ -17,11 +18,33 @@ pub struct Descriptors {
     pub memory: OwnedFd,
     /// Read end of the lifeline: hangs up when no process holds `alive`.
     pub hangup: OwnedFd,
-    /// Write end of the lifeline. Nothing is ever written.
+    /// Write end of the lifeline. It also carries a [`Notice`] to the node.
     pub alive: OwnedFd,
 }
 
+/// A byte on the lifeline. Its meaning is the same in every layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The server has reloaded, and the settings may have changed.
+    Reloaded = 1,
+    /// The server has given up the segment. The node writes its snapshot and exits.
+    Abandoned = 2,
+}
+
 impl Descriptors {
+    /// Wakes the node, if it is a process.
+    pub fn notify(&self, notice: Notice) {
+        // The node reads until the pipe is empty, and must not block then.
+        if [&self.hangup, &self.alive].iter().all(|end| rustix::io::ioctl_fionbio(end, true).is_ok()) {
+            let _ = rustix::io::write(&self.alive, &[notice as u8]);
+        }
+    }
+
+    /// Whether no process holds the lifeline any more.
+    pub fn is_hung_up(&self) -> bool {
+        poll(&mut [PollFd::new(&self.hangup, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
+    }
+
     /// A fresh memfd of `size` bytes, which no process can resize and only this user (or root) can reopen, and a fresh
     /// lifeline.
     pub fn create(size: usize) -> io::Result<Self> {

@@ -5,12 +5,14 @@ pub mod calls;
 pub mod cgroup;
 pub mod damage;
 pub mod descriptors;
+pub mod history;
 pub mod holder;
 pub mod mailbox;
 pub mod mutex;
 pub mod published;
 pub mod table;
 
+use std::os::fd::AsRawFd;
 use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,7 +58,7 @@ struct Header {
     size: u64,
     origin: u64,
     token: [u8; 16],
-    hash_seed: u64,
+    hash_seed: AtomicU64,
     damaged: AtomicU64,
     damage: Text<64>,
     hlc: AtomicU64,
@@ -172,7 +174,7 @@ impl Segment {
             (*header).layout = layout();
             (*header).size = self.size as u64;
             (*header).origin = word(0) | 1;
-            (*header).hash_seed = word(8);
+            (*header).hash_seed = AtomicU64::new(word(8));
             (*header).token.copy_from_slice(&random[16..]);
             (*header).area_setup.init()?;
             (*header).node_mutex.init()?;
@@ -233,7 +235,24 @@ impl Segment {
     /// Seed of the store's keyed hash.
     #[inline]
     pub fn hash_seed(&self) -> u64 {
-        self.header().hash_seed
+        self.header().hash_seed.load(Ordering::Relaxed)
+    }
+
+    /// Replaces the seed. The store must be empty, and no other thread may use it.
+    pub fn set_hash_seed(&self, seed: u64) {
+        self.header().hash_seed.store(seed, Ordering::Release);
+    }
+
+    /// Gives up this process's part in the memory, which reads as zeros afterwards.
+    pub fn release(&self) {
+        let (protection, flags) =
+            (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE);
+        let Descriptors { memory, hangup, .. } = &self.descriptors;
+        // SAFETY: the range stays mapped, and zero is valid for every field. The descriptor's number stays open.
+        unsafe {
+            let _ = rustix::mm::mmap_anonymous(self.base.as_ptr().cast(), self.size, protection, flags);
+            libc::dup3(hangup.as_raw_fd(), memory.as_raw_fd(), libc::O_CLOEXEC);
+        }
     }
 
     /// The holder of this mutex runs the node.
@@ -323,9 +342,12 @@ impl Segment {
 /// platform does.
 fn layout() -> u64 {
     let number = LAYOUT;
-    // A second layout, for tests of upgrades.
+    // A second layout, for tests of upgrades. A reload keeps the environment, so the variable may name a file.
     #[cfg(feature = "testing")]
-    let number = std::env::var("EPHPM_KV_TEST_LAYOUT").ok().and_then(|text| text.parse().ok()).unwrap_or(number);
+    let number = std::env::var("EPHPM_KV_TEST_LAYOUT")
+        .ok()
+        .and_then(|text| std::fs::read_to_string(&text).unwrap_or(text).parse().ok())
+        .unwrap_or(number);
     u64::from(number) | (std::mem::size_of::<Header>() as u64) << 32
 }
 

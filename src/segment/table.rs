@@ -279,6 +279,11 @@ impl Table {
         }
     }
 
+    /// The users that have served requests, in order.
+    pub fn users(&self) -> impl Iterator<Item = u32> {
+        self.users.iter().map_while(|user| user.load(Ordering::Acquire).checked_sub(1))
+    }
+
     /// Whether PHP processes of this user have had the segment.
     pub fn has_user(&self, uid: u32) -> bool {
         self.users.iter().any(|user| user.load(Ordering::Acquire) == uid.wrapping_add(1))

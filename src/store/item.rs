@@ -1,6 +1,6 @@
 //! Loads an entry into an [`Item`] and saves it again, under the shard's lock.
 
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use super::layout::{Meta, Shape, entry_class, shard_of, tag_of, unpair};
 use super::shard::Locked;
@@ -257,7 +257,11 @@ impl Locked<'_> {
 
     /// The entries in the bucket of `hash`, each with its link word (hash tag and next entry).
     fn chain(&self, hash: u64) -> impl Iterator<Item = (u32, u64)> {
-        let (cell, shift) = self.area.bucket(hash);
+        self.chain_of(self.area.bucket(hash))
+    }
+
+    /// The same for a bucket's word and shift.
+    pub fn chain_of(&self, (cell, shift): (&AtomicU64, u32)) -> impl Iterator<Item = (u32, u64)> {
         let mut next = (cell.load(Ordering::Acquire) >> shift) as u32;
         let entries = [&self.shard.live, &self.shard.tombstones].map(|cell| cell.load(Ordering::Relaxed) as usize);
         let mut left = entries[0].saturating_add(entries[1]).min(self.area.entries_max());

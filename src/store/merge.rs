@@ -243,7 +243,9 @@ impl Locked<'_> {
 
     fn tidy(&self, item: &mut Item) {
         if !item.compactions.is_empty() {
-            item.tidy_compactions(self.inner.origin(), (self.inner.hlc() >> 16) / 1_000);
+            // A record must not age during a stop: another host's snapshot may still have the share.
+            let now_s = if self.inner.tombstones_frozen_until_ms() == 0 { (self.inner.hlc() >> 16) / 1_000 } else { 0 };
+            item.tidy_compactions(self.inner.origin(), now_s);
         }
     }
 

@@ -27,6 +27,7 @@ mod replaced;
 mod replay;
 mod rescue;
 mod reset;
+mod saved;
 mod session;
 mod shard;
 mod slab;
@@ -51,6 +52,8 @@ pub use digest::Digests;
 pub use merge::counter_value;
 pub use op::{Op, Outcome};
 pub use placeholders::Held;
+pub use reset::Inherited;
+pub use saved::{SavedEntry, Source};
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
 /// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).

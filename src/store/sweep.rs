@@ -77,11 +77,15 @@ impl Locked<'_> {
         let free = self.free_objects(page);
         let now_ms = self.inner.clock.now_ms();
         let early_ms = self.inner.tombstones_early_ms();
+        let frozen_until_ms = if visit == Visit::Sweep { self.inner.tombstones_frozen_until_ms() } else { 0 };
         let metrics = self.area.segment().metrics();
         let mut freed = 0;
         for index in (0..state.carved as usize).filter(|index| free[index / 64] & 1 << (index % 64) == 0) {
             let reference = self.area.reference(page, class, index);
             let (_, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
+            if !meta.has(Meta::LIVE) && meta.expires_at() <= frozen_until_ms {
+                continue;
+            }
             let early = !meta.has(Meta::LIVE) && !meta.has(Meta::PENDING) && meta.expired(|| now_ms + early_ms);
             let over = meta.expired(|| now_ms)
                 && !(visit == Visit::Sweep && self.has_needed_end_markers(reference, meta, now_ms));
@@ -263,6 +267,13 @@ impl Locked<'_> {
 }
 
 impl StoreCore {
+    /// The sweep keeps tombstones up to this expiry; 0: none. A snapshot must have those that existed at its start.
+    pub(super) fn tombstones_frozen_until_ms(&self) -> u64 {
+        let annex = self.area.segment().annex();
+        let is_writing = annex.snapshot.writing.load(Ordering::Relaxed) != 0;
+        if is_writing { u64::MAX } else { annex.history.frozen_until_ms.load(Ordering::Relaxed) }
+    }
+
     /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.
     fn tombstones_early_ms(&self) -> u64 {
         match self.area.segment().table().tombstone_grace_ms.load(Ordering::Relaxed) {

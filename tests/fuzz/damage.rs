@@ -9,7 +9,7 @@ use ephpm_kv::ratelimit::{Hit, Policy, Rule};
 use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
 use ephpm_kv::segment::damage::guard;
 use ephpm_kv::segment::{MEMORY_MIN, Segment};
-use ephpm_kv::store::{Drained, Op, RequestId, Store, StoreOptions, Value, WriteRole};
+use ephpm_kv::store::{Drained, Inherited, Op, RequestId, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: 7 };
 
@@ -147,7 +147,7 @@ fn work(store: &Store, round: u64) -> Seen {
         },
         &|| {
             if round == 2 {
-                store.forget_copies(0);
+                store.forget_copies(0, &Inherited::default());
                 store.end_unconfirmed(0);
                 store.flush(b"app", &|_| true, OWNER);
             }

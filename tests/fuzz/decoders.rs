@@ -5,10 +5,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use ephpm_kv::clock::Clock;
+use ephpm_kv::config::Config;
 use ephpm_kv::config::secret::SecretKey;
 use ephpm_kv::seal::Seals;
 use ephpm_kv::seal::channel::{ANSWER_LEN, Handshake, OPENING_LEN, answer};
 use ephpm_kv::seal::datagram::{Exchange, Opened};
+use ephpm_kv::segment::Segment;
+use ephpm_kv::snapshot;
+use ephpm_kv::store::{Store, StoreOptions};
 use ephpm_kv::wire::hello::{decode_answer, decode_hello, encode_answer, encode_hello};
 use ephpm_kv::wire::{Frame, decode_frame, decode_request, decode_response, encode_request, encode_response};
 
@@ -20,7 +25,7 @@ pub use damage::segment;
 pub type Decoder = fn(&[u8]);
 
 /// Every decoder by the name of its target.
-pub const ALL: [(&str, Decoder); 7] = [
+pub const ALL: [(&str, Decoder); 8] = [
     ("frames", frames),
     ("messages", messages),
     ("handshake", handshake),
@@ -28,6 +33,7 @@ pub const ALL: [(&str, Decoder); 7] = [
     ("datagram", datagram),
     ("gossip", gossip),
     ("segment", segment),
+    ("snapshot", snapshot),
 ];
 
 /// Bytes that a frame may announce here.
@@ -178,5 +184,25 @@ pub fn gossip(data: &[u8]) {
     let values = || text.lines().filter_map(|line| line.split_once('='));
     if let Some(peer) = ephpm_kv::cluster::parse_peer("node", ([10, 0, 0, 1], 7).into(), true, values()) {
         assert!(peer.numbers.len() <= values().count());
+    }
+}
+
+/// Loads the bytes as a file, and as header and entries with right checksums. The first byte is the header's length.
+pub fn snapshot(data: &[u8]) {
+    let Some((header, entries)) = data.split_first().and_then(|(len, rest)| rest.split_at_checked((*len).into()))
+    else {
+        return;
+    };
+    let mut file = Vec::new();
+    let mut encoder = snapshot::Encoder::new(&mut file).expect("memory");
+    [header, entries, &[]].iter().for_each(|block| encoder.block(block).expect("memory"));
+    let options = StoreOptions { clustered: data.len().is_multiple_of(2), value_max: 1 << 20 };
+    let store = Store::open(Segment::create_as(2 << 20, &[7; 32]).expect("a segment"), Clock::manual(2_000).0, options);
+    let load = |bytes: &[u8]| snapshot::load(&store, &Config::default(), std::io::Cursor::new(bytes)).is_ok();
+    if load(data) || load(&file) {
+        store.verify().expect("a sound store");
+        snapshot::write(&store, &Config::default(), true, std::io::sink(), &mut || Ok(())).expect("a snapshot");
+    } else {
+        assert_eq!(store.stats().bytes_used, 0, "a refused file changes nothing");
     }
 }

@@ -36,6 +36,9 @@ memory_total: int
 layout: int
 protocol: int
 origin: string
+snapshot: string
+snapshot_time: int
+snapshot_error: string
 ArgumentCountError: ephpm_kv_info() expects exactly 0 arguments, 1 given
 ArgumentCountError: ephpm_kv_degraded() expects exactly 0 arguments, 1 given
 ArgumentCountError: ephpm_kv_metrics() expects exactly 0 arguments, 1 given

@@ -41,6 +41,8 @@ ephpm_kv_repairs_total counter
 ephpm_kv_lock_recoveries_total counter
 ephpm_kv_values_lost_total counter
 ephpm_kv_complete gauge
+ephpm_kv_snapshot_timestamp_seconds gauge
+ephpm_kv_snapshot_failures_total counter
 ephpm_ratelimit_local_rejections_total counter
 ephpm_ratelimit_degraded_windows_total counter
 incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full data gossip fixed sliding gcra | local remote degraded allowed rejected

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use ephpm_kv::record::KeyState;
-use ephpm_kv::store::{COMPACTION_KEPT_S, Joined, WriteRole};
+use ephpm_kv::store::{COMPACTION_KEPT_S, Inherited, Joined, WriteRole};
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -84,7 +84,7 @@ fn one_that_was_taken_for_gone_counts_on() {
     // A host that forgot its copies goes on from the compacted amount.
     let mut page = Some(0);
     while let Some(from) = page {
-        page = b.store.forget_copies(from);
+        page = b.store.forget_copies(from, &Inherited::default());
     }
     b.take(&c.copy().unwrap());
     b.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();

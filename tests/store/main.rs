@@ -9,4 +9,5 @@ mod ops;
 mod placeholders;
 mod reset;
 mod shares;
+mod snapshot;
 mod threads;

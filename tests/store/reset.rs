@@ -7,7 +7,7 @@ use ephpm_kv::clock::Clock;
 use ephpm_kv::metrics::Lost;
 use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share};
 use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Joined, Store, StoreOptions, Value, WriteRole};
+use ephpm_kv::store::{Inherited, Joined, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 
@@ -39,7 +39,7 @@ fn hand_off(from: &Store, to: &Store, name: &[u8]) -> Joined {
 fn forget(store: &Store) {
     let mut page = Some(0);
     while let Some(from) = page {
-        page = store.forget_copies(from);
+        page = store.forget_copies(from, &Inherited::default());
     }
     store.verify().unwrap();
 }

@@ -65,6 +65,9 @@ final class Host
             'layout' => 0,
             'protocol' => 0,
             'origin' => '',
+            'snapshot' => '',
+            'snapshot_time' => 0,
+            'snapshot_error' => '',
         ];
     }
 }

@@ -99,6 +99,14 @@ pub struct Host {
     pub client: bool,
     pub machine: Option<Machine>,
     pub process: Option<Process>,
+    pub disk: Option<Disk>,
+}
+
+/// What a machine keeps over a stop.
+pub struct Disk {
+    pub snapshot: Vec<u8>,
+    /// What its clock shows at the simulation's zero.
+    pub base_ms: u64,
 }
 
 impl Machine {
@@ -125,7 +133,15 @@ impl Machine {
 impl Host {
     /// Nothing yet.
     pub fn new(place: HostIndex, client: bool) -> Self {
-        Self { place, node_id: format!("n{place}"), client, machine: None, process: None }
+        Self { place, node_id: format!("n{place}"), client, machine: None, process: None, disk: None }
+    }
+
+    /// Writes a snapshot.
+    pub fn save(&mut self, orderly: bool, world: &World) {
+        let Some(Machine { store, base_ms, .. }) = &self.machine else { return };
+        let mut snapshot = Vec::new();
+        crate::snapshot::write(store, &world.config, orderly, &mut snapshot, &mut || Ok(())).expect("a snapshot");
+        self.disk = Some(Disk { snapshot, base_ms: *base_ms });
     }
 
     /// Whether its node runs now.

@@ -131,14 +131,31 @@ fn whatever_breaks_the_sums_are_exact() {
 }
 
 fn all_hold(plan: fn(&mut random::Random) -> Plan) {
+    all_runs_hold(|seed, traced| Run::with(seed, plan, Injection::Nothing, traced));
+}
+
+fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) {
     if let Some(seed) = number("EPHPM_KV_SEED") {
-        return tell(Run::with(seed, plan, Injection::Nothing, true));
+        return tell(run_of(seed, true));
     }
     let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS);
-    let play = |seed| Run::with(seed, plan, Injection::Nothing, false).go().1;
+    let play = |seed| run_of(seed, false).go().1;
     let (failed, sums) = run_all(1, seeds, play, |verdict| !verdict.violations.is_empty());
     println!("{sums:?}");
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn hosts_that_restart_from_snapshots_under_faults_count_nothing_twice() {
+    let plan = |random: &mut random::Random| {
+        let is_kill = |(_, fault): &(u64, faults::Fault)| matches!(fault, faults::Fault::KillHost(_));
+        std::iter::repeat_with(|| Plan::new(random)).find(|plan| plan.faults.iter().any(is_kill)).expect("a plan")
+    };
+    all_runs_hold(|seed, traced| {
+        let mut run = Run::with(seed, plan, Injection::Nothing, traced);
+        run.snapshot_every_ms = Some(1_000);
+        run
+    });
 }
 
 #[test]

@@ -22,6 +22,8 @@ use crate::metrics::Lost;
 use crate::record::{Body, Key, KeyBuf, Share, State};
 use crate::segment::table::{NodeState, Owner, SLOTS};
 
+mod restarts;
+
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.
 const STEP_MS: u64 = 2;
 
@@ -76,6 +78,8 @@ pub struct Run {
     /// Of everything that happened.
     pub digest: u64,
     next_fault: usize,
+    /// Each host writes a snapshot this often, in milliseconds, and when it has left. `None`: never.
+    pub snapshot_every_ms: Option<u64>,
     watched: Option<KeyBuf>,
     shown: Vec<String>,
 }
@@ -153,6 +157,7 @@ impl Run {
             trace: traced.then(Trace::begin),
             digest: seed,
             next_fault: 0,
+            snapshot_every_ms: None,
             watched,
             shown: vec![String::new(); plan.places],
             plan,
@@ -291,6 +296,9 @@ impl Run {
             if awake[place] {
                 super::trace::here(now, place);
                 self.hosts[place].run(now, end, arrivals, &self.world);
+                if self.snapshot_every_ms.is_some_and(|every| now % every == 100 * place as u64) {
+                    self.hosts[place].save(false, &self.world);
+                }
             }
         }
         self.meet();
@@ -370,6 +378,9 @@ impl Run {
                 // Cut off from everybody else, it takes with it what a killed one would.
                 let isolated_since = self.plan.isolated_since(place, self.now);
                 self.kills.push(Kill { origin, at: self.now, machine_too: true, isolated_since });
+            }
+            if self.snapshot_every_ms.is_some() {
+                self.hosts[place].save(true, &self.world);
             }
             self.bury(place, true);
         }
@@ -492,7 +503,12 @@ impl Run {
         if self.hosts[place].machine.is_none() {
             // Clocks of machines differ by minutes.
             let base = 1_000_000_000 + self.random.between(0, 600_000);
-            let machine = Machine::new(&self.random.identity(), base, self.now);
+            let disk = self.hosts[place].disk.as_ref();
+            let machine = Machine::new(&self.random.identity(), disk.map_or(base, |disk| disk.base_ms), self.now);
+            if let Some(disk) = disk {
+                crate::snapshot::load(&machine.store, &self.world.config, std::io::Cursor::new(&disk.snapshot))
+                    .expect("a snapshot");
+            }
             self.hosts[place].machine = Some(machine);
         }
         self.lives += 1;

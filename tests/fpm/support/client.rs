@@ -131,6 +131,11 @@ impl Client {
         reply.body
     }
 
+    /// The value of a PHP expression, as JSON.
+    pub fn eval(&self, code: &str) -> String {
+        self.body(Request::new("eval.php").arg("code", code))
+    }
+
     /// Adds 1 to a counter `n` times in one request.
     pub fn try_incr(&self, key: &str, n: usize) -> Result<Counted, Failure> {
         self.counted(Request::new("incr.php").arg("key", key).arg("n", n))

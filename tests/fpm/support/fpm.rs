@@ -43,6 +43,10 @@ pub struct Plan {
     pub pools: Vec<Pool>,
     /// A shell command that becomes php-fpm with `exec "$@"`, in namespaces of its own.
     pub container: Option<String>,
+    /// The module file.
+    pub module: PathBuf,
+    /// More variables of the master's environment.
+    pub env: Vec<(&'static str, String)>,
 }
 
 /// One pool.
@@ -67,6 +71,19 @@ pub struct Fpm {
     dir: TempDir,
     /// All its processes have exited, so their ids may have been reused.
     ended: bool,
+}
+
+/// A host between a stop and a start.
+pub struct Stopped {
+    pub plan: Plan,
+    pub dir: TempDir,
+}
+
+impl Stopped {
+    /// Starts the same server again, with new logs.
+    pub fn start(self) -> Fpm {
+        Fpm::start_in(&self.plan, self.dir)
+    }
 }
 
 impl Pool {
@@ -97,6 +114,8 @@ impl Plan {
             global: vec!["process_control_timeout = 10s".into()],
             pools: vec![Pool::new("www", 4, "www-data")],
             container: None,
+            module: module(),
+            env: Vec::new(),
         }
     }
 
@@ -104,6 +123,11 @@ impl Plan {
     pub fn set(mut self, name: &str, value: &str) -> Self {
         self.ini.insert(name.to_owned(), value.to_owned());
         self
+    }
+
+    /// Without a cluster.
+    pub fn standalone(self) -> Self {
+        self.set("bind", "").set("join", "")
     }
 
     /// With these pools.
@@ -138,7 +162,7 @@ impl Plan {
 
     fn php_ini(&self) -> String {
         let mut text = String::from("display_errors=0\nlog_errors=1\nhtml_errors=0\nerror_reporting=-1\n");
-        writeln!(text, "extension={}", module().display()).expect("text");
+        writeln!(text, "extension={}", self.module.display()).expect("text");
         for line in &self.php {
             writeln!(text, "{line}").expect("text");
         }
@@ -227,7 +251,9 @@ impl Fpm {
     pub fn start_in(plan: &Plan, dir: TempDir) -> Self {
         plan.write(dir.path());
         let stderr = File::create(dir.path().join("stderr")).expect("a log file");
+        let _ = fs::remove_file(dir.path().join("fpm.log"));
         let mut command = php_fpm(dir.path());
+        command.envs(plan.env.clone());
         if let Some(script) = &plan.container {
             command = contained(&command, script);
         }
@@ -341,6 +367,25 @@ impl Fpm {
     pub fn leaves_nothing(&mut self) {
         self.plan.leaves_nothing();
         self.ended = true;
+    }
+
+    /// Waits for the end of the master, which the caller has signalled, and keeps its directory for a restart.
+    pub fn stopped(mut self) -> Stopped {
+        self.wait();
+        self.leaves_nothing();
+        Stopped { plan: self.plan.clone(), dir: std::mem::replace(&mut self.dir, TempDir::new().expect("a directory")) }
+    }
+
+    /// Stops it as systemd does, with SIGTERM to all its processes.
+    pub fn terminate(self) -> Stopped {
+        self.nodes().into_iter().chain([self.master]).for_each(|pid| proc::signal(pid, libc::SIGTERM));
+        self.stopped()
+    }
+
+    /// Kills all its processes, as a power cut does.
+    pub fn crash(mut self) -> Stopped {
+        self.kill_everything();
+        self.stopped()
     }
 
     fn kill_everything(&mut self) {

@@ -88,3 +88,30 @@ pub fn is_root() -> bool {
     // SAFETY: reads no memory and cannot fail.
     unsafe { libc::geteuid() == 0 }
 }
+
+/// The plan of a host without a cluster.
+pub fn standalone() -> Plan {
+    plans(1).remove(0).standalone()
+}
+
+/// The wall clock, in seconds since 1970.
+pub fn unix_time() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs()
+}
+
+/// Waits until a PHP expression has this value.
+pub fn becomes(client: &Client, code: &str, expected: &str) {
+    poll(&format!("{}: {code} is {expected}", client.name), Duration::from_secs(20), || {
+        Some(client.eval(code)).filter(|found| found != expected).map_or(Ok(()), Err)
+    });
+}
+
+/// Waits for a snapshot that begins after this call.
+pub fn next_snapshot(client: &Client) {
+    becomes(client, &format!("ephpm_kv_info()['snapshot_time'] > {}", unix_time()), "true");
+}
+
+/// The path of a host's snapshot.
+pub fn snapshot_path(host: &Fpm) -> std::path::PathBuf {
+    host.client(0).eval("ephpm_kv_info()['snapshot']").trim_matches('"').into()
+}

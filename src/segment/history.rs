@@ -1,0 +1,93 @@
+//! A host's place in the history of its cluster. The node keeps it current, and a snapshot carries it over a stop.
+//! See `docs/design/snapshots.md`.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::published::Text;
+
+/// The cluster time of a snapshot whose host never held the lease.
+pub const NEVER_JOINED: u64 = 1;
+
+/// How far a host has come from loading a snapshot to being a ready member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WakeState {
+    /// It is ready, or loaded no snapshot of a cluster.
+    Awake,
+    /// It does not know yet whether its copies are recent enough, and serves none.
+    Waiting,
+    /// Its copies count.
+    Kept,
+    /// It has dropped its copies.
+    Dropped,
+}
+
+impl WakeState {
+    /// The state with this number.
+    pub fn of(number: u64) -> Self {
+        [Self::Waiting, Self::Kept, Self::Dropped]
+            .into_iter()
+            .find(|state| *state as u64 == number)
+            .unwrap_or(Self::Awake)
+    }
+
+    /// Whether the host has copies from a snapshot that no owner has checked.
+    pub fn has_snapshot(self) -> bool {
+        matches!(self, Self::Waiting | Self::Kept)
+    }
+}
+
+/// Zero is a host without a history.
+#[repr(C)]
+pub struct History {
+    /// The cluster time up to which this host has all writes. It counts milliseconds in which the cluster has a quorum.
+    pub cluster_time: AtomicU64,
+    /// This host has the tombstones of so many milliseconds before `cluster_time`.
+    pub tombstones_ms: AtomicU64,
+    /// The stamp at which this host last held the lease.
+    pub leased_at: AtomicU64,
+    /// The sweep keeps tombstones with an expiry up to this one, because the cluster time stands still; 0: none.
+    pub frozen_until_ms: AtomicU64,
+    /// 1 if the loaded snapshot was taken at an orderly stop.
+    pub orderly: AtomicU64,
+    /// 1 if an operator has removed voters of the loaded snapshot.
+    pub forced: AtomicU64,
+    /// The stamp at which the snapshot was loaded.
+    pub loaded_at: AtomicU64,
+    /// The origins of this host's earlier segments whose shares may be undelivered, newest first; 0: none.
+    predecessors: [AtomicU64; 8],
+    wake: AtomicU64,
+    voters: Text<12_288>,
+}
+
+impl History {
+    /// How far this host has come since it loaded a snapshot.
+    pub fn wake(&self) -> WakeState {
+        WakeState::of(self.wake.load(Ordering::Acquire))
+    }
+
+    /// Publishes that.
+    pub fn set_wake(&self, wake: WakeState) {
+        self.wake.store(wake as u64, Ordering::Release);
+    }
+
+    /// The node ids of the hosts that may go on after this one stops.
+    pub fn voters(&self) -> BTreeSet<String> {
+        self.voters.get().lines().map(str::to_owned).collect()
+    }
+
+    /// Replaces them.
+    pub fn set_voters(&self, voters: &BTreeSet<String>) {
+        self.voters.set(&voters.iter().map(String::as_str).collect::<Vec<_>>().join("\n"));
+    }
+
+    /// The origins of this host's earlier segments, newest first. Empty: it has loaded no snapshot.
+    pub fn predecessors(&self) -> Vec<u64> {
+        self.predecessors.iter().map(|origin| origin.load(Ordering::Relaxed)).filter(|origin| *origin != 0).collect()
+    }
+
+    /// Stores the first eight.
+    pub fn set_predecessors(&self, origins: impl Iterator<Item = u64>) {
+        self.predecessors.iter().zip(origins).for_each(|(cell, origin)| cell.store(origin, Ordering::Relaxed));
+    }
+}

@@ -1,0 +1,207 @@
+//! The snapshot's file: its default place, its permissions, its lock, and its replacement in one step.
+//!
+//! A master opens the directory, often as root. Workers and the node use that descriptor, so they need no access to
+//! the directories above, and a pool may have a chroot.
+
+use std::ffi::OsString;
+use std::fs::{DirBuilder, File, Permissions};
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Mode, OFlags};
+use rustix::process::geteuid;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The directory of the default files, unless systemd names one.
+const STATE_DIRECTORY: &str = "/var/lib/ephpm_kv";
+/// Any user may write here, and a reboot keeps it.
+const FALLBACK_DIRECTORY: &str = "/var/tmp";
+/// The suffix of the file that is being written.
+const UNFINISHED: &str = ".tmp";
+/// Each file name has this many bytes of the directory's lock range.
+const LOCK_RANGE: i64 = 1 << 32;
+
+/// The place of one server's snapshots.
+#[derive(Debug)]
+pub struct SnapshotFile {
+    path: PathBuf,
+    directory: File,
+    /// The file as root found it. Its owner may be the user of another pool than the one that loads it.
+    opened_by_root: Option<File>,
+}
+
+/// The default file of the server with this name. Creates its directory. Error: no directory is writable.
+pub fn default_path(server: &str) -> io::Result<PathBuf> {
+    let of_systemd = std::env::var_os("STATE_DIRECTORY").and_then(|all| std::env::split_paths(&all).next());
+    let state = of_systemd.filter(|path| path.is_absolute()).unwrap_or_else(|| STATE_DIRECTORY.into());
+    let _ = DirBuilder::new().mode(0o755).create(&state);
+    let fallback = Path::new(FALLBACK_DIRECTORY).join(format!("ephpm_kv-{server}"));
+    let named = |error: io::Error| io::Error::other(format!("{}: {error}", state.display()));
+    private_path(&state.join(server)).or_else(|error| private_path(&fallback).map_err(|_| named(error)))
+}
+
+/// Only this user can enter `private`. Inside it, every holder of the descriptor can write, whatever its pool's user.
+fn private_path(private: &Path) -> io::Result<PathBuf> {
+    let created = DirBuilder::new().mode(0o700).create(private);
+    let found = private.symlink_metadata().map_err(|error| created.err().unwrap_or(error))?;
+    if !found.is_dir() || found.uid() != geteuid().as_raw() {
+        return Err(io::Error::other("its directory belongs to another user"));
+    }
+    let data = private.join("data");
+    DirBuilder::new().recursive(true).create(&data)?;
+    for (directory, mode) in [(private, 0o700), (&data, 0o777)] {
+        if directory.metadata()?.mode() & 0o777 != mode {
+            std::fs::set_permissions(directory, Permissions::from_mode(mode))?;
+        }
+    }
+    Ok(data.join("snapshot"))
+}
+
+impl SnapshotFile {
+    /// Opens the directory of `path`, and creates it if necessary. `will_load`: another user may have to read the file.
+    pub fn open(path: PathBuf, will_load: bool) -> io::Result<Self> {
+        let parent = path.parent().unwrap_or(&path);
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(parent).and_then(|()| File::open(parent));
+        let directory = directory.map_err(|error| io::Error::other(format!("{}: {error}", parent.display())))?;
+        let mut file = Self { path, directory, opened_by_root: None };
+        if will_load && geteuid().is_root() {
+            // A worker could link a file here that only root may read.
+            file.opened_by_root =
+                file.open_to_read().ok().filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 1));
+        }
+        Ok(file)
+    }
+
+    /// The absolute path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The descriptor that a writer must keep open.
+    pub fn descriptor(&self) -> RawFd {
+        self.directory.as_raw_fd()
+    }
+
+    fn name(&self, suffix: &str) -> OsString {
+        let mut name = self.path.file_name().unwrap_or_default().to_owned();
+        name.push(suffix);
+        name
+    }
+
+    fn stat(&self, suffix: &str) -> rustix::io::Result<rustix::fs::Stat> {
+        rustix::fs::statat(&self.directory, self.name(suffix), AtFlags::SYMLINK_NOFOLLOW)
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.stat("").is_ok()
+    }
+
+    pub(super) fn is_being_written(&self) -> bool {
+        self.stat(UNFINISHED).is_ok()
+    }
+
+    /// Fails if the path names a directory, a link or a device. These are never renamed or replaced.
+    fn expect_file(&self) -> io::Result<()> {
+        let is_other = self.stat("").is_ok_and(|stat| !rustix::fs::FileType::from_raw_mode(stat.st_mode).is_file());
+        if is_other { Err(io::Error::other("it is not a regular file")) } else { Ok(()) }
+    }
+
+    fn open_to_read(&self) -> io::Result<File> {
+        self.expect_file()?;
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+        Ok(rustix::fs::openat(&self.directory, self.name(""), flags, Mode::empty())?.into())
+    }
+
+    /// Opens the snapshot; `None`: there is none.
+    pub(super) fn read(&self) -> io::Result<Option<File>> {
+        let file = match (self.open_to_read(), &self.opened_by_root) {
+            (Ok(file), _) => file,
+            (Err(_), Some(file)) if file.metadata()?.nlink() != 0 => file.try_clone()?,
+            (Err(_), _) if !self.exists() => return Ok(None),
+            (Err(error), _) => return Err(error),
+        };
+        // In a directory like /tmp, any user could plant sessions.
+        let (owner, is_public) = (file.metadata()?.uid(), self.directory.metadata()?.mode() & 0o1002 == 0o1002);
+        if is_public && ![0, geteuid().as_raw()].contains(&owner) {
+            return Err(io::Error::other(format!(
+                "it belongs to user {owner}, and every user may write to its directory"
+            )));
+        }
+        Ok(Some(file))
+    }
+
+    /// Renames the snapshot, so that the next one does not replace it. Returns its new path.
+    pub(super) fn set_aside(&self, wall_ms: u64) -> io::Result<PathBuf> {
+        self.expect_file()?;
+        let name = self.name(&format!(".rejected-{wall_ms}"));
+        rustix::fs::renameat(&self.directory, self.name(""), &self.directory, &name)?;
+        Ok(self.path.with_file_name(name))
+    }
+
+    /// Has `write` fill a new file, and puts that in place once it is on disk. An error keeps the previous snapshot.
+    /// Root gives the file to `user`.
+    pub(super) fn replace(&self, user: Option<u32>, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        self.with_new_file(|file| {
+            if geteuid().is_root() {
+                let _ = std::os::unix::fs::fchown(file, user, None);
+            }
+            write(file)?;
+            file.sync_all()?;
+            rustix::fs::renameat(&self.directory, self.name(UNFINISHED), &self.directory, self.name(""))?;
+            // Some file systems cannot sync a directory.
+            let _ = self.directory.sync_all();
+            Ok(())
+        })
+    }
+
+    /// Runs `fill` on a new file beside the snapshot, and removes that file.
+    pub(super) fn with_new_file(&self, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        self.expect_file()?;
+        let remove = || _ = rustix::fs::unlinkat(&self.directory, self.name(UNFINISHED), AtFlags::empty());
+        remove();
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let filled =
+            fill(&rustix::fs::openat(&self.directory, self.name(UNFINISHED), flags, Mode::RUSR | Mode::WUSR)?.into());
+        remove();
+        filled
+    }
+
+    /// Reserves the file for the segment `origin`, while any process has this descriptor. `false`: another segment has it.
+    ///
+    /// Each segment locks one byte of the directory, and looks for locks on the others. That needs no lock file, works
+    /// on a read-only disk, and admits a reloaded master beside its node.
+    pub(super) fn lock(&self, origin: u64) -> bool {
+        let own = 1 + (origin >> 33) as i64;
+        self.lock_range(libc::F_OFD_SETLK, libc::F_RDLCK, own..own + 1);
+        let is_free = [0..own, own + 1..LOCK_RANGE].into_iter().all(|others| {
+            self.lock_range(libc::F_OFD_SETLK, libc::F_UNLCK, others.clone());
+            self.lock_range(libc::F_OFD_GETLK, libc::F_WRLCK, others) != libc::F_RDLCK
+        });
+        if !is_free {
+            self.unlock();
+        }
+        is_free
+    }
+
+    /// Ends the reservation.
+    pub fn unlock(&self) {
+        self.lock_range(libc::F_OFD_SETLK, libc::F_UNLCK, 0..LOCK_RANGE);
+    }
+
+    /// Returns the kind of lock that the kernel reports, or `kind` on a file system without locks.
+    fn lock_range(&self, command: libc::c_int, kind: libc::c_int, bytes: std::ops::Range<i64>) -> libc::c_int {
+        let base = (xxh3_64(self.name("").as_encoded_bytes()) >> 34) as i64 * LOCK_RANGE;
+        let mut lock = libc::flock {
+            l_type: kind as _,
+            l_whence: 0,
+            l_start: base + bytes.start,
+            l_len: bytes.end - bytes.start,
+            l_pid: 0,
+        };
+        // SAFETY: these commands read and write one `flock`.
+        unsafe { libc::fcntl(self.descriptor(), command, &mut lock) };
+        lock.l_type.into()
+    }
+}

@@ -1,0 +1,173 @@
+//! Snapshots: a host's entries in a file, so that they survive a stop. See `docs/design/snapshots.md`.
+//!
+//! [`Snapshots`] loads and saves, and tells the operator about it. Its caller must hold the node mutex.
+
+mod content;
+mod file;
+mod format;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::time::{Duration, Instant};
+
+pub use content::{Loaded, load, write};
+pub use file::{SnapshotFile, default_path};
+pub use format::{Encoder, LoadError};
+
+use crate::clock::show_time;
+use crate::config::Config;
+use crate::segment::annex::{SnapshotStatus, Usage};
+use crate::segment::damage::guard;
+use crate::store::Store;
+
+/// The target of informative log lines that the default level shows.
+pub const NOTICE: &str = "notice";
+/// How long other processes wait for the last snapshot of a server. systemd kills a service after 90 s.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(80);
+/// How long a stopping node may take to begin its snapshot, besides `ephpm_kv.leave_timeout_ms`.
+const STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The snapshots of one segment.
+#[derive(Clone)]
+pub struct Snapshots {
+    /// Their file.
+    pub file: Arc<SnapshotFile>,
+    /// The segment's store.
+    pub store: Store,
+    /// The host's settings.
+    pub config: Config,
+}
+
+impl Snapshots {
+    fn status(&self) -> &SnapshotStatus {
+        &self.store.segment().annex().snapshot
+    }
+
+    fn path_hash(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(self.file.path().as_os_str().as_encoded_bytes())
+    }
+
+    /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.
+    pub fn load(&self) {
+        let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
+        if !self.wait_for_lock() {
+            tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
+            self.status().failures.fetch_add(1, Relaxed);
+            return self.refuse("another server uses this file");
+        }
+        let Some(input) = self.file.read().transpose() else { return };
+        match input.map_err(LoadError::from).and_then(|input| load(&self.store, &self.config, input)) {
+            Ok(Loaded { wall_ms, orderly, keys, left_out }) => {
+                let (of, age_s) = (show_time(wall_ms), now_ms.saturating_sub(wall_ms) / 1_000);
+                self.status().current_at_ms.store(wall_ms, Relaxed);
+                if left_out != 0 {
+                    let kept = self.set_aside();
+                    tracing::error!(%file, %of, keys, left_out, %kept, "the snapshot does not fit in ephpm_kv.memory: loaded a part");
+                    self.save(orderly, &mut || Ok(()));
+                } else if orderly {
+                    tracing::info!(target: NOTICE, %file, %of, age_s, keys, "loaded the snapshot");
+                } else {
+                    tracing::warn!(%file, %of, age_s, keys, "loaded the last snapshot before a crash: it lacks later writes");
+                }
+            }
+            Err(error) => {
+                let kept = self.set_aside();
+                tracing::error!(%file, %kept, "cannot load the snapshot, starting empty: {error}");
+            }
+        }
+    }
+
+    /// Waits for a predecessor that is still writing. `false`: another server keeps the file.
+    fn wait_for_lock(&self) -> bool {
+        let leave_ms = if self.config.starts_cluster() { self.config.leave_timeout_ms } else { 0 };
+        let (begun, mut patience) = (Instant::now(), STOP_TIMEOUT + Duration::from_millis(leave_ms));
+        while !self.file.lock(self.store.segment().origin()) {
+            if self.file.is_being_written() {
+                patience = patience.max(begun.elapsed() + STOP_TIMEOUT / 3).min(WRITE_TIMEOUT);
+            }
+            if begun.elapsed() >= patience {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        true
+    }
+
+    /// Keeps the file for inspection, and says where.
+    fn set_aside(&self) -> String {
+        self.status().failures.fetch_add(1, Relaxed);
+        self.file.set_aside(self.store.clock().wall_ms()).map(|path| path.display().to_string()).unwrap_or_else(|_| {
+            self.refuse("the file could be neither loaded nor renamed");
+            "in place, so no snapshot is written until a restart".to_owned()
+        })
+    }
+
+    fn refuse(&self, why: &str) {
+        self.status().refused_path.store(self.path_hash(), Relaxed);
+        self.status().error.set(why);
+    }
+
+    /// Whether the file has every write of the store.
+    pub fn is_current(&self) -> bool {
+        let is_current = self.file.exists() && self.store.fingerprint() == Ok(self.status().fingerprint.load(Relaxed));
+        if is_current {
+            self.status().current_at_ms.store(self.store.clock().wall_ms(), Relaxed);
+        }
+        is_current
+    }
+
+    /// Logs an error now if a later snapshot could not be created.
+    pub fn check_access(&self) {
+        self.attempt(|| self.file.with_new_file(|_| Ok(())));
+    }
+
+    /// Replaces the file, or logs why not. For `orderly` and `pause` see [`write()`]; `Interrupted` cancels quietly.
+    pub fn save(&self, orderly: bool, pause: &mut dyn FnMut() -> io::Result<()>) {
+        self.attempt(|| {
+            let (fingerprint, wall_ms) =
+                (self.store.fingerprint().map_err(io::Error::other)?, self.store.clock().wall_ms());
+            let (begun, user) = (Instant::now(), self.store.segment().table().users().next());
+            self.file.replace(user, |file| write(&self.store, &self.config, orderly, file, pause))?;
+            self.status().fingerprint.store(fingerprint, Relaxed);
+            self.status().current_at_ms.store(wall_ms, Relaxed);
+            tracing::debug!(took_ms = begun.elapsed().as_millis(), "wrote a snapshot");
+            if !self.status().error.get().is_empty() && !orderly {
+                tracing::info!(target: NOTICE, "snapshots are written again");
+            }
+            self.status().error.set("");
+            Ok(())
+        });
+    }
+
+    /// Runs `write` if this segment may write the file. Logs an error unless it is the same as the last one.
+    fn attempt(&self, write: impl FnOnce() -> io::Result<()>) {
+        let (segment, status) = (self.store.segment(), self.status());
+        let is_refused = status.must_load.load(Acquire) != 0 || status.refused_path.load(Relaxed) == self.path_hash();
+        if is_refused || segment.is_damaged() || segment.annex().usage() == Usage::Closed {
+            return;
+        }
+        status.writing.store(1, Release);
+        let locked = || {
+            if self.file.lock(segment.origin()) {
+                write()
+            } else {
+                Err(io::Error::other("another server uses this file"))
+            }
+        };
+        let result = guard(locked).unwrap_or(Ok(()));
+        status.writing.store(0, Release);
+        let error = match result.map_err(|error| (error.kind(), error)) {
+            Ok(()) | Err((io::ErrorKind::Interrupted, _)) => return,
+            Err((io::ErrorKind::PermissionDenied, error)) => {
+                format!("user {} needs write access to its directory: {error}", rustix::process::geteuid().as_raw())
+            }
+            Err((_, error)) => error.to_string(),
+        };
+        status.failures.fetch_add(1, Relaxed);
+        if status.error.get() != error {
+            status.error.set(&error);
+            tracing::error!(file = %self.file.path().display(), "cannot write the snapshot, keeping the previous one: {error}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! A script that runs for long counts with its host's server, also over that server's restarts.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use crate::shared::poll;
+use crate::support::fpm::{Fpm, Plan, php};
+use crate::support::{becomes, plans, ready, standalone};
+
+struct Worker {
+    child: Child,
+    jobs: u64,
+}
+
+impl Worker {
+    fn start(host: &Fpm) -> Self {
+        let child = php(host.path()).arg("www/eval.php").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        Self { child: child.expect("php runs"), jobs: 0 }
+    }
+
+    fn eval(&mut self, code: &str) -> String {
+        writeln!(self.child.stdin.as_ref().expect("a pipe"), "{code}").expect("it reads");
+        BufReader::new(self.child.stdout.as_mut().expect("a pipe")).lines().next().expect("a line").expect("text")
+    }
+
+    fn count(&mut self) {
+        self.jobs += 1;
+        assert_ne!(self.eval("ephpm_kv_incr('jobs')"), "false");
+    }
+
+    /// Counts until it is on the server's segment. Then the server must have every count.
+    fn joins(&mut self, host: &Fpm) {
+        poll("one segment", Duration::from_secs(20), || {
+            self.count();
+            let [own, servers] =
+                [self.eval("ephpm_kv_info()['origin']"), host.client(0).eval("ephpm_kv_info()['origin']")];
+            if own == servers { Ok(()) } else { Err(self.eval("ephpm_kv_info()")) }
+        });
+        becomes(&host.client(0), "(int)ephpm_kv_get('jobs')", &self.jobs.to_string());
+    }
+
+    fn counts_during<T: Send>(&mut self, step: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| {
+            let step = scope.spawn(step);
+            while !step.is_finished() {
+                self.count();
+            }
+            step.join().expect("the step")
+        })
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+    }
+}
+
+fn follows_its_server(plan: &Plan) {
+    let mut host = Fpm::start(plan);
+    host.client(0).incr("first");
+    becomes(&host.client(0), "ephpm_kv_info()['node_pid'] > 0", "true");
+    let mut worker = Worker::start(&host);
+    worker.joins(&host);
+    for memory in ["32M", "24M"] {
+        host.plan.ini.insert("memory".into(), memory.into());
+        worker.counts_during(|| host.reload());
+        worker.joins(&host);
+        host = worker.counts_during(|| host.terminate().start());
+        worker.joins(&host);
+    }
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", worker.child.id())).expect("its mappings");
+    assert!(maps.matches("memfd:ephpm_kv").count() <= 2, "it frees old segments");
+}
+
+#[test]
+fn a_worker_follows_a_standalone_server() {
+    follows_its_server(&standalone());
+}
+
+#[test]
+fn a_worker_follows_a_server_in_a_cluster() {
+    follows_its_server(&plans(1).remove(0));
+}
+
+#[test]
+fn a_worker_that_starts_first_brings_its_keys_along() {
+    let host = Fpm::start(&standalone());
+    let mut worker = Worker::start(&host);
+    worker.eval("ephpm_kv_set('early', 'bird')");
+    worker.joins(&host);
+    assert_eq!(host.client(0).eval("ephpm_kv_get('early')"), "\"bird\"");
+}
+
+#[test]
+fn a_worker_is_degraded_without_its_server_and_repeats_its_writes() {
+    let host = Fpm::start(&standalone());
+    let mut worker = Worker::start(&host);
+    worker.joins(&host);
+    worker.eval("[ephpm_kv_set('old', 'x'), ephpm_kv_set('timed', 'x'), ephpm_kv_incr_by('n', 5)]");
+    let stopped = host.terminate();
+    let writes = "[ephpm_kv_del('old'), ephpm_kv_expire('timed', 99), ephpm_kv_set('new', 'y'), ephpm_kv_incr('n')]";
+    assert_eq!(
+        worker.eval(&format!("[{writes}[3], ephpm_kv_degraded(), @ephpm_kv_setnx('lock', 'x')]")),
+        "[6,true,false]"
+    );
+    let host = stopped.start();
+    assert_eq!(host.client(0).incr("n").0, 6);
+    worker.joins(&host);
+    let state =
+        host.client(0).eval("[ephpm_kv_get('old'), ephpm_kv_ttl('timed') > 0, ephpm_kv_get('new'), ephpm_kv_get('n')]");
+    assert_eq!(state, "[null,true,\"y\",\"7\"]");
+}
+
+#[test]
+fn the_node_of_a_worker_yields_to_that_of_the_server() {
+    let mut host = Fpm::start(&plans(1).remove(0));
+    ready(&[host.client(0)], 1);
+    let mut worker = Worker::start(&host);
+    worker.joins(&host);
+    host.plan.ini.insert("timeout_ms".into(), "3000".into());
+    host.reload();
+    poll("the worker runs the node", Duration::from_secs(20), || {
+        (worker.eval("ephpm_kv_info()['node_pid'] === getmypid()") == "true").then_some(()).ok_or_else(String::new)
+    });
+    ready(&[host.client(0)], 1);
+    worker.joins(&host);
+}

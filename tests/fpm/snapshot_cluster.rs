@@ -1,0 +1,156 @@
+//! Three php-fpm hosts stop and start with their snapshots. `src/node/simulation/run/restarts.rs` tries more orders.
+
+use std::time::Duration;
+
+use crate::shared::poll;
+use crate::support::client::Client;
+use crate::support::fpm::{Fpm, Plan, Stopped};
+use crate::support::{becomes, next_snapshot, plans, ready, snapshot_path, start_all};
+
+const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+
+/// Three hosts with 50 counters at 3, and 50 large values under each of two prefixes.
+fn cluster(change: impl Fn(Plan) -> Plan) -> Vec<Fpm> {
+    let hosts = start_all(&plans(3).into_iter().map(change).collect::<Vec<_>>());
+    hosts.iter().for_each(count);
+    for_each_key(
+        &hosts[0],
+        "[ephpm_kv_set(\"kept$i\", str_repeat('x', 900)), ephpm_kv_set(\"gone$i\", str_repeat('x', 900))]",
+    );
+    hosts
+}
+
+fn for_each_key(host: &Fpm, code: &str) {
+    host.client(0).eval(&format!("array_map(fn($i) => {code}, range(1, 50))"));
+}
+
+fn count(host: &Fpm) {
+    for_each_key(host, "ephpm_kv_incr(\"n$i\")");
+}
+
+fn delete(host: &Fpm) {
+    for_each_key(host, "ephpm_kv_del(\"gone$i\")");
+}
+
+/// Waits until these hosts are one cluster, with every counter at `total`, every kept value and no deleted one.
+fn have_everything(hosts: &[Fpm], total: u64) {
+    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
+    ready(&clients, hosts.len());
+    let state = "[ephpm_kv_get(\"n$i\"), strlen(ephpm_kv_get(\"kept$i\") ?? ''), ephpm_kv_exists(\"gone$i\"), ephpm_kv_degraded()]";
+    let states = format!("array_unique(array_map(fn($i) => {state}, range(1, 50)), SORT_REGULAR)");
+    clients.iter().for_each(|client| becomes(client, &states, &format!("[[\"{total}\",900,false,false]]")));
+}
+
+fn stop_together(hosts: Vec<Fpm>) -> Vec<Stopped> {
+    hosts.iter().for_each(|host| host.signal(libc::SIGTERM));
+    hosts.into_iter().map(Fpm::stopped).collect()
+}
+
+fn start_and_count(stopped: Stopped) -> Fpm {
+    let host = stopped.start();
+    count(&host);
+    host
+}
+
+fn waits_degraded(host: &Fpm, words: &str) {
+    let code =
+        format!("[str_contains(ephpm_kv_info()['reason'], '{words}'), ephpm_kv_exists('n1'), ephpm_kv_degraded()]");
+    becomes(&host.client(0), &code, "[true,true,true]");
+}
+
+#[test]
+fn hosts_that_stop_together_start_in_each_order_and_one_an_hour_later() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let mut stopped: Vec<_> =
+            stop_together(cluster(|plan| plan.set("join_wait_ms", "0"))).into_iter().map(Some).collect();
+        let [first, second, mut late] = order.map(|index| stopped[index].take().expect("a host"));
+        let mut hosts = vec![start_and_count(first)];
+        waits_degraded(&hosts[0], "may have newer data");
+        hosts.push(start_and_count(second));
+        ready(&[hosts[0].client(0), hosts[1].client(0)], 2);
+        delete(&hosts[0]);
+        have_everything(&hosts, 5);
+        late.plan.env = vec![
+            ("LD_PRELOAD", FAKETIME.into()),
+            ("FAKETIME", "+1h".into()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+            ("FAKETIME_CACHE_DURATION", "999".into()),
+        ];
+        late.plan.pools[0].lines.push("clear_env = no".into());
+        hosts.push(start_and_count(late));
+        have_everything(&hosts, 6);
+        assert!(hosts[2].log().contains("age_s=36"), "{}", hosts[2].log());
+        for name in ["faketime_shm", "sem.faketime_sem"] {
+            let _ = std::fs::remove_file(format!("/dev/shm/{name}_{}", hosts[2].master()));
+        }
+    }
+}
+
+#[test]
+fn hosts_that_stop_in_turn_wait_for_the_last_one() {
+    let mut hosts = cluster(|plan| plan);
+    let early = [hosts.remove(0).terminate(), hosts.remove(0).terminate()];
+    delete(&hosts[0]);
+    count(&hosts[0]);
+    have_everything(&hosts, 4);
+    let last = hosts.remove(0).terminate();
+    let mut hosts = Vec::from(early.map(start_and_count));
+    waits_degraded(&hosts[1], &format!("missing: {}", last.plan.name));
+    waits_degraded(&hosts[0], "has the newest snapshot");
+    hosts.push(last.start());
+    have_everything(&hosts, 6);
+}
+
+#[test]
+fn an_operator_can_go_on_without_the_missing_hosts() {
+    let mut stopped = stop_together(cluster(|plan| plan));
+    let mut hosts = vec![stopped.remove(0).start()];
+    waits_degraded(&hosts[0], "ephpm_kv_forget()");
+    assert_eq!(
+        hosts[0].client(0).eval(&format!("ephpm_kv_forget(['{}', '{}'])", stopped[0].plan.name, stopped[1].plan.name)),
+        "true"
+    );
+    ready(&[hosts[0].client(0)], 1);
+    delete(&hosts[0]);
+    have_everything(&hosts, 3);
+    hosts.extend(stopped.into_iter().map(start_and_count));
+    have_everything(&hosts, 5);
+}
+
+#[test]
+fn a_host_delivers_what_it_counted_alone_before_its_stop() {
+    let hosts = cluster(|plan| plan.set("join_wait_ms", "0"));
+    delete(&hosts[0]);
+    let mut stopped = stop_together(hosts);
+    let alone = start_and_count(start_and_count(stopped.remove(0)).terminate()).terminate();
+    let mut hosts: Vec<Fpm> = stopped.into_iter().map(Stopped::start).collect();
+    have_everything(&hosts, 3);
+    hosts.push(alone.start());
+    have_everything(&hosts, 5);
+}
+
+/// One host's snapshot is from before the deletes, as after failed writes. The others have swept their tombstones.
+#[test]
+fn after_a_power_cut_an_old_snapshot_brings_no_deleted_key_back() {
+    let hosts = cluster(|plan| {
+        Plan {
+            env: vec![("EPHPM_KV_TEST_GRACE_MS", "1500".into())],
+            ..plan.set("snapshot_interval", "1").set("sweep_interval", "1")
+        }
+        .pools([crate::support::fpm::Pool::new("www", 2, "www-data").line("clear_env = no")])
+    });
+    next_snapshot(&hosts[0].client(0));
+    let file = snapshot_path(&hosts[0]);
+    let old = std::fs::read(&file).expect("a snapshot");
+    delete(&hosts[1]);
+    count(&hosts[2]);
+    for file in hosts.iter().map(snapshot_path) {
+        let has_key = || std::fs::read(&file).map_or(true, |bytes| bytes.windows(4).any(|it| it == b"gone"));
+        poll("no tombstones", Duration::from_secs(30), || if has_key() { Err(String::new()) } else { Ok(()) });
+    }
+    let stopped: Vec<Stopped> = hosts.into_iter().map(Fpm::crash).collect();
+    std::fs::write(file, old).expect("a snapshot");
+    let hosts: Vec<Fpm> = stopped.into_iter().map(Stopped::start).collect();
+    have_everything(&hosts, 4);
+    assert!(hosts.iter().all(|host| host.log().contains("loaded the last snapshot before a crash")));
+}

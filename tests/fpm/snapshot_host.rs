@@ -1,0 +1,158 @@
+//! One php-fpm host keeps its keys over restarts, upgrades and kills.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use crate::shared::host::{module, root};
+use crate::shared::{number, poll, seed};
+use crate::support::client::Request;
+use crate::support::fpm::{Fpm, Plan};
+use crate::support::random::Random;
+use crate::support::{next_snapshot, plans, proc, ready, snapshot_path, standalone, unix_time};
+
+/// Starts a host with counters, sessions and limits. The function fails if a host lacks any of them.
+fn filled(plan: Plan, counters: u64) -> (Fpm, impl Fn(&Fpm)) {
+    let (host, arguments) = (Fpm::start(&plan.set("memory", "64M")), format!("({counters}, {})", unix_time() + 3_600));
+    host.client(0).eval(&format!("fill{arguments}"));
+    (host, move |host: &Fpm| assert_eq!(host.client(0).eval(&format!("missing{arguments}")), "[]"))
+}
+
+fn resize(host: &mut Fpm, memory: &str) {
+    host.plan.ini.insert("memory".into(), memory.into());
+    host.reload();
+}
+
+fn survives_restart_and_reloads(mut plan: Plan, counters: u64) {
+    let layout = tempfile::NamedTempFile::new().expect("a file");
+    plan.env.push(("EPHPM_KV_TEST_LAYOUT", layout.path().display().to_string()));
+    let (host, has_all) = filled(plan, counters);
+    let mut host = host.terminate().start();
+    has_all(&host);
+    assert_eq!(host.log().matches("loaded the snapshot").count(), 1, "{}", host.log());
+
+    let before = host.client(0).info().origin;
+    assert_eq!(host.client(0).incr("steps").0, 1);
+    std::fs::write(layout.path(), "99").expect("the layout");
+    host.reload();
+    has_all(&host);
+    assert_ne!(host.client(0).info().origin, before);
+    assert_eq!(host.client(0).incr("steps").0, 2);
+
+    resize(&mut host, "128M");
+    has_all(&host);
+    assert_eq!(host.client(0).eval("[ephpm_kv_incr('steps'), ephpm_kv_info()['memory_total'] > 100e6]"), "[3,true]");
+
+    // No request starts a node between these steps.
+    resize(&mut host, "48M");
+    let mut host = host.terminate().start().terminate().start();
+    resize(&mut host, "64M");
+    has_all(&host);
+    assert_eq!(host.client(0).incr("steps").0, 4);
+}
+
+#[test]
+fn a_standalone_host_keeps_everything_over_a_restart_another_layout_and_another_size() {
+    survives_restart_and_reloads(standalone(), 100_000);
+}
+
+#[test]
+fn a_cluster_of_one_keeps_everything_over_a_restart_another_layout_and_another_size() {
+    survives_restart_and_reloads(plans(1).remove(0), 2_000);
+}
+
+#[test]
+fn a_reload_from_the_released_module_keeps_everything() {
+    for (memory, restarts_at_once) in [("64M", false), ("64M", true), ("128M", false)] {
+        let (mut host, has_all) =
+            filled(Plan { module: root().join("target/released/ephpm_kv.so"), ..standalone() }, 100_000);
+        assert_eq!(host.client(0).eval("isset(ephpm_kv_info()['snapshot'])"), "false");
+        host.plan.module = module();
+        resize(&mut host, memory);
+        if !restarts_at_once {
+            has_all(&host);
+        }
+        has_all(&host.terminate().start());
+    }
+}
+
+#[test]
+fn without_snapshots_another_size_keeps_everything_and_a_restart_nothing() {
+    let (mut host, has_all) = filled(standalone().set("snapshot", "off"), 1_000);
+    resize(&mut host, "32M");
+    has_all(&host);
+    assert_eq!(host.terminate().start().client(0).eval("ephpm_kv_info()['entries']"), "0");
+}
+
+#[test]
+fn the_master_writes_the_snapshot_if_the_node_was_killed() {
+    let (host, has_all) = filled(standalone(), 1_000);
+    poll("a node", Duration::from_secs(10), || host.nodes().pop().ok_or_else(String::new));
+    proc::kill_nodes(&host.plan.name);
+    has_all(&host.terminate().start());
+}
+
+#[test]
+fn a_host_takes_its_keys_into_a_cluster_and_out_of_it() {
+    let plan = plans(1).remove(0).set("memory", "64M");
+    let (host, has_all) = filled(plan.clone().standalone(), 1_000);
+    let host = Fpm::start_in(&plan, host.terminate().dir);
+    ready(&[host.client(0)], 1);
+    has_all(&host);
+    has_all(&Fpm::start_in(&plan.standalone(), host.terminate().dir));
+}
+
+#[test]
+fn a_crash_goes_back_to_the_last_interval_and_an_idle_host_writes_nothing() {
+    let (host, has_all) = filled(standalone().set("snapshot_interval", "1").set("log_level", "warn"), 1_000);
+    let written = || {
+        next_snapshot(&host.client(0));
+        snapshot_path(&host).metadata().map(|file| (file.mtime(), file.mtime_nsec())).expect("a snapshot")
+    };
+    assert_eq!(written(), written());
+    let host = host.crash().start();
+    has_all(&host);
+    assert!(
+        host.log().contains("loaded the last snapshot before a crash") && host.log().contains(" of=20"),
+        "{}",
+        host.log()
+    );
+}
+
+/// Each round raises all counters by one. A whole state has them all at one value.
+#[test]
+fn kills_while_writing_and_loading_leave_a_whole_state() {
+    const RAISE: &str = "array_keys(array_count_values(array_map(fn($i) => ephpm_kv_incr(\"n$i\"), range(1, 30000))))";
+    let mut random = Random::new(seed(), 0);
+    let host = Fpm::start(&standalone().set("snapshot_interval", "0"));
+    let unfinished = snapshot_path(&host).with_extension("tmp");
+    host.client(0).eval(RAISE);
+    let mut host = host.terminate().start();
+    host.client(0).eval(RAISE);
+    let (mut saved, mut cut_writes, mut cut_loads) = (1, 0, 0);
+    for _ in 0..number("EPHPM_KV_KILLS", 30) {
+        host.signal(libc::SIGTERM);
+        // The pauses pick the moment of a kill.
+        std::thread::sleep(Duration::from_micros(15_000 + random.below(30_000)));
+        let stopped = host.crash();
+        cut_writes += u64::from(unfinished.exists());
+        host = stopped.start();
+        let client = host.client(0);
+        let workers = poll("workers", Duration::from_secs(10), || {
+            Some(host.workers()).filter(|all| all.len() == 4).ok_or_else(String::new)
+        });
+        let first = std::thread::spawn(move || client.send(Request::ask("info")).is_err());
+        std::thread::sleep(Duration::from_micros(random.below(15_000)));
+        if random.below(2) == 0 {
+            workers.into_iter().for_each(|pid| proc::signal(pid, libc::SIGKILL));
+            poll("new workers", Duration::from_secs(10), || {
+                host.client(0).send(Request::ask("info")).map_err(|it| format!("{it:?}"))
+            });
+        } else {
+            host = host.crash().start();
+        }
+        cut_loads += u64::from(first.join().expect("a request"));
+        let values = host.client(0).eval(RAISE);
+        saved = [saved, saved + 1].into_iter().find(|it| values == format!("[{}]", it + 1)).expect(&values);
+    }
+    println!("{cut_writes} kills cut a write, {cut_loads} the first request; {} writes had ended", saved - 1);
+}

@@ -1,0 +1,67 @@
+<?php
+// Prints the value of an expression as JSON. Under the CLI it is a queue worker, and does so for each line of its input.
+declare(strict_types=1);
+
+/** Writes so many counters, a tenth as many sessions and a hundredth as many used-up limits. All end at $end. */
+function fill(int $counters, int $end): bool
+{
+    $left = fn() => (int)round($end - microtime(true));
+    for ($i = 0; $i < $counters; $i++) {
+        ephpm_kv_incr_ttl("counter:$i", $i + 1, $left());
+    }
+    for ($i = 0; $i < $counters / 10; $i++) {
+        open_session("visitor$i", ['gc_maxlifetime' => $left()]);
+        $_SESSION['cart'] = str_repeat("$i,", 150);
+        session_write_close();
+    }
+    for ($i = 0; $i < $counters / 100; $i++) {
+        limit($i, $left());
+    }
+    return true;
+}
+
+/** Names the first things of fill() that are missing, or whose end is more than a second off. */
+function missing(int $counters, int $end): array
+{
+    $missing = [];
+    $ends = fn(float $seconds) => abs(microtime(true) + $seconds - $end) <= 1;
+    for ($i = 0; $i < $counters; $i++) {
+        if ((int)ephpm_kv_get("counter:$i") !== $i + 1 || !$ends(ephpm_kv_pttl("counter:$i") / 1000)) {
+            $missing[] = "counter $i";
+        }
+    }
+    for ($i = 0; $i < $counters / 10; $i++) {
+        $left = ephpm_kv_pttl("session:{visitor$i}") / 1000;
+        open_session("visitor$i", ['gc_maxlifetime' => (int)round($end - microtime(true))]);
+        if (($_SESSION['cart'] ?? '') !== str_repeat("$i,", 150) || !$ends($left)) {
+            $missing[] = "session $i";
+        }
+        session_abort();
+    }
+    for ($i = 0; $i < $counters / 100; $i++) {
+        $said = limit($i, 3600);
+        if ($said['allowed'] || $i % 3 === 0 && !$ends($said['retry_after'])) {
+            $missing[] = "limit $i";
+        }
+    }
+    return array_slice($missing, 0, 5);
+}
+
+function limit(int $i, int $window): array
+{
+    return ephpm_ratelimit("client:$i", 1, $i % 3 === 0 ? $window : 3600, policy: ['fixed', 'sliding', 'gcra'][$i % 3]);
+}
+
+function open_session(string $id, array $options = []): bool
+{
+    session_id($id);
+    return session_start($options + ['save_handler' => 'ephpm_kv', 'use_cookies' => 0, 'cache_limiter' => '']);
+}
+
+if (PHP_SAPI !== 'cli') {
+    echo json_encode(eval("return {$_GET['code']};"), JSON_UNESCAPED_SLASHES);
+    return;
+}
+while (($code = fgets(STDIN)) !== false) {
+    echo json_encode(eval("return $code;")), "\n";
+}
