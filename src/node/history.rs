@@ -12,7 +12,7 @@ use crate::segment::history::{History, NEVER_JOINED, WakeState};
 use crate::store::TOMBSTONE_GRACE_MS;
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
-const NUMBERS: [&str; 4] = ["wake", "lease", "tombstones", "time"];
+const NUMBERS: [&str; 4] = ["wake", "runs", "tombstones", "time"];
 /// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
 const FOUNDING_SHIFT: u32 = 20;
 
@@ -22,7 +22,7 @@ pub(super) struct Report<'a> {
     pub is_ready: bool,
     pub is_leaving: bool,
     pub wake: WakeState,
-    /// It is ready and holds the lease. A release without snapshots is assumed to hold it.
+    /// It is ready and owns slots under the lease. For a release without snapshots, ready is enough.
     pub is_running: bool,
     pub tombstones_ms: u64,
     pub cluster_time: u64,
@@ -34,13 +34,13 @@ pub(super) fn reports<'a>(gossip_state: &GossipState, view: &'a View) -> Vec<Rep
     others
         .map(|member| {
             let (node_id, is_ready) = (member.info.node_id.as_str(), member.phase == Phase::Ready);
-            let [wake, lease, tombstones_ms, time] = NUMBERS.map(|name| number_of(gossip_state, view, node_id, name));
+            let [wake, runs, tombstones_ms, time] = NUMBERS.map(|name| number_of(gossip_state, view, node_id, name));
             Report {
                 node_id,
                 is_ready,
                 is_leaving: member.phase.leaves(),
                 wake: WakeState::of(wake.unwrap_or(0)),
-                is_running: is_ready && lease != Some(0),
+                is_running: is_ready && runs != Some(0),
                 tombstones_ms: tombstones_ms.unwrap_or(0),
                 cluster_time: time.unwrap_or(0),
             }
@@ -96,7 +96,7 @@ impl Recorder {
                 node.segment.annex().snapshot.wanted.store(1, Relaxed);
             }
         }
-        self.publish(node.history(), gossip, view.epoch).await;
+        self.publish(node, gossip, view.epoch).await;
     }
 
     /// Tombstones must last for a span of cluster time. So they get back the time in which that stood still.
@@ -157,7 +157,7 @@ impl Recorder {
         true
     }
 
-    async fn publish(&mut self, history: &History, gossip: &dyn GossipHandle, epoch: u64) {
+    async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) { let (history, runs) = (node.history(), self.is_current && node.ownership.holds_any());
         let mut time = history.cluster_time.load(Relaxed);
         let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
         if let [.., Some(last)] = self.published
@@ -166,7 +166,7 @@ impl Recorder {
         {
             time = last;
         }
-        let values = [history.wake() as u64, self.is_current.into(), history.tombstones_ms.load(Relaxed), time];
+        let values = [history.wake() as u64, runs.into(), history.tombstones_ms.load(Relaxed), time];
         for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
             if published.replace(value) != Some(value) {
                 gossip.set_number(name, value).await;
