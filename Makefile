@@ -25,7 +25,7 @@ MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
-	fuzz sanitize bench bench-cluster lint soak dist deb packages clean
+	fuzz sanitize bench bench-cluster bench-snapshot lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -102,6 +102,10 @@ bench: $(MODULE)
 bench-cluster: $(MODULE)
 	@scripts/setup.sh bench
 	@php -n benches/limiter.php $(CURDIR)/$(MODULE)
+
+# Writes and loads one and ten million counters, and times increments meanwhile. Needs 5 GiB and about three minutes.
+bench-snapshot: $(MODULE)
+	@php -n benches/snapshot.php $(CURDIR)/$(MODULE) 1000000 10000000
 
 lint: setup
 	@scripts/lint.sh

@@ -38,7 +38,7 @@ $tcp = static fn(string ...$more): array => $redisOver((string)$redis, ...$more)
 
 // One host, against APCu.
 $alone = static fn(string ...$arguments): array
-    => numbers([...php(['extension' => $module]), __DIR__ . '/work.php', ...$arguments]);
+    => numbers([...php(['extension' => $module, 'ephpm_kv.socket' => 'off']), __DIR__ . '/work.php', ...$arguments]);
 $rate = static fn(Closure $of, string $op, string ...$more): float => $of("op=$op", 'measure=rate', ...$more)[0];
 $report->measure('One host', [
     new Row('increment, one key / apcu_inc', 'ns', static fn() => [$alone('op=incr')[0], $apcu('op=apcu_inc')[0]], 0.9, 0.6),

@@ -142,6 +142,16 @@ dpkg-deb --raw-extract "$package" "$base/newer"
 sed -i 's/^Version: .*/&+newer/' "$base/newer/DEBIAN/control"
 dpkg-deb --root-owner-group --build "$base/newer" "$base/newer.deb" >/dev/null
 rm -rf "$base/newer" "$base/answers"
+keeps_its_count() { # a host without a cluster: an upgrade reloads php-fpm, and a restart loads the snapshot
+    local -A web=([single]=$(free_port)) node=([single]=)
+    origin() { answer single info | grep -o '"origin":"[^"]*"'; }
+    start_host single && soon origin && local before=$(origin) && [[ $(answer single count) == 1 ]] || return
+    on single tee php8.2-ephpm-kv_newer.deb <"$base/newer.deb" >/dev/null
+    as_documented single 'Debian 12' 1 && [[ $(answer single count) == 2 && $(origin) == "$before" ]] || return
+    on single grep reloading: /var/log/php8.2-fpm.log && on single invoke-rc.d php8.2-fpm restart && soon origin &&
+        [[ $(answer single count) == 3 && $(origin) != "$before" ]]
+}
+check 'upgrade: a single host keeps its count' keeps_its_count
 for host in one two three; do
     check "upgrade: $host is installed" start_host "$host"
 done

@@ -157,7 +157,8 @@ impl Recorder {
         true
     }
 
-    async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) { let (history, runs) = (node.history(), self.is_current && node.ownership.holds_any());
+    async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) {
+        let (history, runs) = (node.history(), self.is_current && node.ownership.holds_any());
         let mut time = history.cluster_time.load(Relaxed);
         let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
         if let [.., Some(last)] = self.published

@@ -124,7 +124,7 @@ fn removing_bind_leaves_the_cluster_and_restoring_it_rejoins() {
 }
 
 #[test]
-fn changing_the_memory_size_creates_an_empty_segment_and_a_new_node() {
+fn changing_the_memory_size_moves_the_keys_to_a_new_segment_and_node() {
     let mut servers = start_all(Kind::Apache, &plans(1));
     let client = servers[0].client();
     let before = client.info();
@@ -138,7 +138,7 @@ fn changing_the_memory_size_creates_an_empty_segment_and_a_new_node() {
         if info.origin != before.origin { Ok(info) } else { Err(format!("{info:?}")) }
     });
     ready(&clients, 1);
-    assert_eq!(clients[0].incr("size"), (1, false));
+    assert_eq!(clients[0].incr("size"), (2, false));
     poll("the former node has left", Duration::from_secs(10), || {
         let nodes = servers[0].nodes();
         if nodes == [after.node_pid] { Ok(()) } else { Err(format!("{nodes:?}")) }
