@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::ratelimit::Policy;
+use crate::reason::Reason;
 
 /// An operation, as `ephpm_kv_ops_total` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +143,8 @@ pub struct Gauges {
     pub snapshot_time: u64,
     /// Failed loads and writes of it.
     pub snapshot_failures: u64,
+    /// Degraded answers, by [`Reason`].
+    pub degraded: [u64; Reason::ALL.len()],
 }
 
 impl Metrics {
@@ -191,6 +194,11 @@ impl Metrics {
         self.limits[policy as usize][usize::from(!allowed)].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Hits that limits have refused, so far.
+    pub fn rejected(&self) -> u64 {
+        self.limits.iter().map(|decisions| decisions[1].load(Ordering::Relaxed)).sum()
+    }
+
     /// The Prometheus text exposition (version 0.0.4).
     pub fn render(&self, gauges: Gauges) -> String {
         let mut out = String::with_capacity(4096);
@@ -217,6 +225,11 @@ impl Metrics {
         for (cell, reason) in self.lost.iter().zip(LOST) {
             let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"{reason}\"}} {}", load(cell));
         }
+        header(&mut out, "ephpm_kv_degraded_reasons_total", "counter", "Degraded answers, by reason.");
+        for (count, reason) in gauges.degraded.iter().zip(Reason::ALL) {
+            let _ = writeln!(out, "ephpm_kv_degraded_reasons_total{{reason=\"{}\"}} {count}", reason.label());
+        }
+
         header(&mut out, "ephpm_kv_refused_total", "counter", "Connections and datagrams that were turned away.");
         for (cell, plane) in self.refused.iter().zip(PLANES) {
             let _ = writeln!(out, "ephpm_kv_refused_total{{plane=\"{plane}\"}} {}", load(cell));

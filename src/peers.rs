@@ -15,16 +15,15 @@ use crate::dataplane::Peer;
 use crate::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
+use crate::reason::Reason;
 use crate::record::{KeyBuf, KeyState};
 use crate::segment::Segment;
 use crate::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
+use crate::wire::hello::RefusalCode;
 use crate::wire::message::{Request, Response};
 
 /// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
-
-/// Minimum time between two log lines about one member's circuit breaker.
-const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Minimum time between two log lines about a peer that refuses connections for the same reason.
 const REFUSED_WARN_EVERY: Duration = Duration::from_secs(60);
@@ -38,10 +37,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum PeerEvent {
     /// The connection is established.
     Up,
-    /// An established connection was lost.
-    Lost,
-    /// An attempt to connect failed.
-    Down,
+    /// The connection was lost, or an attempt failed.
+    Down(Reason),
 }
 
 /// One link per member of the view other than this node.
@@ -63,8 +60,8 @@ struct PeersState {
     view: Arc<View>,
     /// By node id: its index in the table.
     indices: BTreeMap<String, u16>,
-    /// When an open breaker was last logged.
-    warned: BTreeMap<String, Instant>,
+    /// By node id: why a member, or a former one, cannot be called.
+    faults: BTreeMap<String, Reason>,
     /// By node id: the origin of a member that has left gracefully.
     left: BTreeMap<String, u64>,
     /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.
@@ -92,7 +89,7 @@ impl Peers {
             inner: Mutex::new(PeersState {
                 view,
                 indices: BTreeMap::new(),
-                warned: BTreeMap::new(),
+                faults: BTreeMap::new(),
                 left: BTreeMap::new(),
                 fenced: BTreeMap::new(),
                 answered: BTreeMap::new(),
@@ -151,7 +148,7 @@ impl Peers {
             inner.links.insert(*index, link);
         }
         inner.indices = indices;
-        inner.warned.retain(|node_id, _| view.member(node_id).is_some());
+
         inner.answered.retain(|node_id, _| view.member(node_id).is_some());
         inner.view = view;
         drop(inner);
@@ -166,11 +163,15 @@ impl Peers {
         tokio::spawn(async move {
             let mut refused: Option<(String, Instant)> = None;
             while let Some(news) = link_news.recv().await {
-                let event = match news {
-                    LinkEvent::Up { .. } => PeerEvent::Up,
-                    LinkEvent::Down { reason, was_up } => {
+                let event = news.fault().map_or(PeerEvent::Up, PeerEvent::Down);
+                match news {
+                    LinkEvent::Up { .. } => {}
+                    LinkEvent::Down { reason, was_up, .. } => {
                         tracing::debug!(peer = %node_id, reason = %reason, was_up, "no connection");
-                        if was_up { PeerEvent::Lost } else { PeerEvent::Down }
+                    }
+                    // A new container has the address of one that has left.
+                    LinkEvent::Refused { code: RefusalCode::OtherNode, reason } => {
+                        tracing::debug!(peer = %node_id, reason = %reason, "no connection")
                     }
                     LinkEvent::Refused { reason, .. } => {
                         // The link retries every second, so throttle the warning.
@@ -180,9 +181,8 @@ impl Peers {
                             tracing::warn!(peer = %node_id, reason = %reason, "peer refused the data plane connection");
                             refused = Some((reason, Instant::now()));
                         }
-                        PeerEvent::Down
                     }
-                };
+                }
                 if events.send((node_id.clone(), event)).is_err() {
                     return;
                 }
@@ -324,35 +324,39 @@ impl Peers {
     pub fn timed_out(&self, index: u16) {
         let cell = self.table().member(index);
         if cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_TO_OPEN {
-            self.open(cell, "the peer timed out three times in a row");
+            self.open(cell, Reason::Silent);
         }
     }
 
     /// Opens the circuit breaker of `node_id`, because its connection was lost or cannot be made.
-    pub fn no_connection(&self, node_id: &str) {
+    pub fn no_connection(&self, node_id: &str, reason: Reason) {
         if let Some(cell) = self.cell(node_id) {
-            self.open(cell, "the connection to the peer is down");
+            self.open(cell, reason);
         }
     }
 
-    /// Opens a circuit breaker and logs a throttled warning.
-    fn open(&self, cell: &MemberCell, why: &str) {
-        if cell.breaker_open.swap(1, Ordering::Relaxed) != 0 {
-            return;
-        }
+    /// Opens a circuit breaker.
+    fn open(&self, cell: &MemberCell, reason: Reason) {
         let peer = cell.node_id.get();
         let mut inner = self.inner.lock();
         // Losing a client or a leaving member degrades no calls.
-        if inner.view.member(&peer).is_none_or(|member| member.info.client || member.phase.leaves()) {
-            return;
+        if inner.view.member(&peer).is_some_and(|member| !member.info.client && !member.phase.leaves()) {
+            inner
+                .indices
+                .get(&peer)
+                .inspect(|index| self.segment.annex().member_reasons[usize::from(**index)].set(Some(reason)));
+            inner.faults.insert(peer, reason);
         }
-        let warned = inner.warned.insert(peer.clone(), Instant::now());
-        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            tracing::warn!(
-                peer,
-                "{why}: until it answers, or another owner takes over, its keys count here (degraded)"
-            );
+        cell.breaker_open.store(1, Ordering::Relaxed);
+    }
+
+    /// The members that cannot be called, and why. Forgets those outside the view, unless `still_matter`.
+    pub fn faults(&self, still_matter: impl FnOnce() -> bool) -> BTreeMap<String, Reason> {
+        let PeersState { faults, view, .. } = &mut *self.inner.lock();
+        if faults.keys().any(|node_id| view.member(node_id).is_none()) && !still_matter() {
+            faults.retain(|node_id, _| view.member(node_id).is_some());
         }
+        faults.clone()
     }
 
     /// Resets the timeout count of the member at `index` after a reply.
@@ -369,6 +373,7 @@ impl Peers {
         if answered && let Some(cell) = self.cell(node_id) {
             cell.timeouts_in_a_row.store(0, Ordering::Relaxed);
             cell.breaker_open.store(0, Ordering::Relaxed);
+            self.inner.lock().faults.remove(node_id);
             self.changed.notify_waiters();
         }
         answered

@@ -20,6 +20,9 @@ pub const LIMIT_PREFIX: u8 = 0;
 /// The part of a PHP session's keys before the session id.
 pub const SESSION_PREFIX: &[u8] = b"session:{";
 
+/// The part after the session id, in the key that names the session's user.
+pub const SESSION_USER_END: &[u8] = b"}:user";
+
 /// A borrowed key: any 1 to [`KEY_LEN_MAX`] bytes in a namespace (empty for none).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key<'a> {
@@ -38,6 +41,11 @@ impl Key<'_> {
     /// Whether this is the data of a PHP session.
     pub fn is_session(&self) -> bool {
         self.name.starts_with(SESSION_PREFIX) && self.name.ends_with(b"}") && !self.is_limit()
+    }
+
+    /// Whether this names the user of a PHP session.
+    pub fn is_session_user(&self) -> bool {
+        self.name.starts_with(SESSION_PREFIX) && self.name.ends_with(SESSION_USER_END)
     }
 
     /// Whether this is the lock of a PHP session.

@@ -9,9 +9,9 @@ use sources::{files, root};
 
 /// Top-level modules by layer, lowest first. A module may import what stands in a lower layer.
 const LAYERS: [&[&str]; 10] = [
-    &["record", "error", "clock", "log_throttle", "config", "metrics", "ratelimit"],
+    &["record", "error", "clock", "log_throttle", "config", "metrics", "ratelimit", "reason"],
     &["segment", "store", "placement", "wire", "seal", "request_limits"],
-    &["cluster", "dataplane", "caller", "snapshot"],
+    &["cluster", "dataplane", "caller", "snapshot", "inspect"],
     &["peers"],
     &["replicator"],
     &["router", "hinted_handoff"],
@@ -30,6 +30,7 @@ const SIDEWAYS: &[(&str, &str)] = &[
     ("record", "error"),
     ("record", "ratelimit"),
     ("metrics", "ratelimit"),
+    ("metrics", "reason"),
     ("log_throttle", "clock"),
 ];
 

@@ -244,7 +244,8 @@ function ephpm_kv_owner(string $key): string {}
  *     that runs the node, 0 if none does. `clustered` says whether a cluster is configured. `epoch` counts changes of
  *     the view. `owner_slots` is how many of the 16,384 slots a member owns. Memory is in bytes. `layout` and
  *     `protocol` are versions, `origin` names the host's segment. Where the Composer package stands in for the extension,
- *     `version` is "polyfill", and nothing is shared: each PHP process counts alone.
+ *     `version` is "polyfill", and nothing is shared: each PHP process counts alone. `snapshot` is the path of the snapshot
+ *     file, `snapshot_time` the Unix time at which it was last current, and `snapshot_error` why its last write failed.
  */
 function ephpm_kv_info(): array {}
 
@@ -326,3 +327,129 @@ function ephpm_ratelimit_multi(array $rules): array {}
  * @throws ValueError if the key is empty or too long
  */
 function ephpm_ratelimit_reset(string $key): bool {}
+
+/**
+ * The keys of this namespace that match a pattern, in no order. It takes no lock, and other requests do not wait for it.
+ *
+ * Limits and PHP's sessions are not listed. A session id within another key is shown, and matched, as `***`. Like a read, the
+ * list may lag behind other hosts' writes by some milliseconds. If an owner is unreachable, it has this host's copies, and
+ * {@see ephpm_kv_degraded()} is true.
+ *
+ * @param string $pattern as in Redis: `*`, `?`, `[a-z]`, `[^a]`, and a backslash before a literal; at most 1,024 bytes
+ * @param bool $local only the keys that this host holds, as owner or as a copy; it asks no other host
+ * @return list<string>
+ * @throws ValueError if the pattern is too long
+ */
+function ephpm_kv_keys(string $pattern = "*", bool $local = false): array {}
+
+/**
+ * One page of {@see ephpm_kv_keys()}. A page ends after `$count` keys or about 16,000 entries, so it may be empty and still
+ * have a next one. A key that exists throughout is found. It may come twice if a host joins or leaves meanwhile.
+ *
+ * @param string $cursor "0", then the one of the previous page; it is valid on every host of the cluster
+ * @param string $pattern the same for every page
+ * @param int $count most keys in this page, at least 1
+ * @param bool $local only the keys that this host holds
+ * @return array{string, list<string>} the next cursor, "0" after the last page, and the keys
+ * @throws ValueError if the cursor is none, the pattern is too long, or the count is below 1
+ */
+function ephpm_kv_scan(string $cursor = "0", string $pattern = "*", int $count = 1000, bool $local = false): array {}
+
+/**
+ * How many keys of {@see ephpm_kv_keys()} begin with a prefix.
+ *
+ * @param string $prefix literal bytes, at most 1,024; empty for all keys
+ * @param bool $local only the keys that this host holds
+ * @return int
+ * @throws ValueError if the prefix is too long
+ */
+function ephpm_kv_count_prefix(string $prefix, bool $local = false): int {}
+
+/**
+ * Deletes the keys of this namespace that begin with a prefix, on all hosts. Limits and PHP's sessions stay. It is not atomic: a
+ * key that is written meanwhile may stay. Keys of an unreachable owner are deleted as by {@see ephpm_kv_del()}, degraded.
+ *
+ * @param string $prefix 1 to 1,024 literal bytes
+ * @return int how many keys it has deleted
+ * @throws ValueError if the prefix is empty or too long
+ */
+function ephpm_kv_del_prefix(string $prefix): int {}
+
+/**
+ * The limits that have refused most hits lately, on all hosts together. Each host tracks 80 keys and favours the heavy ones, so
+ * the counts are lower bounds when more clients are refused.
+ *
+ * @param int $count most rows, at least 1
+ * @param bool $all_namespaces also the limits of other pools
+ * @return list<array{
+ *     key: string, namespace: string, limit: int, window: float, policy: string, recent: int, refused: int,
+ *     remaining: int, retry_after: float
+ * }> `recent` counts the last one to two minutes, and decides the order; `refused` the last five to six. `remaining` and
+ *     `retry_after` (seconds) are those of now. A key of over about 170 bytes ends in `...`, and has those of its last refusal.
+ * @throws ValueError if the count is below 1
+ */
+function ephpm_ratelimit_top(int $count = 20, bool $all_namespaces = false): array {}
+
+/**
+ * Resets every limit of a client, on all hosts. It cannot find a client in a key that the application has hashed.
+ *
+ * @param string $client an address in any spelling, which also finds its network; a whole part of a key, as `anne` in
+ *     `login:anne`; or a key of {@see ephpm_ratelimit_top()}. 1 to 1,024 bytes
+ * @param bool $all_namespaces also the limits of other pools
+ * @return int how many limits it has reset
+ * @throws ValueError if the client is empty or too long
+ */
+function ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int {}
+
+/**
+ * Names the user of the open session. Call it once, at the login. The name lasts as long as the session, also over
+ * `session_regenerate_id()`. It needs `session.save_handler=ephpm_kv`.
+ *
+ * @param string $user 1 to 256 bytes
+ * @return bool false if another request has ended the session; with a warning, if no such session is open or the memory is full
+ * @throws ValueError if the user is empty or too long
+ */
+function ephpm_kv_session_user(string $user): bool {}
+
+/**
+ * Ends all sessions of a user in this namespace, on all hosts. A request that has one open runs on, but does not write it back.
+ * To keep the caller's own session, call {@see ephpm_kv_session_user()} again afterwards.
+ *
+ * @param string $user as {@see ephpm_kv_session_user()} has named it
+ * @return int how many sessions it has ended
+ * @throws ValueError if the user is empty or too long
+ */
+function ephpm_kv_end_sessions(string $user): int {}
+
+/**
+ * Counts the sessions of this namespace on all hosts. It shows no id.
+ *
+ * @return array{sessions: int, users: list<array{user: string, sessions: int}>} the users are sorted by name
+ */
+function ephpm_kv_sessions(): array {}
+
+/**
+ * Why the last answer was degraded.
+ *
+ * @return string a label of `ephpm_kv_degraded_reasons_total`, a colon, and a sentence; empty if it was not degraded
+ */
+function ephpm_kv_degraded_reason(): string {}
+
+/**
+ * Asks every host of the view for its version, state and activity. A host that has just gone silent costs up to a second.
+ *
+ * @return list<array{
+ *     node_id: string, version: string, state: string, reason: string, entries: int, memory_used: int, memory_total: int,
+ *     history: list<array{age: float, calls: int, remote: int, degraded: int, refused: int, memory_used: int}>
+ * }> as {@see ephpm_kv_info()} there. The state is `unknown` without an answer, and `live` for release 0.1.0. `history` has
+ *     running totals of the last 15 minutes, oldest first; `age` is in seconds.
+ */
+function ephpm_kv_hosts(): array {}
+
+/**
+ * What takes this host's memory, in all namespaces, largest first. Tombstones and expired entries are left out.
+ *
+ * @return list<array{namespace: string, kind: string, prefix: string, entries: int, bytes: int}> `kind` is counters, values,
+ *     sessions or limits. `prefix` is the first word of the keys. `bytes` is an estimate.
+ */
+function ephpm_kv_usage(): array {}

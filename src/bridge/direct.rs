@@ -83,7 +83,11 @@ impl Drop for OwnerConnection {
 impl Open {
     /// Has the owner decide `call`, if this thread may ask it. `None`: nothing was applied, the node is to be asked.
     pub(super) fn ask_owner(&self, call: &Call, deadline: Instant) -> Option<Reply> {
-        if !matches!(call.op, Op::Incr { .. } | Op::Limit { .. }) || call.key.as_bytes().len() > KEY_MAX {
+        // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
+        if self.launcher.is_none()
+            || !matches!(call.op, Op::Incr { .. } | Op::Limit { .. })
+            || call.key.as_bytes().len() > KEY_MAX
+        {
             return None;
         }
         let table = self.segment.table();

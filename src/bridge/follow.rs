@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use super::backlog::Backlog;
 use super::find_segment::{AttachResult, attach_to_node};
 use super::host::{Host, Open};
+use crate::inspect;
+use crate::reason::Reason;
 use crate::record::Body;
 use crate::segment::Segment;
 use crate::segment::annex::Usage;
@@ -40,9 +42,10 @@ impl Follower {
     }
 }
 
-/// Whether the server of this segment has a cluster.
+/// Whether the server of this segment has a cluster, even one that must not start.
 pub(super) fn is_in_cluster(segment: &Segment) -> bool {
     segment.annex().standalone_hash.load(Ordering::Acquire) == 0
+        || segment.annex().host_reason.get() == Some(Reason::Settings)
 }
 
 impl Open {
@@ -88,6 +91,7 @@ impl Host {
         let Some(follower) = &open.follower else { return open };
         let (segment, now_ms) = (&open.segment, open.store.clock().now_ms());
         follower.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
+        inspect::sample_if_due(&open.store);
         if open.config.wants_cluster() {
             if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
                 return open;

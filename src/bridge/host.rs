@@ -18,7 +18,9 @@ use crate::clock::Clock;
 use crate::config::secret::Keyring;
 use crate::config::{Config, LogTarget, Runtime, SnapshotPath, SocketName};
 use crate::error::{Refusal, SetupError};
+use crate::inspect;
 use crate::node::{LogSink, NO_CLUSTER};
+use crate::reason::Reason;
 use crate::segment::Segment;
 use crate::segment::descriptors::Notice;
 use crate::segment::table::NodeState;
@@ -71,6 +73,7 @@ impl Host {
         warn: &mut dyn FnMut(&str),
     ) -> Result<Self, SetupError> {
         CHILD_HOOK.get_or_init(|| thread_stats::discard);
+        check_unix_sockets(&mut config, &sapi, warn);
         let (segment, source) = find(&config, &sapi, warn)?;
         settle_secret(&mut config, keyring, &segment, source, !sapi.is_cli(), warn);
         if let Some(refusal) = &config.refusal {
@@ -195,6 +198,7 @@ impl Host {
             let open = self.settle(open);
             // Also while the lease holds: it outlives a node that is killed by a second.
             open.ensure_node(open.store.clock().now_ms());
+            inspect::sample_if_due(&open.store);
         }
         open.sweep();
     }
@@ -215,6 +219,19 @@ impl Host {
         let (Ok(inner), Ok(open)) = (&self.inner, self.current()) else { return };
         open.any_launcher().inspect(|launcher| launcher.stop());
         inner.family.save_without_node();
+    }
+}
+
+/// A sandbox can forbid Unix sockets. Then only threads of the node's own process can reach the node.
+fn check_unix_sockets(config: &mut Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) {
+    let Err(error) = std::os::unix::net::UnixDatagram::unbound() else { return };
+    let why =
+        format!("cannot create Unix sockets: {error}; allow AF_UNIX (systemd's RestrictAddressFamilies, seccomp)");
+    let is_wanted = std::mem::replace(&mut config.socket, SocketName::Off) != SocketName::Off;
+    if config.starts_cluster() && sapi.runtime_for(config) == Runtime::Process {
+        (config.bind, config.refusal) = (None, Some(why));
+    } else if is_wanted && (sapi.is_server() || config.starts_cluster()) {
+        warn(&format!("the processes of this host cannot meet: {why}"));
     }
 }
 
@@ -337,6 +354,7 @@ impl Open {
             (None, None) => (NodeState::Alone, NO_CLUSTER),
         };
         self.segment.table().set_state(state, reason);
+        self.segment.annex().host_reason.set(self.config.refusal.as_ref().map(|_| Reason::Settings));
     }
 
     pub(super) fn ensure_node(&self, now_ms: u64) {

@@ -46,8 +46,9 @@ fn option_values<'a>(arguments: &'a [String], options: &'a [&str]) -> impl Itera
 /// Where scripts find a standalone server: first one with their php.ini, then any with their module file.
 pub(super) fn local_sockets(config: &Config, sapi: &Sapi) -> Vec<UnixAddr> {
     match &config.socket {
-        _ if config.wants_cluster() => Vec::new(),
+        _ if config.starts_cluster() || config.wants_cluster() && sapi.is_cli() => Vec::new(),
         SocketName::Off => Vec::new(),
+        SocketName::Abstract(name) => vec![UnixAddr::Abstract(name.clone().into())],
         SocketName::Path(path) => vec![UnixAddr::Path(path.clone())],
         SocketName::Auto => {
             let module = module_file().map(|path| path.canonicalize().unwrap_or(path)).unwrap_or_default();

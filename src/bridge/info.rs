@@ -6,7 +6,7 @@ use super::host::Host;
 use crate::metrics::Gauges;
 use crate::placement;
 use crate::record::Key;
-use crate::segment::table::{NodeState, Owner, SLOTS};
+use crate::segment::table::{Owner, SLOTS};
 
 /// A member, as this host's table has it.
 pub struct MemberInfo {
@@ -72,7 +72,7 @@ impl Host {
         }
     }
 
-    fn node_id(&self) -> String {
+    pub(super) fn node_id(&self) -> String {
         let Ok(open) = self.current() else { return String::new() };
         let table = open.segment.table();
         if let Some(index) = table.self_index() {
@@ -118,15 +118,10 @@ impl Host {
                 client: cell.client.load(Ordering::Acquire) != 0,
             })
             .collect();
-        let state = match table.state() {
-            NodeState::Alone => "alone",
-            NodeState::Joining => "joining",
-            NodeState::Ready => "ready",
-            NodeState::Leaving => "leaving",
-        };
+
         Info {
-            state,
-            reason: table.reason.get(),
+            state: table.state().name(),
+            reason: table.current_reason(open.store.clock().now_ms()),
             node_id: self.node_id(),
             node_pid: table.node_pid.load(Ordering::Acquire),
             members,
@@ -152,6 +147,7 @@ impl Host {
         let (stats, snapshot) = (open.store.stats(), &open.segment.annex().snapshot);
         open.segment.metrics().render(Gauges {
             complete: table.is_complete(),
+            degraded: std::array::from_fn(|reason| open.segment.annex().degraded[reason].load(Ordering::Relaxed)),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
             snapshot_failures: snapshot.failures.load(Ordering::Relaxed),
             entries: stats.entries,

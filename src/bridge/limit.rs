@@ -24,7 +24,7 @@ impl Host {
         let open = self.open_host()?;
         let decision = open.limit(key, rule, hit)?;
         if hit.counts {
-            open.segment.metrics().decide(rule.policy, decision.allowed);
+            open.count_decision(key, rule, &decision);
         }
         Ok(decision)
     }
@@ -61,7 +61,7 @@ impl Host {
             }
         };
         for (call, decision) in calls.iter().zip(&decisions.0).filter(|(call, _)| call.hit.counts) {
-            open.segment.metrics().decide(call.rule.policy, decision.allowed);
+            open.count_decision(call.key.as_key(), &call.rule, decision);
         }
         Ok(decisions)
     }
@@ -77,19 +77,26 @@ impl Host {
 }
 
 impl Open {
+    fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
+        self.segment.metrics().decide(rule.policy, decision.allowed);
+        if !decision.allowed {
+            self.segment.annex().refusals.record(key, rule, decision, self.store.clock().now_ms());
+        }
+    }
+
     /// Decides a hit here, if this host can, or has the owner do it.
-    fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
+    pub(super) fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
         match self.route(key) {
             Route::Here(role, holds_lease) => {
                 let role = role_of_hit(rule, role, holds_lease);
                 self.sweep();
                 let decision = self.store.limit(key, rule, hit, role);
-                self.record(OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
+                self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decision
             }
             Route::Node => match self.store.denied(key, rule, hit) {
                 Ok(decision) => {
-                    self.record(OpKind::Limit, true);
+                    self.record(Some(key), OpKind::Limit, true);
                     self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
                     Ok(decision)
                 }
@@ -104,7 +111,7 @@ impl Open {
         match self.route(key) {
             Route::Here(role, holds_lease) => {
                 let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
-                self.record(OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
+                self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decisions
             }
             Route::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {

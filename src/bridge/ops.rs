@@ -9,14 +9,15 @@ use super::host::{Host, Open};
 use super::launcher::NodeLauncher;
 use super::thread_stats;
 use crate::caller::{
-    ReadRoute, Route, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route, route_read,
-    still_holds_lease,
+    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
+    route_read, still_holds_lease,
 };
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{Cause, Refusal};
 use crate::metrics::{Lost, OpKind, Path};
 use crate::node::Job;
 use crate::placement;
+use crate::reason::Reason;
 use crate::record::{Body, Incarnation, Key, KeyBuf, State};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
@@ -66,7 +67,7 @@ impl Host {
                 let done = open.store.incr(key, by, ttl_ms, role);
                 let now = open.store.clock().now_ms();
                 let holds_lease = still_holds_lease(table, slot, role, now);
-                open.record(OpKind::Incr, holds_lease);
+                open.record(Some(key), OpKind::Incr, holds_lease);
                 if !holds_lease {
                     open.ensure_node(now);
                 }
@@ -76,7 +77,7 @@ impl Host {
         match open.route(key) {
             Route::Here(role, holds_lease) => {
                 let done = open.store.incr(key, by, ttl_ms, role);
-                open.record(OpKind::Incr, holds_lease && open.still_holds_lease(key, role));
+                open.record(Some(key), OpKind::Incr, holds_lease && open.still_holds_lease(key, role));
                 counted(done)
             }
             Route::Node => {
@@ -143,11 +144,11 @@ impl Host {
             match open.store.read(key, &mut whole)? {
                 Some(None) if open.can_ask() => {}
                 Some(None) => {
-                    open.record(OpKind::Get, false);
+                    open.record(Some(key), OpKind::Get, false);
                     return Ok(None);
                 }
                 found => {
-                    open.record(OpKind::Get, holds_lease);
+                    open.record(Some(key), OpKind::Get, holds_lease);
                     return Ok(found.flatten());
                 }
             }
@@ -170,7 +171,7 @@ impl Host {
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
         let open = self.open_host()?;
         if let ReadRoute::Here { holds_lease } = open.route_read(key) {
-            open.record(OpKind::Get, holds_lease);
+            open.record(Some(key), OpKind::Get, holds_lease);
             return open.store.ttl(key);
         }
         let reply = open.ask(key, Op::Get { bytes: false });
@@ -186,7 +187,7 @@ impl Host {
     pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
         let open = self.open_host()?;
         if !open.clustered && !open.is_orphan() {
-            open.record(OpKind::Del, true);
+            open.record(None, OpKind::Del, true);
             let flushed = guard(|| open.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
             return if flushed.is_err() || open.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
         }
@@ -200,12 +201,14 @@ impl Host {
                 let namespace = namespace.to_vec();
                 matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
             }
-            Some(None) => {
+            Some(None) | None => {
                 let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
                 matches!(open.socket.ask(&request, deadline), Ok(Response::Done))
             }
-            None => false,
         };
+        if !flushed {
+            open.explain(None, false);
+        }
         let path = if flushed { Path::Remote } else { Path::Degraded };
         thread_stats::record(open.segment.metrics(), OpKind::Del, path);
         Ok(flushed)
@@ -214,6 +217,11 @@ impl Host {
     /// Whether this thread's last operation was answered without the owner.
     pub fn degraded(&self) -> bool {
         thread_stats::degraded()
+    }
+
+    /// Why this thread's last operation was degraded; empty if it was not.
+    pub fn degraded_reason(&self) -> String {
+        thread_stats::why().zip(self.current().ok()).map(|(why, open)| why.describe(&open.segment)).unwrap_or_default()
     }
 
     /// Incarnation of this thread's last increment: stamp and origin.
@@ -281,11 +289,11 @@ impl Open {
     fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
         match self.route(key) {
             Route::Here(role, holds_lease) if !self.clustered => {
-                self.record(op.kind(), holds_lease);
+                self.record(Some(key), op.kind(), holds_lease);
                 self.store.execute(key, &op, role)
             }
             Route::Here(_, false) => {
-                self.record(op.kind(), false);
+                self.record(Some(key), op.kind(), false);
                 Outcome::Refused(Refusal::NoOwner)
             }
             Route::Here(_, true) | Route::Node => self.ask(key, op).outcome,
@@ -309,7 +317,7 @@ impl Open {
         if done.is_ok() && self.has_moved(key, role) {
             return asked(self.ask(key, op()), Some(done?));
         }
-        self.record(kind, holds_lease && self.still_holds_lease(key, role));
+        self.record(Some(key), kind, holds_lease && self.still_holds_lease(key, role));
         done
     }
 
@@ -319,7 +327,22 @@ impl Open {
         !self.clustered || holds_lease(self.store.clock().now_ms())
     }
 
-    pub(super) fn record(&self, op: OpKind, holds_lease: bool) {
+    /// Records why the current call is degraded.
+    #[cold]
+    fn explain(&self, key: Option<Key<'_>>, timed_out: bool) {
+        let why =
+            Why::of(&self.segment, key.map(|key| placement::slot(key.name)), timed_out, self.store.clock().now_ms());
+        thread_stats::record_why(
+            &self.segment,
+            if self.is_orphan() { Why { reason: Reason::NoNode, ..why } } else { why },
+        );
+    }
+
+    #[inline]
+    pub(super) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
+        if !holds_lease {
+            self.explain(key, false);
+        }
         thread_stats::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
     }
 
@@ -331,6 +354,9 @@ impl Open {
             Some(follower) => follower.backlog.apply(&self.store, &call),
             None => self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
         };
+        if reply.degraded {
+            self.explain(Some(key), Instant::now() >= node_deadline(deadline, self.config.timeout_ms));
+        }
         thread_stats::record(
             self.segment.metrics(),
             call.op.kind(),

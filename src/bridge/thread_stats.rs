@@ -2,9 +2,12 @@
 //! its local calls and flushes them in batches.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 
 use super::fork::pid;
+use crate::caller::Why;
 use crate::metrics::{Metrics, OP_KINDS, OpKind, Path};
+use crate::segment::Segment;
 
 /// The thread flushes after this many calls of one kind.
 const MANY: u64 = 256;
@@ -12,12 +15,16 @@ const MANY: u64 = 256;
 struct ThreadStats {
     /// Whether the last call was answered without the owner.
     degraded: Cell<bool>,
+    /// The reason for the last degraded answer.
+    why: Cell<Option<Why>>,
     /// By kind: calls that were answered here, and that the segment knows nothing of.
     local: [Cell<u64>; OP_KINDS],
 }
 
 thread_local! {
-    static STATS: ThreadStats = const { ThreadStats { degraded: Cell::new(false), local: [const { Cell::new(0) }; OP_KINDS] } };
+    static STATS: ThreadStats = const {
+        ThreadStats { degraded: Cell::new(false), why: Cell::new(None), local: [const { Cell::new(0) }; OP_KINDS] }
+    };
 }
 
 /// A call that was answered like this.
@@ -58,4 +65,15 @@ pub(super) fn degraded() -> bool {
 /// Sets the result of [`degraded`], and returns the previous one.
 pub(super) fn set_degraded(degraded: bool) -> bool {
     STATS.with(|stats| stats.degraded.replace(degraded))
+}
+
+/// Counts the reason for a degraded answer, and keeps it for [`why`].
+pub(super) fn record_why(segment: &Segment, why: Why) {
+    segment.annex().degraded[why.reason as usize].fetch_add(1, Ordering::Relaxed);
+    STATS.with(|stats| stats.why.set(Some(why)));
+}
+
+/// Why this thread's last call was degraded, if it was.
+pub(super) fn why() -> Option<Why> {
+    STATS.with(|stats| stats.why.get().filter(|_| stats.degraded.get()))
 }

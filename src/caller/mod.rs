@@ -15,12 +15,12 @@
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
 //! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
 //!
-//! With `ephpm_kv.log_level=debug` the router logs the cause of each write that it degrades. A timeout on a direct
-//! connection is not logged.
+//! [`Why`] names the reason for users.
 
 mod degraded;
 mod group;
 mod route;
+mod why;
 
 use crate::record::{KeyState, RequestId};
 use crate::segment::Segment;
@@ -33,6 +33,7 @@ pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_read,
     still_holds_lease,
 };
+pub use why::Why;
 
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
 /// call returns.

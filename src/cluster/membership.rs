@@ -207,7 +207,7 @@ impl Membership {
                 left_ms: None,
             });
             let moved = known.peer.info.address != chosen.info.address;
-            if moved && known.in_view() {
+            if moved && known.in_view() && !known.peer.phase.leaves() {
                 tracing::warn!(node_id, from = %known.peer.info.address, to = %chosen.info.address, "a member has changed its address");
             }
             known.learn(chosen, founding);
@@ -253,7 +253,9 @@ impl Membership {
 
     fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
         // A peer with this node's address or segment is its previous generation, which gossip still reports live.
-        let is_other = |s: &&GossipPeer| s.live && s.info.address != self.me.address && s.info.origin != self.me.origin;
+        let is_other = |s: &&GossipPeer| {
+            s.live && !s.phase.leaves() && s.info.address != self.me.address && s.info.origin != self.me.origin
+        };
         let others: BTreeMap<SocketAddr, &GossipPeer> =
             peers.iter().filter(is_other).map(|peer| (peer.info.address, peer)).collect();
         self.namesakes.retain(|address, _| others.contains_key(address));

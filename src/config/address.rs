@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
-use super::HostPort;
+use super::{Config, HostPort};
 
 /// Name resolution and interface addresses; tests replace them.
 pub trait Network {
@@ -30,18 +30,17 @@ impl Network for System {
 pub fn plan(
     bind: &HostPort,
     advertise: Option<&HostPort>,
-    secret: bool,
-    insecure: bool,
+    config: &mut Config,
     network: &dyn Network,
 ) -> Result<(SocketAddr, SocketAddr), String> {
     let bind = resolve("ephpm_kv.bind", bind, network)?;
     let advertise = match advertise {
         Some(target) => resolve("ephpm_kv.advertise", target, network)?,
-        None if bind.ip().is_unspecified() => SocketAddr::new(own_address(bind, network)?, bind.port()),
+        None if bind.ip().is_unspecified() => SocketAddr::new(own_address(bind, config, network)?, bind.port()),
         None => bind,
     };
     for (name, address) in [("ephpm_kv.bind", bind), ("ephpm_kv.advertise", advertise)] {
-        if !address.ip().to_canonical().is_loopback() && !secret && !insecure {
+        if !address.ip().to_canonical().is_loopback() && !config.secret && !config.insecure {
             return Err(format!(
                 "{name} is {address}, beyond loopback, and there is no ephpm_kv.secret: set one, the same on every host \
                  (or ephpm_kv.insecure=1 if only trusted hosts can reach this port)"
@@ -60,17 +59,36 @@ fn resolve(name: &str, target: &HostPort, network: &dyn Network) -> Result<Socke
     first.copied().ok_or_else(|| format!("{name}: {host}:{port} resolves to nothing"))
 }
 
-fn own_address(bind: SocketAddr, network: &dyn Network) -> Result<IpAddr, String> {
-    let candidates: Vec<IpAddr> = network.addresses().into_iter().filter(|ip| reachable(*ip)).collect();
-    let v4 = candidates.iter().find(|ip| ip.is_ipv4());
-    let v6 = candidates.iter().find(|ip| ip.is_ipv6());
-    let chosen = if bind.is_ipv4() { v4 } else { v6.or(v4) };
-    chosen.copied().ok_or_else(|| {
+/// The address that `join` names, or else the one nearest to a seed, or else the first. Adds a notice unless it is clear.
+fn own_address(bind: SocketAddr, config: &mut Config, network: &dyn Network) -> Result<IpAddr, String> {
+    let mut candidates: Vec<IpAddr> =
+        network.addresses().into_iter().filter(|ip| reachable(*ip) && (ip.is_ipv4() || bind.is_ipv6())).collect();
+    if candidates.len() > 1 {
+        let seeds: Vec<IpAddr> =
+            config.join.iter().flat_map(|seed| network.resolve(seed)).flatten().map(|seed| seed.ip()).collect();
+        let nearness = |ip: &IpAddr| seeds.iter().map(|seed| common_bits(*ip, *seed)).filter(|bits| *bits >= 8).max();
+        candidates.sort_by_key(|ip| (!seeds.contains(ip), std::cmp::Reverse(nearness(ip)), ip.is_ipv4()));
+        if let [chosen, others @ ..] = &candidates[..]
+            && !seeds.contains(chosen)
+        {
+            let notice = format!("advertising {chosen} and not {others:?}: ephpm_kv.advertise chooses another");
+            config.notices.push(notice);
+        }
+    }
+    candidates.first().copied().ok_or_else(|| {
         format!(
             "ephpm_kv.bind is {bind} and this machine has no other address than loopback's; \
              set ephpm_kv.advertise to the address that peers dial"
         )
     })
+}
+
+fn common_bits(one: IpAddr, other: IpAddr) -> u32 {
+    match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        _ => 0,
+    }
 }
 
 /// Whether a peer on another machine could dial it without knowing an interface.
@@ -155,7 +173,8 @@ mod tests {
         let machine = Machine(addresses.iter().map(|ip| ip.parse().unwrap()).collect());
         let bind = host_port(bind).unwrap();
         let advertise = advertise.map(|text| host_port(text).unwrap());
-        plan(&bind, advertise.as_ref(), false, insecure, &machine).map(|(b, a)| (b.to_string(), a.to_string()))
+        plan(&bind, advertise.as_ref(), &mut Config { insecure, ..Config::default() }, &machine)
+            .map(|(b, a)| (b.to_string(), a.to_string()))
     }
 
     #[test]
@@ -170,7 +189,12 @@ mod tests {
         let refusal = try_plan("10.0.0.7:7", None, false).unwrap_err();
         assert!(refusal.contains("ephpm_kv.secret") && refusal.contains("insecure=1"), "{refusal}");
         assert!(try_plan("10.0.0.7:7", None, true).is_ok());
-        let sealed = plan(&host_port("10.0.0.7:7").unwrap(), None, true, false, &Machine(vec![]));
+        let sealed = plan(
+            &host_port("10.0.0.7:7").unwrap(),
+            None,
+            &mut Config { secret: true, ..Config::default() },
+            &Machine(vec![]),
+        );
         assert_eq!(sealed.unwrap().0, "10.0.0.7:7".parse().unwrap());
         assert!(try_plan("0.0.0.0:7", Some("127.0.0.1:7"), false).is_err(), "a wildcard reaches beyond loopback");
     }
@@ -180,8 +204,21 @@ mod tests {
         assert_eq!(try_plan("0.0.0.0:7", None, true).unwrap().1, "10.0.0.7:7");
         assert_eq!(try_plan("[::]:7", None, true).unwrap().1, "[2001:db8::7]:7");
         let lonely = Machine(vec!["127.0.0.1".parse().unwrap()]);
-        let refusal = plan(&host_port("0.0.0.0:7").unwrap(), None, false, true, &lonely).unwrap_err();
+        let refusal = plan(&host_port("0.0.0.0:7").unwrap(), None, &mut Config::default(), &lonely).unwrap_err();
         assert!(refusal.contains("set ephpm_kv.advertise"), "{refusal}");
+    }
+
+    #[test]
+    fn a_wildcard_advertises_the_address_that_join_names_or_says_its_choice() {
+        let machine = Machine(["198.51.100.7", "172.17.0.1", "10.0.0.7"].map(|ip| ip.parse().unwrap()).into());
+        for (join, chosen, notices) in
+            [("10.0.0.1 10.0.0.7", "10.0.0.7", 0), ("10.0.3.1", "10.0.0.7", 1), ("nowhere", "198.51.100.7", 1)]
+        {
+            let mut config =
+                Config { secret: true, join: crate::config::parse::seeds(join).unwrap(), ..Config::default() };
+            let (_, advertised) = plan(&host_port("*:7").unwrap(), None, &mut config, &machine).unwrap();
+            assert_eq!((advertised.ip().to_string().as_str(), config.notices.len()), (chosen, notices));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! [`address`] resolves the bind and advertise addresses.
 
 pub mod address;
+pub mod ini_text;
 pub mod parse;
 pub mod secret;
 pub mod settings;
@@ -54,6 +55,8 @@ pub enum LogTarget {
 pub enum SocketName {
     /// An abstract Unix socket.
     Auto,
+    /// The abstract socket with this name.
+    Abstract(String),
     /// A Unix socket at this path.
     Path(PathBuf),
     /// No host socket.
@@ -76,7 +79,7 @@ pub enum SnapshotPath {
 pub struct HostPort {
     /// Name or address (IPv6 without brackets).
     pub host: String,
-    /// UDP and TCP port.
+    /// UDP and TCP port; 0 while one that was left out has not got its default.
     pub port: u16,
 }
 
@@ -156,6 +159,8 @@ pub struct Config {
     /// Why the configured cluster must not start, for the operator. If set, the host counts alone and every answer is
     /// degraded, regardless of `bind`, unless another process of the host runs a node.
     pub refusal: Option<String>,
+    /// Choices that were made for the operator. The node logs them at its start.
+    pub notices: Vec<String>,
 }
 
 impl Config {
@@ -216,6 +221,7 @@ impl Default for Config {
             log: LogTarget::Stderr,
             log_level: tracing::Level::WARN,
             refusal: None,
+            notices: Vec::new(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Parses php.ini values. Every parser returns `None` for an invalid value.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -15,6 +15,9 @@ const HOST_LEN_MAX: usize = 253;
 
 /// Longest path of a Unix socket in bytes, its terminating NUL not counted.
 const SOCKET_PATH_LEN_MAX: usize = 107;
+
+/// Straight quotes, and those that come with text from a web page.
+const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 
 /// A boolean. PHP's ini parser turns unquoted on, yes and true into `1`, and off, no, false and none into "".
 pub fn switch(value: &str) -> Option<bool> {
@@ -56,28 +59,43 @@ pub fn namespace(value: &str) -> Option<String> {
     (value.len() < NAMESPACE_LEN_MAX && value.as_bytes().first() != Some(&LIMIT_PREFIX)).then(|| value.to_owned())
 }
 
-/// `host:port`: a name, an IPv4 address or an IPv6 address in brackets, and a port from 1 to 65535.
+/// `host:port`: a name, an IPv4 address, or an IPv6 address in brackets. Without a port it is 0. `*`, or no host before a
+/// port, is the wildcard. Capitals, quotes, blanks around the colon and `tcp://` do not matter.
 pub fn host_port(value: &str) -> Option<HostPort> {
-    let (host, port) = value.rsplit_once(':')?;
-    let port = integer(port, 1..=65535)? as u16;
-    let host = match host.strip_prefix('[') {
-        Some(rest) => {
-            let address: std::net::Ipv6Addr = rest.strip_suffix(']')?.parse().ok()?;
-            address.to_string()
+    let value = value.trim_matches(|c: char| c.is_whitespace() || QUOTES.contains(&c)).to_ascii_lowercase();
+    let value = ["tcp://", "udp://"].iter().find_map(|scheme| value.strip_prefix(scheme)).unwrap_or(&value);
+    // The end of `fd00::1:7400` may be a port.
+    let has_port =
+        |(host, port): (&str, &str)| host.parse::<Ipv6Addr>().is_ok() && integer(port, 1024..=65535).is_some();
+    if let Ok(address) = value.parse::<Ipv6Addr>()
+        && !value.rsplit_once(':').is_some_and(has_port)
+    {
+        return Some(HostPort { host: address.to_string(), port: 0 });
+    }
+    let (host, port) = match value.rsplit_once(':').filter(|_| !value.ends_with(']')) {
+        Some((host, port)) => {
+            (Some(host.trim()).filter(|host| !host.is_empty()).unwrap_or("*"), integer(port.trim(), 1..=65535)?)
         }
+        None => integer(value, 1024..=65535).map_or((value, 0), |port| ("*", port)),
+    };
+    let host = match host.strip_prefix('[') {
+        Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?.to_string(),
+        None if host == "*" => "0.0.0.0".to_owned(),
         None => host_name(host)?,
     };
-    Some(HostPort { host, port })
+    Some(HostPort { host, port: port as u16 })
+}
+
+/// [`dialable`] addresses, separated by commas, semicolons, blanks or line breaks.
+pub fn seeds(value: &str) -> Option<Vec<HostPort>> {
+    let value = value.split(':').map(str::trim).collect::<Vec<_>>().join(":");
+    let separates = |c: char| c.is_whitespace() || [',', ';', '\\'].contains(&c) || QUOTES.contains(&c);
+    value.split(separates).filter(|item| !item.is_empty()).map(dialable).collect()
 }
 
 /// As [`host_port`], but not a wildcard address: something that can be dialled.
 pub fn dialable(value: &str) -> Option<HostPort> {
     host_port(value).filter(|parsed| !parsed.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()))
-}
-
-/// Comma-separated [`dialable`] addresses; blanks around them and empty items are allowed.
-pub fn seeds(value: &str) -> Option<Vec<HostPort>> {
-    value.split(',').map(str::trim).filter(|item| !item.is_empty()).map(dialable).collect()
 }
 
 fn host_name(host: &str) -> Option<String> {
@@ -88,7 +106,7 @@ fn host_name(host: &str) -> Option<String> {
     if numeric {
         return host.parse::<std::net::Ipv4Addr>().ok().map(|address| address.to_string());
     }
-    let valid = host.split('.').all(|label| {
+    let valid = host.strip_suffix('.').unwrap_or(host).split('.').all(|label| {
         !label.is_empty()
             && label.len() <= 63
             && !label.starts_with('-')
@@ -99,7 +117,7 @@ fn host_name(host: &str) -> Option<String> {
 
 /// `auto`, `member` or `client`.
 pub fn role(value: &str) -> Option<Role> {
-    match value {
+    match value.to_ascii_lowercase().as_str() {
         "auto" => Some(Role::Auto),
         "member" => Some(Role::Member),
         "client" => Some(Role::Client),
@@ -109,7 +127,7 @@ pub fn role(value: &str) -> Option<Role> {
 
 /// `auto`, `thread` or `process`.
 pub fn runtime(value: &str) -> Option<Runtime> {
-    match value {
+    match value.to_ascii_lowercase().as_str() {
         "auto" => Some(Runtime::Auto),
         "thread" => Some(Runtime::Thread),
         "process" => Some(Runtime::Process),
@@ -117,11 +135,14 @@ pub fn runtime(value: &str) -> Option<Runtime> {
     }
 }
 
-/// `auto`, `off` (which PHP's ini parser turns into "") or an absolute path of at most 107 bytes.
+/// `auto`, `off` (which PHP's ini parser turns into ""), `@name` or an absolute path of at most 107 bytes.
 pub fn socket(value: &str) -> Option<SocketName> {
-    match value {
+    match value.to_ascii_lowercase().as_str() {
         "auto" => Some(SocketName::Auto),
         "off" | "" => Some(SocketName::Off),
+        _ if value.starts_with('@') => {
+            (2..=SOCKET_PATH_LEN_MAX).contains(&value.len()).then(|| SocketName::Abstract(value[1..].to_owned()))
+        }
         _ => absolute(value).filter(|_| value.len() <= SOCKET_PATH_LEN_MAX).map(SocketName::Path),
     }
 }
@@ -139,7 +160,7 @@ pub fn snapshot(value: &str) -> Option<SnapshotPath> {
 
 /// `stderr`, `syslog` or an absolute path.
 pub fn log(value: &str) -> Option<LogTarget> {
-    match value {
+    match value.to_ascii_lowercase().as_str() {
         "stderr" => Some(LogTarget::Stderr),
         "syslog" => Some(LogTarget::Syslog),
         _ => absolute(value).map(LogTarget::File),
@@ -148,7 +169,7 @@ pub fn log(value: &str) -> Option<LogTarget> {
 
 /// `error`, `warn`, `info`, `debug` or `trace`.
 pub fn log_level(value: &str) -> Option<tracing::Level> {
-    match value {
+    match value.to_ascii_lowercase().as_str() {
         "error" => Some(tracing::Level::ERROR),
         "warn" => Some(tracing::Level::WARN),
         "info" => Some(tracing::Level::INFO),
@@ -199,20 +220,21 @@ mod tests {
             ("[::]:65535", "::", 65535),
             ("web-1.example.org:80", "web-1.example.org", 80),
             ("kv_seed:9", "kv_seed", 9),
+            ("7946", "0.0.0.0", 7946),
+            (":7946", "0.0.0.0", 7946),
+            ("Host", "host", 0),
+            ("[::1]", "::1", 0),
         ] {
             assert_eq!(host_port(text), Some(HostPort { host: host.into(), port }), "{text}");
         }
         for text in [
             "",
-            "7946",
-            ":7946",
-            "host",
+            "80",
             "host:",
             "host:0",
             "host:65536",
             "host:+1",
             "::1:7946",
-            "[::1]",
             "[::1:7946",
             "[127.0.0.1]:1",
             "1.2.3:1",
@@ -220,7 +242,7 @@ mod tests {
             "ho st:1",
             "a..b:1",
             "-a:1",
-            "tcp://a:1",
+            "http://a:1",
         ] {
             assert_eq!(host_port(text), None, "{text:?}");
         }
@@ -233,7 +255,7 @@ mod tests {
         assert!(dialable("[::]:1").is_none());
         assert_eq!(seeds(" a:1, b:2,,").map(|list| list.len()), Some(2));
         assert_eq!(seeds(""), Some(vec![]));
-        assert_eq!(seeds("a:1,b"), None, "one bad seed spoils the list");
+        assert_eq!(seeds("a:1,b:"), None, "one bad seed spoils the list");
     }
 
     #[test]

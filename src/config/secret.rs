@@ -14,6 +14,8 @@ pub const SECRETS_MAX: usize = 4;
 /// Most bytes that are read from the secret file.
 const FILE_LEN_MAX: u64 = 16 << 10;
 
+/// Some editors begin a file with this mark.
+const BOM: &str = "\u{feff}";
 /// Length of a key in bytes.
 pub const KEY_LEN: usize = 32;
 
@@ -63,8 +65,35 @@ pub fn keys(text: &str) -> Option<Keyring> {
     }
     let secrets: Vec<&str> = text.split(',').map(str::trim).collect();
     let fits = secrets.len() <= SECRETS_MAX && !text.contains('\u{fffd}');
-    (fits && secrets.iter().all(|secret| !secret.is_empty()))
-        .then(|| secrets.iter().map(|secret| SecretKey::of(secret.as_bytes())).collect())
+    (fits && secrets.iter().all(|secret| !bare(secret).is_empty())).then(|| keys_of(&secrets))
+}
+
+/// Release 0.1.0 takes a byte order mark or quotes as part of a secret, and must still understand this host. So each
+/// secret keeps the key of its spelling, and the keys of its other spellings fill the keyring.
+fn keys_of(secrets: &[&str]) -> Keyring {
+    const SPELLINGS: [[&str; 2]; 4] = [["", ""], [BOM, ""], ["\"", "\""], ["'", "'"]];
+    let spell = |secret: &str, [before, after]: [&str; 2]| Zeroizing::new([before, bare(secret), after].concat());
+    let written = secrets.iter().map(|secret| {
+        SPELLINGS
+            .into_iter()
+            .map(|it| spell(secret, it))
+            .find(|it| **it == **secret)
+            .unwrap_or_else(|| spell(secret, SPELLINGS[0]))
+    });
+    let others = SPELLINGS.into_iter().flat_map(|spelling| secrets.iter().map(move |secret| spell(secret, spelling)));
+    let mut keys = Keyring::with_capacity(SECRETS_MAX);
+    for key in written.chain(others).map(|secret| SecretKey::of(secret.as_bytes())) {
+        if keys.len() < SECRETS_MAX && !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    keys
+}
+
+/// A secret without a byte order mark and without a pair of quotes.
+fn bare(secret: &str) -> &str {
+    let secret = secret.trim_start_matches(BOM).trim();
+    ['"', '\''].into_iter().find_map(|quote| secret.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(secret)
 }
 
 /// Derives keys from a file of secrets separated by commas or newlines. Errors, for the operator: the file is
@@ -81,7 +110,7 @@ pub fn keys_in(path: &Path) -> Result<Keyring, String> {
     }
     let mut text = Zeroizing::new(String::with_capacity(FILE_LEN_MAX as usize));
     file.take(FILE_LEN_MAX).read_to_string(&mut text).map_err(|error| fail(&error))?;
-    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start_matches(BOM).trim().is_empty()).collect();
     let found = keys(&Zeroizing::new(lines.join(","))).filter(|keys| !keys.is_empty());
     found.ok_or_else(|| fail(&format!("holds no secrets, 1 to {SECRETS_MAX} of them, separated by commas")))
 }
@@ -95,7 +124,7 @@ mod tests {
     #[test]
     fn every_secret_has_its_key_in_order() {
         assert_eq!(keys("").unwrap(), []);
-        assert_eq!(keys("new, old").unwrap(), [SecretKey::of(b"new"), SecretKey::of(b"old")]);
+        assert_eq!(keys("new, old").unwrap()[..2], [SecretKey::of(b"new"), SecretKey::of(b"old")]);
         for text in ["a,,b", ",", " ", "a,b,c,d,e", "caf\u{fffd}"] {
             assert!(keys(text).is_none(), "{text:?}");
         }

@@ -8,6 +8,13 @@ use super::address::{self, Network};
 use super::secret::{self, Keyring, SECRETS_MAX};
 use super::{Config, HostPort, parse};
 
+/// The name of the entry that starts a cluster.
+pub const BIND: &str = "ephpm_kv.bind";
+/// The name of the entry with the seeds.
+pub const JOIN: &str = "ephpm_kv.join";
+/// The port of a `bind` without one.
+const DEFAULT_PORT: u16 = 7400;
+
 /// One entry of php.ini, whose value goes into a `D`.
 pub struct Setting<D: 'static = Draft> {
     /// The full name, prefix included.
@@ -30,6 +37,11 @@ impl<D: Default> Setting<D> {
         (self.apply)(&mut D::default(), value).is_some()
     }
 
+    /// Whether its default would leave a host by itself. An invalid value then stops the cluster from starting.
+    pub fn defines_cluster(&self) -> bool {
+        [BIND, JOIN].contains(&self.name)
+    }
+
     /// The warning about an invalid value. It names the entry, the value, the allowed values and the fallback.
     pub fn complaint(&self, value: &str) -> String {
         let Self { name, default, allowed, hidden, .. } = self;
@@ -37,6 +49,9 @@ impl<D: Default> Setting<D> {
             return format!("{name}: the value is not allowed ({allowed}); no cluster is started");
         }
         let shown: String = value.chars().take(80).flat_map(char::escape_default).collect();
+        if self.defines_cluster() {
+            return format!("{name}: \"{shown}\" is not allowed ({allowed})");
+        }
         let used = if default.is_empty() { "none".to_owned() } else { format!("\"{default}\"") };
         format!("{name}: \"{shown}\" is not allowed ({allowed}); the default is used: {used}")
     }
@@ -107,11 +122,11 @@ static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory", "64M", "size of the host segment", "4M to 64G",
         |draft, value| put(&mut draft.config.memory, parse::size(value, 4 << 20..=64 << 30));
-    "bind", "", "address of the node, UDP and TCP; empty for no cluster", "host:port or empty",
+    "bind", "", "address of the node, UDP and TCP; without a port, 7400; empty for no cluster", "host:port or empty",
         |draft, value| put(&mut draft.bind, optional(value, parse::host_port));
     "advertise", "", "address that peers dial; empty for the one of bind", "host:port without wildcard, or empty",
         |draft, value| put(&mut draft.advertise, optional(value, parse::dialable));
-    "join", "", "seed nodes, comma separated", "host:port,host:port... or empty",
+    "join", "", "seed nodes, separated by commas or blanks; without a port, that of bind", "host:port,host:port... or empty",
         |draft, value| put(&mut draft.config.join, parse::seeds(value));
     "join_wait_ms", "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
         |draft, value| put(&mut draft.config.join_wait_ms, parse::integer(value, 0..=60_000));
@@ -147,7 +162,7 @@ static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.value_max, parse::size(value, 1 << 10..=16 << 20).map(|n| n as u32));
     "sweep_interval", "10", "time in which all expired entries are found, in seconds", "1 to 3600",
         |draft, value| put(&mut draft.config.sweep_interval_s, parse::integer(value, 1..=3600));
-    "socket", "auto", "where the processes of this host meet", "auto, off or an absolute path of at most 107 bytes",
+    "socket", "auto", "where the processes of this host meet", "auto, off, @name or an absolute path of at most 107 bytes",
         |draft, value| put(&mut draft.config.socket, parse::socket(value));
     "snapshot", "auto", "file that keeps the keys over a stop", "auto, off or the absolute path of a file",
         |draft, value| put(&mut draft.config.snapshot, parse::snapshot(value));
@@ -208,24 +223,38 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
 /// Builds the settings and the keys of the secrets. `get` returns the text of an entry by its full name, or `None` if
 /// it is not set. The text of a secret is wiped after use.
 ///
-/// An invalid value counts as not set, but an invalid secret stops the cluster from starting. `network` resolves
-/// addresses. If the cluster must not start, [`Config::refusal`] has the reason.
+/// An invalid value counts as not set, but an invalid secret, `bind` or `join` stops the cluster from starting.
+/// `network` resolves addresses. If the cluster must not start, [`Config::refusal`] has the reason.
 pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Config, Keyring) {
-    let mut draft = Draft::default();
+    let (mut draft, mut mistake) = (Draft::default(), None);
     for setting in all() {
         if let Some(mut value) = get(setting.name) {
             // A parser that returns None has left the default in place.
-            let _ = (setting.apply)(&mut draft, &value);
+            if (setting.apply)(&mut draft, &value).is_none() && setting.defines_cluster() {
+                mistake.get_or_insert_with(|| setting.complaint(&value));
+            }
             if setting.hidden {
                 value.zeroize();
             }
         }
     }
     let keyring = draft.keyring();
-    let Draft { mut config, bind, advertise, .. } = draft;
+    let Draft { mut config, mut bind, mut advertise, .. } = draft;
+    let port = bind.as_ref().map(|bind| bind.port).filter(|port| *port != 0).unwrap_or(DEFAULT_PORT);
+    bind.iter_mut()
+        .chain(&mut advertise)
+        .chain(&mut config.join)
+        .filter(|it| it.port == 0)
+        .for_each(|it| it.port = port);
+    // Without `bind` there is no cluster, so a mistake in `join` does no harm.
+    if get(BIND).is_none_or(|bind| bind.is_empty()) {
+        mistake = None;
+    }
     config.secret = !keyring.as_ref().is_ok_and(Keyring::is_empty);
-    if let Some(bind) = bind {
-        match address::plan(&bind, advertise.as_ref(), config.secret, config.insecure, network) {
+    if mistake.is_some() {
+        config.refusal = mistake;
+    } else if let Some(bind) = bind {
+        match address::plan(&bind, advertise.as_ref(), &mut config, network) {
             Ok((bind, advertise)) => (config.bind, config.advertise) = (Some(bind), Some(advertise)),
             Err(refusal) => config.refusal = Some(refusal),
         }
@@ -283,9 +312,7 @@ mod tests {
         let bad = [
             ("enabled", "maybe"),
             ("memory", "1M"),
-            ("bind", "nowhere"),
             ("advertise", "0.0.0.0:1"),
-            ("join", "a:1,b"),
             ("node_id", "two words"),
             ("cluster_id", ""),
             ("insecure", "2"),

@@ -103,6 +103,8 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         // once.
         Request::Call(call) if call.writes_session() => call_max / 4,
         Request::Call(_) => call_max,
+        // It may be a delete.
+        Request::Inspect(..) => CHANGE_AGE_MAX,
         Request::Replicate(_) | Request::Share(_) | Request::Replay(_) | Request::Offer(_) => CHANGE_AGE_MAX,
         _ => Duration::MAX,
     };

@@ -21,6 +21,7 @@ use super::{Limits, Peer, random, stream_of_node};
 use crate::clock::Clock;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
+use crate::reason::Reason;
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
@@ -55,6 +56,8 @@ pub enum LinkEvent {
         reason: String,
         /// `true`: a connection was lost. `false`: an attempt failed.
         was_up: bool,
+        /// The peer's machine has refused or closed the connection. Otherwise it is silent.
+        answered: bool,
     },
     /// One side refused the handshake. Another attempt follows within a second.
     Refused {
@@ -63,6 +66,27 @@ pub enum LinkEvent {
         /// Why, for the operator.
         reason: String,
     },
+}
+
+impl LinkEvent {
+    /// What is wrong with the peer; `None`: nothing.
+    pub fn fault(&self) -> Option<Reason> {
+        Some(match self {
+            Self::Up { .. } => return None,
+            Self::Down { answered: true, .. }
+            | Self::Refused { code: RefusalCode::NotAdmitted | RefusalCode::OtherNode, .. } => Reason::Refused,
+            Self::Down { .. } => Reason::Silent,
+            Self::Refused { code: RefusalCode::Secret, .. } => Reason::WrongSecret,
+            Self::Refused { code: RefusalCode::Version, .. } => Reason::OtherProtocol,
+            Self::Refused { .. } => Reason::Settings,
+        })
+    }
+
+    fn down(broken: &Broken, was_up: bool) -> Self {
+        use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        let is_silent = matches!(broken, Broken::Io(error) if [TimedOut, HostUnreachable, NetworkUnreachable].contains(&error.kind()));
+        Self::Down { reason: broken.to_string(), was_up, answered: !is_silent }
+    }
 }
 
 /// A request that awaits its response. Dropping it does not cancel the request.
@@ -295,7 +319,7 @@ async fn run(
                 let broken = poll_fn(|cx| poll(&mut stream, &mut read, &mut write, &mut ages, &shared, cx)).await;
                 // Changes the state first, so that the event's receiver finds the link down.
                 guard.0.down();
-                let _ = events.send(LinkEvent::Down { reason: broken.to_string(), was_up: true });
+                let _ = events.send(LinkEvent::down(&broken, true));
                 // A connection that ends right after its handshake does not reset the backoff.
                 if since.elapsed() >= BACKOFF.1 {
                     wait = BACKOFF.0;
@@ -306,7 +330,7 @@ async fn run(
                 wait = BACKOFF.1;
             }
             Err(Failed::Broken(broken)) => {
-                let _ = events.send(LinkEvent::Down { reason: broken.to_string(), was_up: false });
+                let _ = events.send(LinkEvent::down(&broken, false));
             }
         }
         sleep(wait.mul_f64(0.5 + (random() % 1_024) as f64 / 2_048.0)).await;

@@ -17,6 +17,7 @@ pub fn host_address(config: &Config) -> Option<UnixAddr> {
     let bind = config.bind?;
     match &config.socket {
         SocketName::Auto => Some(UnixAddr::Abstract(format!("ephpm_kv/{}/{bind}", config.cluster_id).into_bytes())),
+        SocketName::Abstract(name) => Some(UnixAddr::Abstract(name.clone().into())),
         SocketName::Path(path) => Some(UnixAddr::Path(path.clone())),
         SocketName::Off => None,
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::diagnosis::probe_seeds;
 use super::host_socket::{HostSockets, Lifeline, calls_address, host_address};
 use super::leave::{find_owners, leave};
 use super::parts::Node;
@@ -22,9 +23,11 @@ use crate::dataplane::link::TcpDialer;
 use crate::dataplane::{Limits, is_served, server};
 use crate::error::SetupError;
 use crate::metrics::Plane;
+use crate::reason::Reason;
 use crate::seal::Seals;
 use crate::segment::Segment;
 use crate::segment::table::NodeState;
+use crate::snapshot::NOTICE;
 use crate::store::{Store, StoreOptions};
 use crate::wire::hello::{LocalHello, Settings, protocol};
 
@@ -94,6 +97,7 @@ pub(super) async fn live(start: Start) {
                 if segment.table().reason.get() != reason {
                     tracing::error!("{reason}");
                 }
+                segment.annex().host_reason.set(Some(Reason::Settings));
                 segment.table().set_state(NodeState::Alone, &reason);
                 segment.annex().end_join_wait();
                 if wait_alone(&mut shutdown, BIND_RETRY).await {
@@ -131,7 +135,7 @@ pub(super) async fn live(start: Start) {
     if client && !others {
         segment.annex().end_join_wait();
     }
-    let (node, news) = Node::over(config, store, me, dialer, others);
+    let (node, news) = Node::over(config, store, me, dialer.clone(), others);
     let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
         Ok(gossip) => Arc::new(gossip),
         Err(error) => {
@@ -155,6 +159,11 @@ pub(super) async fn live(start: Start) {
     }
     let mut tasks = timers::start(&node, news, gossip.clone());
     tasks.push(tokio::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
+    tasks.push(tokio::spawn(probe_seeds(node.clone(), dialer)));
+    node.config.notices.iter().for_each(|notice| tracing::info!(target: NOTICE, "{notice}"));
+    if !others && !address.ip().is_loopback() {
+        tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
+    }
     let timeout = work(&node, &mut shutdown).await;
     // A process that starts now must not attach to a segment that leaves.
     drop(host_sockets);

@@ -1,10 +1,12 @@
 //! The node: composition root of everything that runs in the background of a host. One per host segment.
 
+mod diagnosis;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
 mod gossip_numbers;
 mod history;
 mod host_socket;
+mod inspect;
 mod isolation;
 mod leave;
 mod lifecycle;
@@ -31,6 +33,7 @@ use crate::config::Config;
 use crate::dataplane::UnixAddr;
 use crate::error::SetupError;
 use crate::metrics::Lost;
+use crate::reason::Reason;
 use crate::record::RequestId;
 use crate::router::Done;
 use crate::segment::Segment;
@@ -41,6 +44,7 @@ use crate::snapshot::Snapshots;
 use crate::wire::message::Call;
 
 pub use host_socket::{calls_address, host_address};
+pub use inspect::INSPECT_TIMEOUT;
 pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
 pub use shutdown::stop_signals;
@@ -160,6 +164,7 @@ pub fn run(start: Start) {
     let table = segment.table();
     forget_predecessor(&segment);
     let in_cluster = start.config.starts_cluster();
+    segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
     match (in_cluster, start.config.refusal.as_deref()) {
         (true, _) => table.set_state(NodeState::Joining, "starting"),
         (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),

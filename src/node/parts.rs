@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::diagnosis::Fault;
 use super::wake::WaitsFor;
 use crate::caller::can_be_abandoned;
 use crate::cluster::{Membership, NodeInfo, View};
@@ -48,6 +49,8 @@ pub(super) struct Node {
     pub(super) closing: AtomicBool,
     /// Why the node does not join yet, after a stop of the whole cluster.
     pub(super) waits_for: Mutex<Option<WaitsFor>>,
+    /// What is wrong with each seed, while the node has not joined.
+    pub(super) seed_faults: Mutex<Vec<Fault>>,
 }
 
 impl Node {
@@ -91,6 +94,7 @@ impl Node {
             leaving: watch::channel(false).0,
             closing: AtomicBool::new(false),
             waits_for: Mutex::default(),
+            seed_faults: Mutex::default(),
             config,
         };
         (Arc::new(node), news)
@@ -165,7 +169,7 @@ impl Node {
                     self.membership.lock().ping(&node_id, true, self.now_ms());
                 }
             }
-            PeerEvent::Lost | PeerEvent::Down => self.peers.no_connection(&node_id),
+            PeerEvent::Down(reason) => self.peers.no_connection(&node_id, reason),
         }
     }
 }

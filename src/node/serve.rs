@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::isolation::was_connected;
 use super::parts::Node;
-use super::wake;
+use super::{inspect, wake};
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;
 use crate::record::RequestId;
@@ -85,6 +85,7 @@ impl PeerHandler {
             Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
                 Answer::Now(Response::Error("not a request of a peer".to_string()))
             }
+            Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::answer(node.clone(), origin, query))),
             Request::WasConnected => Answer::Now(Response::WasConnected { connected: was_connected(node) }),
             Request::Flush { namespace } => {
                 let (node, caller) = (node.clone(), peer.node_id.clone());
@@ -150,6 +151,7 @@ impl Handler for HostHandler {
                 node.router.clone().reconcile(key, deadline).await;
                 Response::Done
             })),
+            Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::pass_on(node, origin, query))),
             Request::Forget(node_ids) => {
                 let forgotten =
                     wake::forget(&node, &node_ids).unwrap_or_else(|| node.membership.lock().forget(&node_ids));

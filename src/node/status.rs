@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::diagnosis::Diagnosis;
 use super::parts::Node;
 use crate::cluster::{Member, Phase, View};
 use crate::ownership::LEASE_MS;
 use crate::placement;
+use crate::reason::Reason;
 use crate::record::{Key, KeyBuf};
 use crate::replicator::Synced;
 use crate::segment::table::{NodeState, Owner, SLOTS};
@@ -83,7 +85,14 @@ pub(super) fn hears_quorum(node: &Node, view: &View, now: u64) -> bool {
 }
 
 /// Publishes the state and renews the lease. Returns whether this node has joined, is ready and hears a quorum.
-pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, member_for_ms: u64) -> bool {
+pub(super) fn publish(
+    node: &Arc<Node>,
+    diagnosis: &mut Diagnosis,
+    view: &View,
+    let_in: bool,
+    now: u64,
+    member_for_ms: u64,
+) -> bool {
     let table = node.segment.table();
     let held = table.holds_lease(now);
     let was_ready = table.state() == NodeState::Ready;
@@ -102,9 +111,14 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     let ready = settled && (was_ready || may_begin());
     let incompatible = incompatible(view);
     let waits_for = node.waits_for.lock().as_ref().map(ToString::to_string);
-    let (state, reason) = match (&view.refused, ready) {
+    let faults = diagnosis.faults(node, view, now);
+    let alive = faults.iter().find(|fault| fault.is_alive());
+    let (state, mut reason) = match (&view.refused, ready) {
         (Some(why), _) => (NodeState::Alone, why.clone()),
-        (None, false) if waits_for.is_some() => (NodeState::Joining, waits_for.unwrap_or_default()),
+        // Hosts with another secret are alive, so the reason must not advise to forget them.
+        (None, false) if waits_for.is_some() && (view.joined || alive.is_none()) => {
+            (NodeState::Joining, waits_for.unwrap_or_default())
+        }
         (None, false) if !view.joined => {
             (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())
         }
@@ -123,8 +137,22 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
             NodeState::Ready,
             "confirming slot ownership with the members; answers are degraded until then".to_string(),
         ),
+        (None, true) if !faults.is_empty() => (NodeState::Ready, "some answers are degraded".to_string()),
         (None, true) => (NodeState::Ready, String::new()),
     };
+    for fault in faults.iter().filter(|_| incompatible.is_none() && view.refused.is_none()) {
+        let longer = format!("{reason}; {}", fault.text);
+        if table.reason.fitted(&longer) == longer {
+            reason = longer;
+        }
+    }
+    node.segment.annex().host_reason.set(Some(match state {
+        NodeState::Alone => Reason::Settings,
+        _ if incompatible.is_some() => Reason::OtherProtocol,
+        NodeState::Joining => alive.map_or(Reason::NotJoined, |fault| fault.reason),
+        _ if !heard => Reason::NoQuorum,
+        _ => faults.first().map_or(Reason::Moving, |fault| fault.reason),
+    }));
     let lease = if holds_lease && incompatible.is_none() { lease_until } else { 0 };
     if !held || awaited(node, view).next().is_some() {
         node.segment.annex().reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
@@ -132,13 +160,10 @@ pub(super) fn publish(node: &Arc<Node>, view: &View, let_in: bool, now: u64, mem
     table.lease_until_ms.store(lease, Ordering::Release);
     // The table truncates a long reason. Compare the truncated text, or it would differ every time.
     let reason = table.reason.fitted(&reason);
-    if table.state() != state || table.reason.get() != reason {
-        match state {
-            NodeState::Ready if reason.is_empty() => tracing::info!("ready"),
-            NodeState::Joining => tracing::info!("{reason}"),
-            NodeState::Ready if able => tracing::info!("{reason}"),
-            _ => tracing::warn!("{reason}"),
-        }
+    let has_changed = table.state() != state || table.reason.get() != reason;
+    let is_brief = state == NodeState::Ready && able && faults.is_empty() && incompatible.is_none();
+    diagnosis.log(state, reason, has_changed, is_brief, view.joined, now);
+    if has_changed {
         table.set_state(state, reason);
     }
     node.replicator.publish_complete();

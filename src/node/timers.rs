@@ -10,16 +10,18 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
+use super::diagnosis::{Diagnosis, Fault};
 use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, read_numbers};
 use super::history::{Recorder, reports};
 use super::isolation::{self, Isolation, grace_short_ms};
 use super::parts::Node;
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
-use super::wake::{self, Wake};
+use super::wake;
 use crate::cluster::{GossipHandle, GossipState, Phase, View};
 use crate::config::Config;
 use crate::error::Cause;
 use crate::error::NoReply::Unknown;
+use crate::inspect;
 use crate::peers::PeerEvent;
 use crate::placement;
 use crate::segment::table::NodeState;
@@ -30,9 +32,6 @@ const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A member that has answered nothing for this long is pinged.
 const SILENCE_TO_PING: Duration = Duration::from_millis(250);
-
-/// How long the seeds may be silent before the node logs a warning, in milliseconds.
-const SILENCE_TO_WARN_MS: u64 = 2_000;
 
 /// Time between two probes of dead members, in milliseconds.
 const PROBE_LOST_MS: u64 = 1_000;
@@ -167,6 +166,7 @@ async fn housekeep(node: Arc<Node>) {
         tick.tick().await;
         round += 1;
         node.router.undo_refused();
+        inspect::sample_if_due(&node.store);
         let entries = node.store.stats().entries;
         // Twice the average, so that a round ends within the interval while entries come and go.
         node.store.sweep(SWEEP_STEP_MIN.max((2 * entries / steps) as usize));
@@ -232,7 +232,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut before = node.peers.view();
     let started = node.now_ms();
     let mut settled_since = started;
-    let mut warned = false;
+    let mut diagnosis = Diagnosis::default();
     let mut member_since = started;
     let mut probe_lost_at = 0;
     let mut isolation = Isolation::new(
@@ -242,7 +242,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         node.store.clock().since_boot_ms(),
     );
     let mut published = PublishedNumbers::default();
-    let (mut wake, mut recorder) = (Wake::new(&node), Recorder::new(&node));
+    let mut recorder = Recorder::new(&node);
     // Suspects with a ping under way.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
@@ -260,6 +260,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             membership.observe(&gossip_state, now);
             if node.config.two_host_failover
                 && node.config.join.len() <= 2
+                && !node.seed_faults.lock().iter().any(Fault::is_alive)
                 && !before.me().info.client
                 && now - started >= timing.founding_ms
             {
@@ -281,7 +282,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         }
         let seen = view.clone();
         let others = reports(&gossip_state, &seen);
-        if wake.decide(&node, gossip.as_ref(), &seen, &others).await {
+        if wake::decide(&node, gossip.as_ref(), &seen, &others).await {
             view = node.membership.lock().view(now);
             (before, settled_since) = (node.peers.view(), now);
         }
@@ -342,18 +343,12 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         if view.me().phase != Phase::Ready {
             member_since = now;
         }
-        if !view.joined
-            && view.refused.is_none()
-            && now - started >= SILENCE_TO_WARN_MS
-            && !warned
-            && node.waits_for.lock().is_none()
-        {
-            warned = true;
-            let seeds: Vec<String> = node.config.join.iter().map(ToString::to_string).collect();
-            tracing::warn!(join = seeds.join(","), "no node of ephpm_kv.join answers: counting alone (degraded)");
-        }
-        warned &= !view.joined;
-        if publish(&node, &view, let_in, now, now - member_since) {
+        let lacks_quorum = is_in_minority(&gossip_state, &seen);
+        // A new member reports that for a moment, before it owns slots.
+        let is_settled = now - settled_since >= timing.founding_ms;
+        diagnosis.in_minority =
+            others.iter().filter(|it| is_settled && lacks_quorum(it.node_id)).map(|it| it.node_id.to_owned()).collect();
+        if publish(&node, &mut diagnosis, &view, let_in, now, now - member_since) {
             isolation.note_connected(table, &view, since_boot_ms);
         }
     }

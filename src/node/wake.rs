@@ -16,9 +16,6 @@ use crate::segment::history::{NEVER_JOINED, WakeState};
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::{COMPACTION_KEPT_S, Inherited};
 
-/// How long a host waits before it logs a warning, in milliseconds.
-const WARN_AFTER_MS: u64 = 2_000;
-
 /// Why a host does not join yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WaitsFor {
@@ -28,74 +25,50 @@ pub(super) enum WaitsFor {
     Newest(String),
 }
 
-/// The progress of one node.
-pub(super) struct Wake {
-    warn_at_ms: u64,
-}
+/// Keeps or drops the copies, as soon as the reports allow. Runs before the node connects to new members of `view`.
+/// Returns whether the view has changed.
+pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) -> bool {
+    let (history, table) = (node.history(), node.segment.table());
+    let own_time = history.cluster_time.load(Relaxed);
+    let is_ahead = |other: &Report<'_>| other.cluster_time.saturating_sub(own_time) > other.tombstones_ms;
+    let newest = others.iter().max_by_key(|other| (other.cluster_time, other.node_id));
+    let newer = newest.filter(|it| (it.cluster_time, it.node_id) > (own_time, &view.me().info.node_id));
+    // Gossip may still report a host that has stopped. Only its batches prove that it runs.
+    let sends = |it: &Report<'_>| view.member(it.node_id).is_some_and(|member| node.replicator.hears(&member.info));
+    let cluster_runs = others.iter().any(|other| other.is_running && sends(other));
+    let is_unclear = others.iter().any(|other| other.is_ready && !sends(other));
+    let has_source = others.iter().any(|other| other.is_ready || other.wake.has_snapshot());
+    let waits_for = match (newer, history.wake()) {
+        _ if cluster_runs || view.me().info.client || view.me().phase != Phase::Joining => None,
+        (Some(newer), _) if newer.wake == WakeState::Waiting => Some(WaitsFor::Newest(newer.node_id.to_owned())),
+        (None, WakeState::Waiting) => missing_voters(node, view, others),
+        // The hosts for which it dropped its copies have stopped. An empty cluster would make them drop theirs.
+        (_, WakeState::Dropped) if !has_source => missing_voters(node, view, others),
+        _ => None,
+    };
 
-impl Wake {
-    pub(super) fn new(node: &Node) -> Self {
-        Self { warn_at_ms: node.now_ms() + WARN_AFTER_MS }
-    }
-
-    /// Keeps or drops the copies, as soon as the reports allow. Runs before the node connects to new members of `view`.
-    /// Returns whether the view has changed.
-    pub(super) async fn decide(
-        &mut self,
-        node: &Arc<Node>,
-        gossip: &dyn GossipHandle,
-        view: &View,
-        others: &[Report<'_>],
-    ) -> bool {
-        let (history, table) = (node.history(), node.segment.table());
-        let own_time = history.cluster_time.load(Relaxed);
-        let is_ahead = |other: &Report<'_>| other.cluster_time.saturating_sub(own_time) > other.tombstones_ms;
-        let newest = others.iter().max_by_key(|other| (other.cluster_time, other.node_id));
-        let newer = newest.filter(|it| (it.cluster_time, it.node_id) > (own_time, &view.me().info.node_id));
-        // Gossip may still report a host that has stopped. Only its batches prove that it runs.
-        let sends = |it: &Report<'_>| view.member(it.node_id).is_some_and(|member| node.replicator.hears(&member.info));
-        let cluster_runs = others.iter().any(|other| other.is_running && sends(other));
-        let is_unclear = others.iter().any(|other| other.is_ready && !sends(other));
-        let has_source = others.iter().any(|other| other.is_ready || other.wake.has_snapshot());
-        let waits_for = match (newer, history.wake()) {
-            _ if cluster_runs || view.me().info.client || view.me().phase != Phase::Joining => None,
-            (Some(newer), _) if newer.wake == WakeState::Waiting => Some(WaitsFor::Newest(newer.node_id.to_owned())),
-            (None, WakeState::Waiting) => missing_voters(node, view, others),
-            // The hosts for which it dropped its copies have stopped. An empty cluster would make them drop theirs.
-            (_, WakeState::Dropped) if !has_source => missing_voters(node, view, others),
-            _ => None,
-        };
-        if let Some(why) = waits_for.as_ref().filter(|_| node.now_ms() >= self.warn_at_ms) {
-            tracing::warn!("{why}");
-            self.warn_at_ms = u64::MAX;
+    let waits = waits_for.is_some()
+        || !cluster_runs && (is_unclear || view.me().info.client || newer.is_some_and(|it| it.is_leaving));
+    *node.waits_for.lock() = waits_for;
+    match history.wake() {
+        WakeState::Waiting if waits => {}
+        WakeState::Waiting if cluster_runs => drop_copies(node, others).await,
+        WakeState::Waiting | WakeState::Kept if others.iter().any(is_ahead) => drop_copies(node, others).await,
+        WakeState::Waiting => {
+            history.set_wake(WakeState::Kept);
+            node.replicator.open();
         }
-        let waits = waits_for.is_some()
-            || !cluster_runs && (is_unclear || view.me().info.client || newer.is_some_and(|it| it.is_leaving));
-        *node.waits_for.lock() = waits_for;
-        match history.wake() {
-            WakeState::Waiting if waits => {}
-            WakeState::Waiting if cluster_runs => drop_copies(node, others).await,
-            WakeState::Waiting | WakeState::Kept if others.iter().any(is_ahead) => drop_copies(node, others).await,
-            WakeState::Waiting => {
-                history.set_wake(WakeState::Kept);
-                node.replicator.open();
-            }
-            WakeState::Kept if history.voters().contains(&view.me().info.node_id) => {
-                node.membership.lock().start_alone()
-            }
-            WakeState::Awake
-                if table.is_isolated() && others.iter().any(|it| it.wake.has_snapshot() && is_ahead(it)) =>
-            {
-                enter_quarantine(node, gossip).await;
-                drop_copies(node, others).await;
-                table.connected_ms.store(0, Release);
-                table.set_isolated(false);
-                return true;
-            }
-            WakeState::Awake | WakeState::Kept | WakeState::Dropped => {}
+        WakeState::Kept if history.voters().contains(&view.me().info.node_id) => node.membership.lock().start_alone(),
+        WakeState::Awake if table.is_isolated() && others.iter().any(|it| it.wake.has_snapshot() && is_ahead(it)) => {
+            enter_quarantine(node, gossip).await;
+            drop_copies(node, others).await;
+            table.connected_ms.store(0, Release);
+            table.set_isolated(false);
+            return true;
         }
-        false
+        WakeState::Awake | WakeState::Kept | WakeState::Dropped => {}
     }
+    false
 }
 
 /// Ends the waking of a node that has caught up with the ready members. `false`: it must not become ready yet.

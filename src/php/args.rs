@@ -30,6 +30,14 @@ pub struct Args<'a> {
     call: std::marker::PhantomData<&'a ExecuteData>,
 }
 
+/// The arguments that [`Args::plain`] parses.
+#[derive(Default)]
+pub struct Plain<'a> {
+    pub texts: [&'a [u8]; 2],
+    pub int: ffi::Long,
+    pub flag: bool,
+}
+
 /// zvals that a call's frame takes before its arguments (`ZEND_CALL_FRAME_SLOT`).
 const FRAME_SLOTS: usize = size_of::<ExecuteData>().div_ceil(size_of::<Zval>());
 
@@ -318,6 +326,28 @@ impl<'a> Args<'a> {
         Ok((key, rule))
     }
 
+    /// Up to two strings, an int and a bool, for functions that are not on a hot path. `spec` has the letters `S`, `l` and
+    /// `b` in any order, and `|` before the optional ones. Omitted arguments keep the value in `plain`.
+    pub fn plain(&self, spec: &CStr, mut plain: Plain<'a>) -> Parsed<Plain<'a>> {
+        let mut texts = [ptr::null_mut::<zend_string>(); 2];
+        let mut unused = texts.iter_mut();
+        let mut targets = spec.to_bytes().iter().filter(|letter| **letter != b'|').map(|letter| match letter {
+            b'S' => ptr::from_mut(unused.next().expect("two strings at most")).cast::<std::ffi::c_void>(),
+            b'l' => (&raw mut plain.int).cast(),
+            b'b' => (&raw mut plain.flag).cast(),
+            _ => unreachable!("a letter without a target"),
+        });
+        let [a, b, c, d] = std::array::from_fn(|_| targets.next().unwrap_or_default());
+        assert!(targets.next().is_none());
+        // SAFETY: each letter has the address of a variable of its type.
+        self.done(unsafe { ffi::zend_parse_parameters(self.given(), spec.as_ptr(), a, b, c, d) })?;
+        for (text, given) in plain.texts.iter_mut().zip(texts).filter(|(_, given)| !given.is_null()) {
+            // SAFETY: parsed, hence a string that the frame keeps alive.
+            *text = unsafe { bytes_of(given) };
+        }
+        Ok(plain)
+    }
+
     /// An array.
     pub fn table(&self) -> Parsed<*mut HashTable> {
         match (self.count, self.exact(0, IS_ARRAY)) {
@@ -373,8 +403,9 @@ pub fn key_error(key: &[u8]) -> Option<ArgError> {
     }
 }
 
+/// Throws unless the first argument is a valid key.
 #[inline]
-fn check_key(key: &[u8]) -> Parsed<&[u8]> {
+pub fn check_key(key: &[u8]) -> Parsed<&[u8]> {
     match key_error(key) {
         None => Ok(key),
         Some(wrong) => Err(value_error(1, wrong)),
@@ -392,8 +423,9 @@ fn check_value(argument: u32, value: &[u8]) -> Parsed<()> {
     Err(Thrown)
 }
 
+/// Throws a `ValueError` about the argument at this position, from 1.
 #[cold]
-fn value_error(argument: u32, ArgError(message): ArgError) -> Thrown {
+pub fn value_error(argument: u32, ArgError(message): ArgError) -> Thrown {
     // SAFETY: called from within a function call; the format has no conversions.
     unsafe { ffi::zend_argument_value_error(argument, message.as_ptr()) };
     Thrown

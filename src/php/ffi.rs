@@ -31,6 +31,8 @@ pub const HASH_KEY_IS_LONG: c_int = 2;
 pub type Compiler = unsafe extern "C" fn(*mut c_void, c_int) -> *mut zend_op_array;
 
 unsafe extern "C" {
+    /// The files that PHP has read after php.ini, separated by a comma and a line break; NULL: none.
+    pub static php_ini_scanned_files: *const c_char;
     /// The hook that compiles files; extensions wrap it.
     pub static mut zend_compile_file: Compiler;
     /// Writes a line to PHP's error log, with a syslog severity.

@@ -1,4 +1,4 @@
-//! The functions of the extension: their signatures and their handlers. `multi` and `limit` have the longer handlers.
+//! The functions of the extension: their signatures and their handlers. `multi`, `limit` and `inspect` have the others.
 
 use std::cell::UnsafeCell;
 
@@ -12,7 +12,7 @@ use super::args::{Parsed, Thrown, in_namespace};
 use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
-use super::{ffi, host, info, ini, limit, multi};
+use super::{ffi, host, info, ini, inspect, limit, multi};
 use crate::error::Refusal;
 use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use crate::store::{Op, Ttl, Value};
@@ -28,6 +28,15 @@ const NEW: Parameter = Parameter(c"new", STRING | NULL, None);
 const DELTAS: Parameter = Parameter(c"deltas", ARRAY, None);
 const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null"));
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
+const CURSOR: Parameter = Parameter(c"cursor", STRING, Some(c"\"0\""));
+const PATTERN: Parameter = Parameter(c"pattern", STRING, Some(c"\"*\""));
+const PAGE_COUNT: Parameter = Parameter(c"count", INT, Some(c"1000"));
+const TOP_COUNT: Parameter = Parameter(c"count", INT, Some(c"20"));
+const LOCAL: Parameter = Parameter(c"local", BOOL, Some(c"false"));
+const PREFIX: Parameter = Parameter(c"prefix", STRING, None);
+const USER: Parameter = Parameter(c"user", STRING, None);
+const CLIENT: Parameter = Parameter(c"client", STRING, None);
+const ALL_NAMESPACES: Parameter = Parameter(c"all_namespaces", BOOL, Some(c"false"));
 const RULES: Parameter = Parameter(c"rules", ARRAY, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
 const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
@@ -68,6 +77,18 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;
     c"ephpm_ratelimit_reset", limit::reset, [KEY], BOOL;
+    c"ephpm_ratelimit_top", inspect::top, [TOP_COUNT, ALL_NAMESPACES], ARRAY;
+    c"ephpm_ratelimit_unblock", inspect::unblock, [CLIENT, ALL_NAMESPACES], INT;
+    c"ephpm_kv_keys", inspect::keys, [PATTERN, LOCAL], ARRAY;
+    c"ephpm_kv_scan", inspect::scan, [CURSOR, PATTERN, PAGE_COUNT, LOCAL], ARRAY;
+    c"ephpm_kv_count_prefix", inspect::count_prefix, [PREFIX, LOCAL], INT;
+    c"ephpm_kv_del_prefix", inspect::del_prefix, [PREFIX], INT;
+    c"ephpm_kv_session_user", inspect::session_user, [USER], BOOL;
+    c"ephpm_kv_end_sessions", inspect::end_sessions, [USER], INT;
+    c"ephpm_kv_sessions", inspect::sessions, [], ARRAY;
+    c"ephpm_kv_degraded_reason", inspect::degraded_reason, [], STRING;
+    c"ephpm_kv_hosts", inspect::hosts, [], ARRAY;
+    c"ephpm_kv_usage", inspect::usage, [], ARRAY;
 };
 
 #[cfg(feature = "testing")]
@@ -91,6 +112,8 @@ macro_rules! functions {
         }
     )*};
 }
+
+pub(super) use functions;
 
 functions! {
     /// `ephpm_kv_incr(string $key, int $by = 1): int|false`
@@ -398,7 +421,7 @@ fn release_scratch() {
 
 /// Lends `value` to `body`, which may allocate in Zend but must run no script. After a `longjmp` the thread still owns
 /// the value, and frees it at the next use.
-fn parked<T: 'static>(value: T, body: impl FnOnce(&T)) {
+pub fn parked<T: 'static>(value: T, body: impl FnOnce(&T)) {
     let boxed: Box<T> = Box::new(value);
     let lent: *const T = &raw const *boxed;
     PARKED.with(|slot| {

@@ -35,7 +35,11 @@ pub fn run(frame: *mut ExecuteData, result: *mut Zval, body: impl FnOnce(Args<'_
 #[cold]
 pub fn warn(key: &[u8], refusal: Refusal) {
     if refusal != Refusal::Disabled {
-        emit(&StackText::<512>::new(format_args!("key \"{}\": {refusal}", Shown(key))));
+        let text = StackText::<512>::new(format_args!(
+            "key \"{}\": {refusal}",
+            Shown(&super::host().redact(super::args::in_namespace(key)))
+        ));
+        emit(&text);
     }
 }
 
@@ -49,6 +53,15 @@ pub fn warn_without_key(refusal: Refusal) {
 
 /// Raises an `E_WARNING`. This may run a script's error handler.
 pub fn emit(text: &StackText<512>) {
+    let text = StackText::<1024>::new(format_args!("{}", without_entities(&String::from_utf8_lossy(text.as_bytes()))));
     // SAFETY: called from within a function call; the format takes one C string.
     unsafe { php_error_docref(std::ptr::null(), E_WARNING as i32, c"%s".as_ptr(), text.as_ptr()) };
+}
+
+/// With `html_errors`, PHP writes entities such as `&quot;` into its log too. This replaces the characters that get one.
+pub fn without_entities(text: &str) -> String {
+    if !super::ini::is_on("html_errors") {
+        return text.to_owned();
+    }
+    text.replace('"', "'").replace('&', "\\x26").replace('<', "\\x3C").replace('>', "\\x3E")
 }

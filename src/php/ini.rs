@@ -46,11 +46,28 @@ unsafe impl Sync for Definitions {}
 pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     static DEFINITIONS: OnceLock<Definitions> = OnceLock::new();
     LIMITS.store(ptr::null_mut(), Ordering::Release);
+    let is_cli = super::sapi_name() == "cli";
+    let entries = super::ini_entries::read(is_cli);
     REGISTERING.store(true, Ordering::Relaxed);
     IniEntryDef::register(&DEFINITIONS.get_or_init(define).0, module_number);
     REGISTERING.store(false, Ordering::Relaxed);
     forget_secret();
-    let (config, keyring) = settings::read(text_of, &address::System);
+    let get =
+        |name: &str| entries.values.get(name).cloned().or_else(|| text_of(name).filter(|_| name != settings::BIND));
+    let (mut config, keyring) = settings::read(get, &address::System);
+    let lacks_bind = get(settings::BIND).is_none() && get(settings::JOIN).is_some_and(|join| !join.is_empty());
+    if lacks_bind && !is_cli {
+        super::warn_at_startup("ephpm_kv.join is set, but ephpm_kv.bind is not: this host counts alone");
+    }
+    for name in &entries.unknown {
+        let why = format!("{} is not a setting", Shown(name.as_bytes()));
+        if (lacks_bind || config.starts_cluster() && config.join.is_empty()) && entries.addresses.contains(name) {
+            let empty = if lacks_bind { settings::BIND } else { settings::JOIN };
+            (config.bind, config.refusal) = (None, Some(format!("{why}, and {empty} is empty")));
+        } else if !is_cli {
+            super::warn_at_startup(&format!("ignoring an entry of php.ini: {why}"));
+        }
+    }
     set_namespace(config.namespace.as_bytes());
     VALUE_MAX.store(config.value_max as usize, Ordering::Relaxed);
     (config, keyring)
@@ -131,6 +148,11 @@ fn text_of(name: &str) -> Option<String> {
     }
 }
 
+/// Whether this switch of PHP is on.
+pub fn is_on(name: &str) -> bool {
+    text_of(name).is_some_and(|text| parse::switch(&text) == Some(true))
+}
+
 type OnModify =
     unsafe extern "C" fn(*mut zend_ini_entry, *mut zend_string, *mut c_void, *mut c_void, *mut c_void, c_int) -> c_int;
 
@@ -175,7 +197,8 @@ fn check_at_startup(setting: &Setting, value: &[u8]) -> c_int {
         // PHP takes the default, which is empty.
         return ffi::FAILURE;
     }
-    if setting.allows(&text) {
+    // A mistake in `bind` or `join` becomes the reason why no cluster starts.
+    if setting.allows(&text) || setting.defines_cluster() {
         return ffi::SUCCESS;
     }
     complain(setting, &text);

@@ -12,12 +12,15 @@ mod functions;
 mod handler;
 mod info;
 mod ini;
+mod ini_entries;
+mod inspect;
 mod limit;
 mod multi;
 mod request_limits;
 mod session;
 mod text;
 mod ttl;
+mod value;
 
 use std::ffi::{CStr, CString, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -135,7 +138,7 @@ unsafe extern "C" fn module_info(module: *mut ModuleEntry) {
 
 /// Raises an `E_WARNING` during module startup.
 fn warn_at_startup(text: &str) {
-    let Ok(text) = CString::new(text.replace('\0', "\\0")) else { return };
+    let Ok(text) = CString::new(handler::without_entities(text).replace('\0', "\\0")) else { return };
     // SAFETY: PHP is starting this module; the format takes one C string.
     unsafe { php_error_docref(ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
 }

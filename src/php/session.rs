@@ -1,6 +1,6 @@
 //! Implements `session.save_handler = ephpm_kv` on top of [`crate::session`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
@@ -10,13 +10,15 @@ use ext_php_rs::ffi::{
     _zend_module_dep as Dependency, E_WARNING, ext_php_rs_executor_globals, php_error_docref, zend_string,
 };
 use ext_php_rs::types::ZendStr;
+use ext_php_rs::zend::ExecuteData;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::args::in_namespace;
 use super::ffi::bytes_of;
 use super::text::StackText;
 use super::{ffi, host, ini, log, ttl};
 use crate::bridge::Host;
-use crate::error::SessionRefusal;
+use crate::error::{Refusal, SessionRefusal};
 use crate::session::{Opening, Session};
 
 /// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL.
@@ -47,6 +49,10 @@ thread_local! {
     static HAD_DATA: Cell<bool> = const { Cell::new(false) };
     /// Whether the open session continues a session with data under a new id.
     static REGENERATED: Cell<bool> = const { Cell::new(false) };
+    /// The id of the last session that this thread read, and its lifetime in milliseconds while it is open.
+    static CURRENT: RefCell<(Vec<u8>, Option<u64>)> = const { RefCell::new((Vec::new(), None)) };
+/// This request has ended sessions since it opened its own. So it may keep its own, by naming the user again.
+pub(super) static HAS_ENDED_SESSIONS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The session that a request has open, once it is read.
@@ -108,39 +114,44 @@ pub fn request_end() {
     }
 }
 
-/// `session.use_strict_mode`
-fn is_strict() -> bool {
-    const NAME: &CStr = c"session.use_strict_mode";
-    // SAFETY: the session extension is the caller, so its setting exists. The text is NULL or outlives the call.
-    let text = unsafe {
-        let text = ffi::zend_ini_string_ex(NAME.as_ptr(), NAME.count_bytes(), 0, &mut false);
-        (!text.is_null()).then(|| CStr::from_ptr(text))
-    };
-    text.and_then(|text| crate::config::parse::switch(text.to_str().ok()?)) == Some(true)
+/// Names the user of the open session. `None`: this handler has no session open.
+pub fn set_user(user: &[u8]) -> Option<Result<bool, Refusal>> {
+    CURRENT.with_borrow(|(id, ttl_ms)| {
+        Some(host().set_session_user(in_namespace(id), user, (*ttl_ms)?, HAS_ENDED_SESSIONS.get()))
+    })
 }
 
-/// Whether the running `session_start()` has the option `read_and_close`. PHP does not tell the handler, so this
-/// searches the call stack, past the frames of any wrapping handler.
-fn reads_and_closes() -> bool {
-    // SAFETY: PHP is in a call of this thread: its frames, their functions and the arguments of an internal function
-    // are live. The first argument follows its frame. Nothing here runs a script.
+/// The running call of this function. PHP does not tell a handler its caller, so this searches the call stack, past the
+/// frames of any wrapping handler.
+fn call_of<'a>(name: &[u8]) -> Option<&'a ExecuteData> {
+    // SAFETY: PHP is in a call of this thread, so its frames and their functions are live.
     unsafe {
         let first = (*ext_php_rs_executor_globals()).current_execute_data.as_ref();
-        let mut frames = std::iter::successors(first, |frame| frame.prev_execute_data.as_ref());
-        let start = frames.find(|frame| {
+        std::iter::successors(first, |frame| frame.prev_execute_data.as_ref()).find(|frame| {
             let function =
                 frame.func.as_ref().map(|function| &function.common).filter(|function| function.scope.is_null());
-            function
-                .and_then(|function| function.function_name.as_ref())
-                .is_some_and(|name| name.as_bytes() == b"session_start")
-        });
-        let options = start.filter(|frame| frame.This.u2.num_args > 0).and_then(|frame| frame.zend_call_arg(0));
+            function.and_then(|function| function.function_name.as_ref()).is_some_and(|found| found.as_bytes() == name)
+        })
+    }
+}
+
+/// Whether the running `session_start()` has the option `read_and_close`.
+fn reads_and_closes() -> bool {
+    // SAFETY: the arguments of a running internal function are live, and follow its frame. Nothing here runs a script.
+    unsafe {
+        let options = call_of(b"session_start")
+            .filter(|frame| frame.This.u2.num_args > 0)
+            .and_then(|frame| frame.zend_call_arg(0));
         let option = options.and_then(|options| options.array()?.get("read_and_close"));
         // PHP takes these types, and reads them as an integer.
         option.is_some_and(|it| {
             it.is_true() || it.long().or_else(|| it.str()?.parse().ok()).is_some_and(|number| number != 0)
         })
     }
+}
+
+fn is_regenerating() -> bool {
+    call_of(b"session_regenerate_id").is_some()
 }
 
 /// Runs the body of a callback. A refusal raises a warning with the reason; PHP then reports which step failed.
@@ -183,6 +194,7 @@ unsafe extern "C" fn open(data: Data, _path: *const c_char, _name: *const c_char
 unsafe extern "C" fn close(data: Data) -> c_int {
     // SAFETY: as in `open`, which made the box.
     let opened = unsafe { std::mem::replace(&mut *data, ptr::null_mut()).cast::<OpenSession>() };
+    CURRENT.with_borrow_mut(|(_, ttl_ms)| *ttl_ms = None);
     if opened.is_null() {
         return ffi::SUCCESS;
     }
@@ -198,13 +210,25 @@ unsafe extern "C" fn close(data: Data) -> c_int {
 unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
     // SAFETY: the session is open, the id a live string.
     let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
-    let (read_only, strict) = (reads_and_closes(), is_strict());
+    let (read_only, strict) = (reads_and_closes(), ini::is_on("session.use_strict_mode"));
     let status = handle(|host| {
         let session = opened.of(host, id)?;
         let is_new = NEW_ID.take() == Some(xxh3_128(id));
         REGENERATED.set(is_new && HAD_DATA.get());
         let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new, strict };
-        host.run_session(async |calls| session.open(calls, opening).await).map(|()| true)
+        host.run_session(async |calls| session.open(calls, opening).await)?;
+        let (previous, _) = CURRENT.replace((id.to_vec(), Some(opening.ttl_ms)));
+        HAS_ENDED_SESSIONS.set(HAS_ENDED_SESSIONS.get() && is_regenerating());
+        if is_regenerating() {
+            host.copy_session_user(in_namespace(&previous), in_namespace(id), opening.ttl_ms)?;
+        } else if !is_new && host.renew_session_user(in_namespace(id), opening.ttl_ms) {
+            host.run_session(async |calls| Ok(session.discard(calls).await?))?;
+            // With the lock, no request from before the end has the session open any more.
+            if !read_only {
+                host.clear_session_user(in_namespace(id));
+            }
+        }
+        Ok(true)
     });
     if status == ffi::SUCCESS {
         let text = opened.0.as_ref().map(Session::data).unwrap_or_default();
@@ -221,6 +245,9 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
     handle(|host| {
         let session = opened.of(host, id)?;
         NEW_ID.set(None);
+        if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
+            return Ok(true);
+        }
         host.run_session(async |calls| {
             session.write(calls, value, lifetime(ttl)).await?;
             if REGENERATED.take() {
@@ -243,6 +270,9 @@ unsafe extern "C" fn update_timestamp(
     let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
     handle(|host| {
         let session = opened.of(host, id)?;
+        if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
+            return Ok(true);
+        }
         host.run_session(async |calls| {
             if session.exists(calls, lifetime(ttl)).await? == Some(false) {
                 session.write(calls, value, lifetime(ttl)).await?;
@@ -257,7 +287,11 @@ unsafe extern "C" fn destroy(_data: Data, id: *mut zend_string) -> c_int {
     let id = unsafe { bytes_of(id) };
     handle(|host| {
         let session = Session::new(ini::namespace(), id)?;
-        host.run_session(async |calls| Ok(session.destroy(calls).await?)).map(|()| true)
+        host.run_session(async |calls| Ok(session.destroy(calls).await?))?;
+        if !is_regenerating() {
+            host.clear_session_user(in_namespace(id));
+        }
+        Ok(true)
     })
 }
 

@@ -58,10 +58,7 @@ impl RequestLimitSettings {
             // Falls back to the address, so that clients without the variable do not share one limit.
             Part::Variable(name) => given(name).map_or_else(network, |value| escape(&value)),
         });
-        let mut identity = values.collect::<Vec<_>>().join(&b'|');
-        if identity.len() > CLIENT_MAX {
-            identity = Sha256::digest(&identity).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect();
-        }
+        let identity = shortened(values.collect::<Vec<_>>().join(&b'|'));
         let mut written = format!("{}/{}", rule.limit, rule.window_ms as f64 / 1_000.0);
         if rule.policy != Policy::Fixed {
             written = format!("{written} {}", rule.policy.name());
@@ -70,6 +67,18 @@ impl RequestLimitSettings {
         let key = [format!("request:{written}{suffix}:").as_bytes(), &identity].concat();
         Some(RequestLimit { name: name.unwrap_or(written), rule, key })
     }
+}
+
+/// The form that a variable's value has in a key, if it identifies the client alone.
+pub fn identity_of(value: &[u8]) -> Vec<u8> {
+    shortened(escape(value))
+}
+
+fn shortened(identity: Vec<u8>) -> Vec<u8> {
+    if identity.len() <= CLIENT_MAX {
+        return identity;
+    }
+    Sha256::digest(&identity).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
 }
 
 /// Escapes the separator, so that a client's value cannot look like two parts.

@@ -5,6 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::history::History;
 use super::published::Text;
+use super::refusals::Refusals;
+use super::samples::Samples;
+use super::table::MEMBERS_MAX;
+use crate::reason::ReasonCell;
 
 /// Times are coarse monotonic milliseconds.
 #[repr(C)]
@@ -35,6 +39,16 @@ pub struct Annex {
     pub snapshot: SnapshotStatus,
     /// What a snapshot says about the cluster.
     pub history: History,
+    /// Degraded answers, by [`crate::reason::Reason`].
+    pub degraded: [AtomicU64; 16],
+    /// Why this host has no lease.
+    pub host_reason: ReasonCell,
+    /// Why calls to the member at each index of the table are degraded.
+    pub member_reasons: [ReasonCell; MEMBERS_MAX],
+    /// The limits that have refused most hits lately.
+    pub refusals: Refusals,
+    /// This host's recent activity.
+    pub samples: Samples,
 }
 
 /// Whether a server still uses the segment.

@@ -10,6 +10,8 @@ pub mod holder;
 pub mod mailbox;
 pub mod mutex;
 pub mod published;
+pub mod refusals;
+pub mod samples;
 pub mod table;
 
 use std::os::fd::AsRawFd;

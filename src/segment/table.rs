@@ -82,6 +82,11 @@ pub enum NodeState {
 }
 
 impl NodeState {
+    /// The name that scripts see.
+    pub fn name(self) -> &'static str {
+        ["alone", "joining", "ready", "leaving"][self as usize]
+    }
+
     fn decode(word: u32) -> Self {
         match word {
             1 => Self::Joining,
@@ -180,6 +185,15 @@ impl Table {
     /// The node's state.
     pub fn state(&self) -> NodeState {
         NodeState::decode(self.state.load(Ordering::Acquire))
+    }
+
+    /// The reason for the state. A node that is paused or dead cannot publish that itself.
+    pub fn current_reason(&self, now_ms: u64) -> String {
+        if self.node_is_silent(now_ms) {
+            "this host's node is paused or dead: answers are degraded".to_owned()
+        } else {
+            self.reason.get()
+        }
     }
 
     /// Publishes the node's state with its reason.

@@ -235,6 +235,15 @@ impl Session {
         Ok(())
     }
 
+    /// Empties a session that was ended, but that a request wrote back at that moment.
+    pub async fn discard(&mut self, host: &impl SessionHost) -> Result<(), Refusal> {
+        if !self.data().is_empty() {
+            (self.data, self.version) = (None, None);
+            self.destroy(host).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes the session.
     pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
         // Deletes a diverged write locally too, because the owner may not have it yet.

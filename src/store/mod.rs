@@ -33,6 +33,7 @@ mod shard;
 mod slab;
 mod sweep;
 mod verify;
+mod walk;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -54,6 +55,7 @@ pub use op::{Op, Outcome};
 pub use placeholders::Held;
 pub use reset::Inherited;
 pub use saved::{SavedEntry, Source};
+pub use walk::Walked;
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
 /// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).

@@ -120,8 +120,9 @@ impl Locked<'_> {
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
         let entry_owner = self.entry_owner(key);
-        // Evicting a rate limit would reset it, and evicting a session lock would release it.
-        if !meta.has(Meta::LIVE) || key.is_limit() || key.is_session_lock() {
+        // Evicting a rate limit would reset it, and evicting a session lock would release it. A session without its
+        // user would escape a logout.
+        if !meta.has(Meta::LIVE) || key.is_limit() || key.is_session_lock() || key.is_session_user() {
             return false;
         }
         let may = match entry_owner {

@@ -61,6 +61,7 @@ mod kind {
     pub const ABANDON: u8 = 0x26;
     pub const RECONCILE: u8 = 0x27;
     pub const FORGET: u8 = 0x28;
+    pub const INSPECT: u8 = 0x29;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -75,6 +76,7 @@ mod kind {
     pub const ANNOUNCED: u8 = 0x8b;
     pub const ERROR: u8 = 0x8f;
     pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
+    pub const INSPECTED: u8 = 0xa1;
 }
 
 /// Appends `request` as a frame.
@@ -147,6 +149,10 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         }),
         Request::Abandon(request) => encode_frame(kind::ABANDON, id, out, |out| put_request_id(out, *request)),
         Request::Reconcile(key) => encode_frame(kind::RECONCILE, id, out, |out| put_key(out, key)),
+        Request::Inspect(origin, query) => encode_frame(kind::INSPECT, id, out, |out| {
+            out.put_u64_le(*origin);
+            put_blob(out, query);
+        }),
         Request::Forget(node_ids) => {
             encode_frame(kind::FORGET, id, out, |out| put_list(out, node_ids, |out, node_id| put_text(out, node_id)))
         }
@@ -303,6 +309,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
         kind::ABANDON => Request::Abandon(request_id(r)?),
         kind::RECONCILE => Request::Reconcile(r.key()?),
+        kind::INSPECT => Request::Inspect(r.u64()?, r.blob()?),
         kind::FORGET => Request::Forget(r.list(2, Reader::text)?),
         kind => return Err(WireError::UnknownType(kind)),
     };
@@ -358,6 +365,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::WasConnected { connected } => {
             encode_frame(kind::WAS_CONNECTED_REPLY, id, out, |out| out.put_u8((*connected).into()))
         }
+        Response::Inspected(answer) => encode_frame(kind::INSPECTED, id, out, |out| put_blob(out, answer)),
         Response::Error(text) => encode_frame(kind::ERROR, id, out, |out| put_text(out, text)),
     }
 }
@@ -399,6 +407,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
             Response::Results { results, left }
         }
         kind::WAS_CONNECTED_REPLY => Response::WasConnected { connected: r.flag()? },
+        kind::INSPECTED => Response::Inspected(r.blob()?),
         kind::ERROR => Response::Error(r.text()?),
         kind => return Err(WireError::UnknownType(kind)),
     };

@@ -205,6 +205,8 @@ pub enum Request {
     Reconcile(KeyBuf),
     /// From a PHP process: remove these dead voters.
     Forget(Vec<String>),
+    /// An encoded `inspect::Query` for the host with this origin. The node of a PHP process passes it on.
+    Inspect(u64, Bytes),
 }
 
 /// The answer to a [`Request`].
@@ -272,6 +274,8 @@ pub enum Response {
         /// The receiver has stayed with its cluster.
         connected: bool,
     },
+    /// To Inspect: an encoded `inspect::Answer`.
+    Inspected(Bytes),
     /// The request could not be understood or served; nothing was applied.
     Error(String),
 }

@@ -52,7 +52,7 @@ fn a_minority_regains_a_quorum_only_when_an_operator_forgets_dead_voters() {
         assert_eq!(locks(host), "0");
         if killed.elapsed() > 2 * remember { Ok(()) } else { Err("not yet".into()) }
     });
-    assert!(host.info().reason.ends_with("missing: host1, host2)"), "{:?}", host.info());
+    assert!(host.info().reason.contains("missing: host1, host2)"), "{:?}", host.info());
     for (wrong, why) in [("'host1', 'host0'", "\"host0\" is alive"), ("'host1', 'hots2'", "\"hots2\" is not a voter")] {
         let said = forget(host, wrong);
         assert!(said.contains(why) && said.ends_with("false"), "{said}");

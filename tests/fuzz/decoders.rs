@@ -8,12 +8,14 @@ use bytes::{Bytes, BytesMut};
 use ephpm_kv::clock::Clock;
 use ephpm_kv::config::Config;
 use ephpm_kv::config::secret::SecretKey;
+use ephpm_kv::inspect;
+use ephpm_kv::record::Key;
 use ephpm_kv::seal::Seals;
 use ephpm_kv::seal::channel::{ANSWER_LEN, Handshake, OPENING_LEN, answer};
 use ephpm_kv::seal::datagram::{Exchange, Opened};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::snapshot;
-use ephpm_kv::store::{Store, StoreOptions};
+use ephpm_kv::store::{Store, StoreOptions, WriteRole};
 use ephpm_kv::wire::hello::{decode_answer, decode_hello, encode_answer, encode_hello};
 use ephpm_kv::wire::{Frame, decode_frame, decode_request, decode_response, encode_request, encode_response};
 
@@ -25,7 +27,7 @@ pub use damage::segment;
 pub type Decoder = fn(&[u8]);
 
 /// Every decoder by the name of its target.
-pub const ALL: [(&str, Decoder); 8] = [
+pub const ALL: [(&str, Decoder); 9] = [
     ("frames", frames),
     ("messages", messages),
     ("handshake", handshake),
@@ -34,6 +36,7 @@ pub const ALL: [(&str, Decoder); 8] = [
     ("gossip", gossip),
     ("segment", segment),
     ("snapshot", snapshot),
+    ("queries", queries),
 ];
 
 /// Bytes that a frame may announce here.
@@ -205,4 +208,20 @@ pub fn snapshot(data: &[u8]) {
     } else {
         assert_eq!(store.stats().bytes_used, 0, "a refused file changes nothing");
     }
+}
+
+/// Answers the bytes as a query, in a store that has them as keys too.
+pub fn queries(data: &[u8]) {
+    let _ = inspect::decode::<inspect::Answer>(data);
+    let Some(query) = inspect::decode(data) else { return };
+    let store = Store::open(
+        Segment::create_as(2 << 20, &[7; 32]).expect("a segment"),
+        Clock::manual(1).0,
+        StoreOptions { clustered: false, value_max: 1 << 20 },
+    );
+    for (name, namespace) in data.chunks(100).flat_map(|name| [(name, &b""[..]), (name, b"\0")]) {
+        store.incr(Key { namespace, name }, 1, None, WriteRole::Owner { term: 0 }).expect("room");
+    }
+    let answer = inspect::answer(&store, &query).expect("an answer");
+    assert_eq!(inspect::decode(&inspect::encode(&answer)), Some(answer));
 }

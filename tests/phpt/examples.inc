@@ -28,7 +28,8 @@ function serve(string $example, array $constants, array $settings, callable $tes
     $address = "127.0.0.1:" . free_port();
     $loaded = $settings === ["missing"] ? [PHP_BINARY, "-n", "-d", "display_errors=1"] : php($settings);
     $null = ["file", "/dev/null", "a"];
-    $server = proc_open([...$loaded, "-S", $address, $router], [["file", "/dev/null", "r"], $null, $null], $pipes);
+    // The scripts of other tests must not attach to this server.
+    $server = proc_open([...$loaded, "-d", "ephpm_kv.socket=off", "-S", $address, $router], [["file", "/dev/null", "r"], $null, $null], $pipes);
     $ask = function (string $query = "", string $header = "") use ($address): array {
         $stream = null;
         for ($end = microtime(true) + 15; !$stream && microtime(true) < $end; usleep(5000)) {

@@ -1,5 +1,5 @@
 --TEST--
-An address in php.ini that is not allowed: a warning at start-up, and the default
+An address in php.ini that is not allowed: a warning at start-up, and no cluster or the default
 --EXTENSIONS--
 ephpm_kv
 --FILE--
@@ -18,24 +18,17 @@ function start(array $settings): string
     proc_close($process);
     return trim(preg_replace('/ in Unknown on line 0\n+/', "\n", $output)) . "\n";
 }
-foreach ([
-    "bind" => "7946",
-    "advertise" => "0.0.0.0:7946",
-    "join" => "a:1,b",
-] as $name => $value) {
-    echo start(["ephpm_kv.$name" => $value]);
-}
+echo start(["ephpm_kv.advertise" => "0.0.0.0:7946"]);
+echo start(["ephpm_kv.bind" => "127.0.0.1", "ephpm_kv.join" => "a:1,b:"]);
 echo start(["ephpm_kv.bind" => "::1:7946"]);
 echo start(["ephpm_kv.bind" => "localhost:65536"]);
 ?>
 --EXPECT--
-Warning: PHP Startup: ephpm_kv.bind: "7946" is not allowed (host:port or empty); the default is used: none
-1 ""
 Warning: PHP Startup: ephpm_kv.advertise: "0.0.0.0:7946" is not allowed (host:port without wildcard, or empty); the default is used: none
 1 ""
-Warning: PHP Startup: ephpm_kv.join: "a:1,b" is not allowed (host:port,host:port... or empty); the default is used: none
-1 ""
-Warning: PHP Startup: ephpm_kv.bind: "::1:7946" is not allowed (host:port or empty); the default is used: none
-1 ""
-Warning: PHP Startup: ephpm_kv.bind: "localhost:65536" is not allowed (host:port or empty); the default is used: none
-1 ""
+Warning: PHP Startup: no cluster is started, this host counts alone: ephpm_kv.join: "a:1,b:" is not allowed (host:port,host:port... or empty)
+1 "a:1,b:"
+Warning: PHP Startup: no cluster is started, this host counts alone: ephpm_kv.bind: "::1:7946" is not allowed (host:port or empty)
+1 "::1:7946"
+Warning: PHP Startup: no cluster is started, this host counts alone: ephpm_kv.bind: "localhost:65536" is not allowed (host:port or empty)
+1 "localhost:65536"

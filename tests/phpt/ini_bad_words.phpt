@@ -42,7 +42,7 @@ Warning: PHP Startup: ephpm_kv.role: "owner" is not allowed (auto, member or cli
 1 "auto"
 Warning: PHP Startup: ephpm_kv.runtime: "fiber" is not allowed (auto, thread or process); the default is used: "auto"
 1 "auto"
-Warning: PHP Startup: ephpm_kv.socket: "kv.sock" is not allowed (auto, off or an absolute path of at most 107 bytes); the default is used: "auto"
+Warning: PHP Startup: ephpm_kv.socket: "kv.sock" is not allowed (auto, off, @name or an absolute path of at most 107 bytes); the default is used: "auto"
 1 "auto"
 Warning: PHP Startup: ephpm_kv.log: "kv.log" is not allowed (stderr, syslog or an absolute path); the default is used: "stderr"
 1 "stderr"

@@ -25,6 +25,7 @@ echo implode(" ", array_unique($labels[2])), " | ", implode(" ", array_filter(ar
 ephpm_kv_ops_total counter
 ephpm_kv_remote_seconds histogram
 ephpm_kv_lost_total counter
+ephpm_kv_degraded_reasons_total counter
 ephpm_kv_refused_total counter
 ephpm_ratelimit_decisions_total counter
 ephpm_kv_degraded_total counter
@@ -45,4 +46,4 @@ ephpm_kv_snapshot_timestamp_seconds gauge
 ephpm_kv_snapshot_failures_total counter
 ephpm_ratelimit_local_rejections_total counter
 ephpm_ratelimit_degraded_windows_total counter
-incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full data gossip fixed sliding gcra | local remote degraded allowed rejected
+incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra | local remote degraded allowed rejected

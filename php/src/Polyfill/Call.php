@@ -47,7 +47,7 @@ final class Call
         try {
             return $body($host->keys, $host->limits);
         } catch (Refusal $refusal) {
-            $key = Fault::shown($key ?? $this->arguments['key']);
+            $key = Fault::shown(Finder::masked($key ?? $this->arguments['key']));
             // E_WARNING is not for code in PHP to raise.
             trigger_error("$this->function(): key \"$key\": {$refusal->getMessage()}", E_USER_WARNING);
             return $refused;

@@ -14,7 +14,11 @@ final class Fault
     public static function of(string $name, mixed $value): ?string
     {
         return match ($name) {
-            'key' => $value === '' ? 'must not be empty' : self::longer($value, 1024),
+            'pattern', 'prefix' => self::longer($value, 1024),
+            'cursor' => preg_match('/^0(\.([0-9a-f]{2})+)?$/D', $value) ? null : 'must be "0" or come from the previous page',
+            'count' => $value < 1 ? 'must be greater than 0' : null,
+            'user' => $value === '' || strlen($value) > 256 ? 'must have 1 to 256 bytes' : null,
+            'key', 'client' => $value === '' ? 'must not be empty' : self::longer($value, 1024),
             'value', 'expected', 'new' => self::longer($value ?? '', Host::here()->valueMax),
             'ttl' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
             'window' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),

@@ -45,6 +45,13 @@ final class Host
         return $this->enabled ? $this->metrics->text($gauges) : '';
     }
 
+    /** @return list<array<string, mixed>> */
+    public function hosts(): array
+    {
+        $fields = array_flip(['node_id', 'version', 'state', 'reason', 'entries', 'memory_used', 'memory_total']);
+        return $this->enabled ? [[...$fields, ...array_intersect_key($this->info(), $fields), 'history' => []]] : [];
+    }
+
     /** @return array<string, mixed> */
     public function info(): array
     {

@@ -16,7 +16,7 @@ final class Limits
         $decide = static fn(Store $keys, Store $limits): Decision => self::decide($limits, $key, $rule, $cost, $counts);
         $decision = $call->run('ratelimit', null, $decide);
         if ($counts) {
-            self::count($rule, $decision);
+            self::count($key, $rule, $decision);
         }
         return self::describe($rule, $decision);
     }
@@ -34,9 +34,9 @@ final class Limits
         $decide = static fn(Store $keys, Store $limits): array => self::decideAll($limits, $hits);
         $decisions = $call->run('ratelimit', [], $decide, reset($hits)[0]);
         [$said, $strictest, $least] = [[], [], null];
-        foreach ($hits as $name => [, $rule]) {
+        foreach ($hits as $name => [$key, $rule]) {
             $decision = $decisions[$name] ?? null;
-            self::count($rule, $decision);
+            self::count($key, $rule, $decision);
             $one = $said[$name] = self::describe($rule, $decision);
             // The rule that says no for the longest, or the one that has the least room.
             $rank = [$one['allowed'], -$one['retry_after'], $one['remaining']];
@@ -133,11 +133,14 @@ final class Limits
         ];
     }
 
-    private static function count(Rule $rule, ?Decision $decision): void
+    private static function count(string $key, Rule $rule, ?Decision $decision): void
     {
         if ($decision !== null) {
             $policy = array_search($rule::class, Rule::POLICIES, true);
             $said = $decision->allowed ? 'allowed' : 'rejected';
+            if (!$decision->allowed) {
+                Clients::refuse($key, [$rule->limit, $rule->window / 1000.0, $policy]);
+            }
             Host::here()->metrics->count("ephpm_ratelimit_decisions_total{policy=\"$policy\",decision=\"$said\"}");
         }
     }

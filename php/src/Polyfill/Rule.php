@@ -10,7 +10,7 @@ abstract class Rule
     public const POLICIES = ['fixed' => FixedWindow::class, 'sliding' => SlidingWindow::class, 'gcra' => Gcra::class];
 
     /** @param int $window in milliseconds */
-    final public function __construct(public readonly int $limit, protected readonly int $window)
+    final public function __construct(public readonly int $limit, public readonly int $window)
     {
     }
 

@@ -124,6 +124,16 @@ final class Store
         $this->put($key, $memory, self::now() + $milliseconds);
     }
 
+    /** @return \Generator<string, array{bool, int}> for each live key: whether it is a counter, and its size */
+    public function all(): \Generator
+    {
+        foreach ($this->entries as $key => $entry) {
+            if (!self::ended($entry)) {
+                yield (string)$key => [is_int($entry[0]), $entry[2]];
+            }
+        }
+    }
+
     public function count(): int
     {
         return count(array_filter($this->entries, static fn(array $entry): bool => !self::ended($entry)));

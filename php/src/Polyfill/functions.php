@@ -4,7 +4,9 @@
 declare(strict_types=1);
 
 use Ephpm\Kv\Polyfill\Call;
+use Ephpm\Kv\Polyfill\Clients;
 use Ephpm\Kv\Polyfill\Fault;
+use Ephpm\Kv\Polyfill\Finder;
 use Ephpm\Kv\Polyfill\Host;
 use Ephpm\Kv\Polyfill\Limits;
 use Ephpm\Kv\Polyfill\Rule;
@@ -185,4 +187,81 @@ function ephpm_ratelimit_reset(string $key): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     return $call->run('del', false, static fn(Store $keys, Store $limits) => $limits->delete($key));
+}
+
+function ephpm_kv_keys(string $pattern = "*", bool $local = false): array
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', [], static fn(Store $keys) => Finder::matching($keys, $pattern));
+}
+
+function ephpm_kv_scan(string $cursor = "0", string $pattern = "*", int $count = 1000, bool $local = false): array
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', ['0', []], static fn(Store $keys) => Finder::page($keys, $cursor, $pattern, $count));
+}
+
+function ephpm_kv_count_prefix(string $prefix, bool $local = false): int
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $pattern = addcslashes($prefix, '*?[\\') . '*';
+    return $call->run('get', 0, static fn(Store $keys) => count(Finder::matching($keys, $pattern)));
+}
+
+function ephpm_kv_del_prefix(string $prefix): int
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    if ($prefix === '') {
+        $call->fail('prefix', 'must not be empty');
+    }
+    return $call->run('del', 0, static fn(Store $keys) => Finder::deletePrefix($keys, $prefix));
+}
+
+function ephpm_ratelimit_top(int $count = 20, bool $all_namespaces = false): array
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', [], static fn() => Clients::top($count));
+}
+
+function ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('del', 0, static fn(Store $keys, Store $limits) => Clients::unblock($limits, $client));
+}
+
+function ephpm_kv_session_user(string $user): bool
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    trigger_error(__FUNCTION__ . '(): no session is open with session.save_handler=ephpm_kv', E_USER_WARNING);
+    return false;
+}
+
+function ephpm_kv_end_sessions(string $user): int
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return 0;
+}
+
+function ephpm_kv_sessions(): array
+{
+    new Call(__FUNCTION__, func_num_args(), []);
+    return ['sessions' => 0, 'users' => []];
+}
+
+function ephpm_kv_degraded_reason(): string
+{
+    new Call(__FUNCTION__, func_num_args(), []);
+    return '';
+}
+
+function ephpm_kv_hosts(): array
+{
+    new Call(__FUNCTION__, func_num_args(), []);
+    return Host::here()->hosts();
+}
+
+function ephpm_kv_usage(): array
+{
+    new Call(__FUNCTION__, func_num_args(), []);
+    return Finder::usage(Host::here()->keys, Host::here()->limits);
 }

@@ -40,7 +40,7 @@ async fn a_peer_restart_fails_pending_calls_and_starts_a_new_stream() {
     let Some(LinkEvent::Down { was_up: true, .. }) = in_time(events.recv()).await else { panic!("not down") };
     assert!(!link.is_up());
     assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
-    let Some(LinkEvent::Down { was_up: false, reason }) = in_time(events.recv()).await else { panic!("not down") };
+    let Some(LinkEvent::Down { was_up: false, reason, .. }) = in_time(events.recv()).await else { panic!("not down") };
     assert!(reason.contains("refused"), "{reason}");
 
     let node = Node::start_at(address, "node", seals("hush"), limits()).await;
@@ -214,7 +214,7 @@ async fn an_invalid_frame_ends_the_connection() {
     out.extend_from_slice(b"\xff\xff\xff\xff");
     socket.write_all(&out).await.unwrap();
     assert_eq!(in_time(unanswered.answer()).await, Err(Unknown(Cause::Disconnected)));
-    let Some(LinkEvent::Down { reason, was_up: true }) = in_time(received.recv()).await else { panic!("not down") };
+    let Some(LinkEvent::Down { reason, was_up: true, .. }) = in_time(received.recv()).await else { panic!("not down") };
     assert!(reason.starts_with("a frame of 4294967295 bytes"), "{reason}");
 }
 

@@ -225,7 +225,8 @@ impl Run {
                     let _ = self.events.send(LinkEvent::Up { peer });
                     let since = Instant::now();
                     let _ = gone.await;
-                    let _ = self.events.send(LinkEvent::Down { reason: "lost".to_owned(), was_up: true });
+                    let _ =
+                        self.events.send(LinkEvent::Down { reason: "lost".to_owned(), was_up: true, answered: true });
                     if since.elapsed() >= BACKOFF.1 {
                         wait = BACKOFF.0;
                     }
@@ -235,7 +236,11 @@ impl Run {
                         self.shared.state.0.lock().answered = None;
                         self.shared.network.lock().close(conn, Way::There, self.shared.time.now_ms());
                     }
-                    let _ = self.events.send(LinkEvent::Down { reason: "no connection".to_owned(), was_up: false });
+                    let _ = self.events.send(LinkEvent::Down {
+                        reason: "no connection".to_owned(),
+                        was_up: false,
+                        answered: true,
+                    });
                 }
             }
             self.dialled.lock().remove(&conn);

@@ -12,7 +12,7 @@ use crate::error::{Cause, Refusal};
 use crate::record::{Body, Diverged, Incarnation, KeyState, Share, State};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::FORGET;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::INSPECT;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -129,6 +129,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         any::<(u64, u64)>().prop_map(|(stream, id)| Request::Abandon(RequestId { stream, id })),
         arb_key().prop_map(Request::Reconcile),
         vec("[a-z:0-9]{1,20}", 0..4).prop_map(Request::Forget),
+        (any::<u64>(), arb_bytes(40)).prop_map(|(origin, query)| Request::Inspect(origin, query)),
     ]
 }
 
@@ -274,7 +275,10 @@ fn all_256_types_are_known_or_refused() {
             decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
             !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind)
         );
-        let known = RESPONSES.contains(&kind) || kind == kind::ERROR || kind == kind::WAS_CONNECTED_REPLY;
+        let known = RESPONSES.contains(&kind)
+            || kind == kind::ERROR
+            || kind == kind::WAS_CONNECTED_REPLY
+            || kind == kind::INSPECTED;
         assert_eq!(
             decode_response(frame) == unknown.map(|()| (0, Response::Pong { vouches: true })),
             !known,

@@ -1,0 +1,91 @@
+//! Reads the entries that PHP would not give the module: other spellings of a name, arrays, and dropped text.
+
+use std::collections::BTreeMap;
+use std::ffi::CStr;
+
+use ext_php_rs::types::Zval;
+
+use super::multi::each;
+use super::{ffi, ini};
+use crate::config::ini_text::{are_addresses, as_typed};
+use crate::config::settings::{self, BIND, JOIN};
+use crate::request_limits::settings as limits;
+
+/// The entries that are meant for this module.
+#[derive(Default)]
+pub struct Entries {
+    /// By the right name: `bind`, `join`, and the entries with another spelling.
+    pub values: BTreeMap<&'static str, String>,
+    /// Names that begin as ours do, and that no setting has.
+    pub unknown: Vec<String>,
+    /// Those of them whose value looks like seeds.
+    pub addresses: Vec<String>,
+}
+
+fn text_of(value: &Zval) -> String {
+    match value.array() {
+        Some(items) => items.values().map(text_of).collect::<Vec<_>>().join(","),
+        None => value.zend_str().map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned()).unwrap_or_default(),
+    }
+}
+
+fn letters(name: &str) -> String {
+    name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
+}
+
+/// Call it before the entries are registered. It takes arrays out of PHP's table: PHP would read one as a string.
+pub fn read(is_cli: bool) -> Entries {
+    // SAFETY: the table exists since php.ini was read.
+    let table = unsafe { ffi::php_ini_get_configuration_hash() };
+    let (mut entries, mut to_remove, mut exact) = (Entries::default(), Vec::new(), Vec::new());
+    let _ = each(table, |entry| {
+        let is_ours = |name: &[u8]| name.get(..5).is_some_and(|head| head.eq_ignore_ascii_case(b"ephpm"));
+        let Some(name) = entry.with_name(|name| is_ours(name).then(|| String::from_utf8_lossy(name).into_owned()))
+        else {
+            return Ok(());
+        };
+        match settings::all().find(|setting| letters(setting.name) == letters(&name)) {
+            Some(setting) if setting.name == name && !entry.value.is_array() => {
+                exact.push((setting.name, setting.defines_cluster().then(|| text_of(entry.value))))
+            }
+            Some(setting) => {
+                entries.values.insert(setting.name, text_of(entry.value));
+                to_remove.push(name);
+            }
+            None if limits::all().iter().any(|setting| setting.name == name) && !entry.value.is_array() => {}
+            None => {
+                to_remove.extend(entry.value.is_array().then(|| name.clone()));
+                entries.addresses.extend(are_addresses(&text_of(entry.value)).then(|| name.clone()));
+                entries.unknown.push(name);
+            }
+        }
+        Ok(())
+    });
+    for (name, value) in exact {
+        entries.values.remove(name);
+        entries.values.extend(value.map(|value| (name, value)));
+    }
+    for name in to_remove {
+        // SAFETY: PHP is starting this module on its only thread, and nothing refers to the element.
+        unsafe { ffi::zend_hash_str_del(table, name.as_ptr().cast(), name.len()) };
+    }
+    // A script without a cluster should not read every file again.
+    if !is_cli || !entries.values.is_empty() {
+        let text = text_of_files();
+        for name in [BIND, JOIN] {
+            let parsed = entries.values.get(name).map(String::as_str);
+            let typed = as_typed(&text, name, parsed).filter(|_| name == JOIN || parsed.is_none_or(str::is_empty));
+            entries.values.extend(typed.map(|typed| (name, typed)));
+        }
+    }
+    entries
+}
+
+/// The text of php.ini and of the files that PHP read after it.
+fn text_of_files() -> String {
+    // SAFETY: PHP has set it to NULL or to a C string, before any module starts.
+    let scanned = unsafe { ffi::php_ini_scanned_files.as_ref().map(|text| CStr::from_ptr(text).to_string_lossy()) };
+    let paths = format!("{},\n{}", ini::loaded_file(), scanned.unwrap_or_default());
+    let files = paths.split(",\n").map(|path| std::path::Path::new(path.trim())).filter(|path| path.is_file());
+    files.flat_map(std::fs::read).map(|bytes| String::from_utf8_lossy(&bytes).into_owned() + "\n\n").collect()
+}

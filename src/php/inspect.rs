@@ -1,0 +1,187 @@
+//! Handlers of the functions that find keys, clients, sessions and hosts.
+
+use ext_php_rs::types::Zval;
+use ext_php_rs::zend::ExecuteData;
+
+use super::args::{Args, Parsed, Plain, check_key, in_namespace, key_error, value_error};
+use super::functions::functions;
+use super::handler::{emit, run, warn_without_key};
+use super::text::StackText;
+use super::ttl::ArgError;
+use super::value::PhpValue::{self, Int, List, Map, Text};
+use super::{host, ini, session};
+use crate::bridge::{Cursor, HostReport, Scope, USER_LEN_MAX};
+use crate::error::Refusal;
+use crate::inspect::{Found, Group};
+use crate::ratelimit::Policy;
+use crate::record::Key;
+use crate::segment::refusals::Refused;
+use crate::segment::samples::{FIELDS, Totals};
+
+functions! {
+    /// `ephpm_kv_keys(string $pattern = "*", bool $local = false): array`
+    fn keys(args, result) {
+        let Plain { texts: [pattern, _], flag, .. } = args.plain(c"|Sb", Plain { texts: [b"*"; 2], ..Plain::default() })?;
+        give(result, host().keys(part_of_key(1, pattern)?, scope(flag)), names);
+    }
+
+    /// `ephpm_kv_scan(string $cursor = "0", string $pattern = "*", int $count = 1000, bool $local = false): array`
+    fn scan(args, result) {
+        let defaults = Plain { texts: [b"0", b"*"], int: 1_000, flag: false };
+        let Plain { texts: [text, pattern], int, flag } = args.plain(c"|SSlb", defaults)?;
+        let cursor = Cursor::parse(text);
+        if cursor.is_none() && text != b"0" {
+            return Err(value_error(1, ArgError(c"must be \"0\" or come from the previous page")));
+        }
+        give(result, host().scan(part_of_key(2, pattern)?, cursor, count(3, int)?, scope(flag)), |(found, next)| {
+            List(vec![PhpValue::text(next.map_or("0".to_owned(), |next| next.to_string())), names(found)])
+        });
+    }
+
+    /// `ephpm_kv_count_prefix(string $prefix, bool $local = false): int`
+    fn count_prefix(args, result) {
+        let Plain { texts: [prefix, _], flag, .. } = args.plain(c"S|b", Plain::default())?;
+        give(result, host().count_prefix(part_of_key(1, prefix)?, scope(flag)), Int);
+    }
+
+    /// `ephpm_kv_del_prefix(string $prefix): int`
+    fn del_prefix(args, result) {
+        give(result, host().del_prefix(in_namespace(args.key()?)), Int);
+    }
+
+    /// `ephpm_ratelimit_top(int $count = 20, bool $all_namespaces = false): array`
+    fn top(args, result) {
+        let Plain { int, flag, .. } = args.plain(c"|lb", Plain { int: 20, ..Plain::default() })?;
+        let top = host().most_refused((!flag).then(ini::limit_namespace), count(1, int)? as usize);
+        give(result, top, |top| PhpValue::list(top, refused));
+    }
+
+    /// `ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int`
+    fn unblock(args, result) {
+        let Plain { texts: [client, _], flag, .. } = args.plain(c"S|b", Plain::default())?;
+        give(result, host().unblock((!flag).then(ini::limit_namespace), check_key(client)?), Int);
+    }
+
+    /// `ephpm_kv_session_user(string $user): bool`
+    fn session_user(args, result) {
+        let named = session::set_user(user(args)?);
+        result.set_bool(named == Some(Ok(true)));
+        match named {
+            Some(named) => named.map(drop).unwrap_or_else(warn_without_key),
+            None => emit(&StackText::new(format_args!("no session is open with session.save_handler=ephpm_kv"))),
+        }
+    }
+
+    /// `ephpm_kv_end_sessions(string $user): int`
+    fn end_sessions(args, result) {
+        session::HAS_ENDED_SESSIONS.set(true);
+        give(result, host().end_sessions(ini::namespace(), user(args)?), Int);
+    }
+
+    /// `ephpm_kv_sessions(): array`
+    fn sessions(args, result) {
+        args.none()?;
+        give(result, host().sessions(ini::namespace()), |(all, users)| {
+            let users = PhpValue::list(users, |(user, count)| Map(vec![("user", Text(user)), ("sessions", Int(count))]));
+            Map(vec![("sessions", Int(all)), ("users", users)])
+        });
+    }
+
+    /// `ephpm_kv_degraded_reason(): string`
+    fn degraded_reason(args, result) {
+        args.none()?;
+        PhpValue::text(host().degraded_reason()).return_in(result);
+    }
+
+    /// `ephpm_kv_hosts(): array`
+    fn hosts(args, result) {
+        args.none()?;
+        host().touch();
+        PhpValue::list(host().hosts(), host_report).return_in(result);
+    }
+
+    /// `ephpm_kv_usage(): array`
+    fn usage(args, result) {
+        args.none()?;
+        give(result, host().usage(), |groups| PhpValue::list(groups, group));
+    }
+}
+
+/// Returns the converted result. A refusal returns an empty one, and warns.
+fn give<T: Default>(result: &mut Zval, found: Result<T, Refusal>, convert: impl FnOnce(T) -> PhpValue) {
+    let refusal = found.as_ref().err().copied();
+    convert(found.unwrap_or_default()).return_in(result);
+    refusal.into_iter().for_each(warn_without_key);
+}
+
+fn scope(local: bool) -> Scope {
+    if local { Scope::Local } else { Scope::Cluster }
+}
+
+/// A prefix or a pattern. It may be empty.
+fn part_of_key(argument: u32, text: &[u8]) -> Parsed<Key<'_>> {
+    key_error(text)
+        .filter(|_| !text.is_empty())
+        .map_or(Ok(in_namespace(text)), |wrong| Err(value_error(argument, wrong)))
+}
+
+fn count(argument: u32, count: i64) -> Parsed<u32> {
+    if count > 0 {
+        Ok(u32::try_from(count).unwrap_or(u32::MAX))
+    } else {
+        Err(value_error(argument, ArgError(c"must be greater than 0")))
+    }
+}
+
+fn user(args: Args<'_>) -> Parsed<&[u8]> {
+    let [user, _] = args.plain(c"S", Plain::default())?.texts;
+    if (1..=USER_LEN_MAX).contains(&user.len()) {
+        Ok(user)
+    } else {
+        Err(value_error(1, ArgError(c"must have 1 to 256 bytes")))
+    }
+}
+
+fn names(found: Vec<Found>) -> PhpValue {
+    PhpValue::list(found, |found| Text(found.name))
+}
+
+fn refused(one: Refused) -> PhpValue {
+    Map(vec![
+        ("key", Text(one.name)),
+        ("namespace", PhpValue::text(one.namespace.get(1..).unwrap_or_default())),
+        ("limit", Int(one.limit)),
+        ("window", PhpValue::seconds(one.window_ms)),
+        ("policy", PhpValue::text(Policy::from_code(one.policy).map_or("", Policy::name))),
+        ("recent", Int(one.recent)),
+        ("refused", Int(one.refused)),
+        ("remaining", Int(one.remaining)),
+        ("retry_after", PhpValue::seconds(one.retry_ms)),
+    ])
+}
+
+fn group(Group { namespace, kind, prefix, entries, bytes }: Group) -> PhpValue {
+    Map(vec![
+        ("namespace", Text(namespace)),
+        ("kind", PhpValue::text(kind)),
+        ("prefix", Text(prefix)),
+        ("entries", Int(entries)),
+        ("bytes", Int(bytes)),
+    ])
+}
+
+fn host_report(HostReport { node_id, report }: HostReport) -> PhpValue {
+    let sample = |(age_ms, totals): (u64, Totals)| {
+        Map([("age", PhpValue::seconds(age_ms))].into_iter().chain(FIELDS.into_iter().zip(totals.map(Int))).collect())
+    };
+    Map(vec![
+        ("node_id", PhpValue::text(node_id)),
+        ("version", PhpValue::text(report.version)),
+        ("state", PhpValue::text(report.state)),
+        ("reason", PhpValue::text(report.reason)),
+        ("entries", Int(report.entries)),
+        ("memory_used", Int(report.memory_used)),
+        ("memory_total", Int(report.memory_total)),
+        ("history", PhpValue::list(report.history, sample)),
+    ])
+}

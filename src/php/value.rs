@@ -1,0 +1,59 @@
+//! Builds nested results in Rust, and hands them to PHP in one step.
+
+use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+
+use super::functions::parked;
+
+/// A PHP value.
+pub enum PhpValue {
+    Int(u64),
+    Float(f64),
+    Text(Vec<u8>),
+    List(Vec<Self>),
+    Map(Vec<(&'static str, Self)>),
+}
+
+impl PhpValue {
+    /// A string.
+    pub fn text(text: impl Into<Vec<u8>>) -> Self {
+        Self::Text(text.into())
+    }
+
+    /// Milliseconds as seconds.
+    pub fn seconds(ms: u64) -> Self {
+        Self::Float(ms as f64 / 1_000.0)
+    }
+
+    /// A list of converted items.
+    pub fn list<T>(items: impl IntoIterator<Item = T>, convert: impl FnMut(T) -> Self) -> Self {
+        Self::List(items.into_iter().map(convert).collect())
+    }
+
+    /// Makes this the result of the running function.
+    pub fn return_in(self, result: &mut Zval) {
+        parked(self, |value| value.write(result));
+    }
+
+    fn write(&self, to: &mut Zval) {
+        let zval = |value: &Self| {
+            let mut zval = Zval::new();
+            value.write(&mut zval);
+            zval
+        };
+        match self {
+            Self::Int(number) => to.set_long(i64::try_from(*number).unwrap_or(i64::MAX)),
+            Self::Float(number) => to.set_double(*number),
+            Self::Text(text) => to.set_zend_string(ZendStr::new(text, false)),
+            Self::List(items) => {
+                let mut array = ZendHashTable::with_capacity(items.len() as u32);
+                items.iter().for_each(|item| _ = array.push(zval(item)));
+                to.set_hashtable(array);
+            }
+            Self::Map(fields) => {
+                let mut array = ZendHashTable::with_capacity(fields.len() as u32);
+                fields.iter().for_each(|(name, value)| _ = array.insert(*name, zval(value)));
+                to.set_hashtable(array);
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The reasons for a degraded answer.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+/// What is wrong with a host. [`Reason::words`] explains each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "see `words`")]
+pub enum Reason {
+    Refused,
+    Silent,
+    NotJoined,
+    NoQuorum,
+    WrongSecret,
+    OtherProtocol,
+    Settings,
+    NoNode,
+    Moving,
+}
+
+impl Reason {
+    /// Every reason, in the order of its numbers.
+    pub const ALL: [Self; 9] = [
+        Self::Refused,
+        Self::Silent,
+        Self::NotJoined,
+        Self::NoQuorum,
+        Self::WrongSecret,
+        Self::OtherProtocol,
+        Self::Settings,
+        Self::NoNode,
+        Self::Moving,
+    ];
+
+    /// Its label in the metric.
+    pub fn label(self) -> &'static str {
+        [
+            "refused",
+            "silent",
+            "not_joined",
+            "no_quorum",
+            "wrong_secret",
+            "other_protocol",
+            "settings",
+            "no_node",
+            "moving",
+        ][self as usize]
+    }
+
+    /// The words that follow the name of the host.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Refused => "has refused or closed the TCP connection",
+            Self::Silent => "is silent on TCP (paused, cut off or behind a firewall)",
+            Self::NotJoined => "has not joined its cluster",
+            Self::NoQuorum => "has no quorum",
+            Self::WrongSecret => "has another secret (ephpm_kv.secret or secret_file)",
+            Self::OtherProtocol => "speaks another protocol",
+            Self::Settings => "has unusable or different settings",
+            Self::NoNode => "has no node that answers",
+            Self::Moving => "is waiting for the key's slot or value to move",
+        }
+    }
+}
+
+/// An optional reason in shared memory. Zero is none.
+#[repr(transparent)]
+pub struct ReasonCell(AtomicU8);
+
+impl ReasonCell {
+    /// The reason, if any.
+    pub fn get(&self) -> Option<Reason> {
+        Reason::ALL.get(usize::from(self.0.load(Ordering::Relaxed)).checked_sub(1)?).copied()
+    }
+
+    /// Replaces it.
+    pub fn set(&self, reason: Option<Reason>) {
+        self.0.store(reason.map_or(0, |reason| reason as u8 + 1), Ordering::Relaxed);
+    }
+}
