@@ -18,4 +18,5 @@ FROM php:${PHP}-fpm-${OS}
 # Rust needs libgcc to unwind, and Alpine does not include it.
 RUN if command -v apk; then apk add --no-cache libgcc; fi
 COPY --from=build /usr/local/lib/php/extensions /usr/local/lib/php/extensions
+COPY --from=build /usr/local/bin/ephpm-kv /usr/local/bin/
 RUN docker-php-ext-enable ephpm_kv

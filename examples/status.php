@@ -116,11 +116,93 @@ function number(float $number, bool $alarming = false): string
     return $alarming && $number > 0 ? "<strong class=\"bad\">$text</strong>" : $text;
 }
 
+/** A key or a name as HTML. Bytes that a browser would hide or obey become \xNN. */
+function name(string $text): string
+{
+    $unsafe = preg_match('//u', $text) ? '/[\p{Cc}\p{Cf}]/u' : '/[^ -~]/';
+    $escape = static fn(array $match): string => '\x' . implode('\x', str_split(bin2hex($match[0]), 2));
+    return '<code>' . e(preg_replace_callback($unsafe, $escape, $text)) . '</code>';
+}
+
+function duration(float $seconds): string
+{
+    return match (true) {
+        $seconds > 172_800 => round($seconds / 86_400) . ' days',
+        $seconds > 7_200 => round($seconds / 3_600) . ' h',
+        $seconds > 120 => round($seconds / 60) . ' min',
+        default => ceil($seconds) . ' s',
+    };
+}
+
+/** @param list<array<string, string>> $rows HTML by heading. In a small window each row becomes a block. */
+function listing(array $rows, string $ifEmpty): string
+{
+    $html = '';
+    foreach ($rows as $row) {
+        $cell = static fn(string $heading, string $value): string => '<td data-label="' . e($heading) . "\">$value</td>";
+        $html .= '<tr>' . implode(array_map($cell, array_keys($row), $row)) . '</tr>';
+    }
+    $head = implode('</th><th>', array_map(e(...), array_keys($rows[0] ?? [])));
+    return $rows ? "<table class=\"listing\"><thead><tr><th>$head</th></tr></thead>$html</table>" : '<p>' . e($ifEmpty) . '</p>';
+}
+
+/**
+ * A small graph of one field of a host's history. A total becomes a rate.
+ *
+ * @param list<array<string, int|float>> $history
+ */
+function graph(string $title, array $history, string $field, float $span, ?int $capacity = null): string
+{
+    // The last sample is of this moment. A rate over a very short time would be noise.
+    if (count($history) > 2 && $history[count($history) - 2]['age'] < 5) {
+        array_splice($history, -2, 1);
+    }
+    $steps = [];
+    foreach (array_slice($history, 1) as $at => $to) {
+        $from = $history[$at];
+        $rate = max(0, $to[$field] - $from[$field]) / max(1, $from['age'] - $to['age']);
+        $steps[] = [100 - 100 * $from['age'] / $span, 100 - 100 * $to['age'] / $span, $capacity === null ? $rate : $to[$field]];
+    }
+    $values = array_column($steps, 2) ?: [$capacity === null ? 0 : $history[0][$field]];
+    [$path, $top] = ['', $capacity ?? max($values)];
+    foreach ($steps as [$left, $right, $value]) {
+        $path .= sprintf('%s%.1F %.1FH%.1F', $path === '' ? 'M' : 'L', $left, 29 - 28 * $value / ($top ?: 1), $right);
+    }
+    $show = static fn(int|float $it): string => $capacity === null ? number_format($it, $it > 0 && $it < 10 ? 1 : 0) . '/s' : bytes($it);
+    [$now, $scale] = [e($show(end($values))), ($capacity === null ? 'peak ' : 'of ') . e($show($top))];
+    $class = $field === 'degraded' && $top > 0 ? 'bad' : 'line';
+    return "<figure><figcaption>$title <strong>$now</strong></figcaption><svg class=\"$class\" viewBox=\"0 0 100 30\" "
+        . "preserveAspectRatio=\"none\" role=\"img\" aria-label=\"$title over time\"><path d=\"$path\"/></svg><small>$scale</small></figure>";
+}
+
+/** A page of keys, without their values, and a link to the next page. */
+function search(string $query, string $cursor): string
+{
+    $pattern = strpbrk($query, '*?') === false ? addcslashes($query, '[\\') . '*' : $query;
+    [$keys, $until] = [[], microtime(true) + 1];
+    try {
+        do {
+            [$cursor, $page] = ephpm_kv_scan($cursor, $pattern, 50 - count($keys));
+            $keys = [...$keys, ...$page];
+        } while ($cursor !== '0' && count($keys) < 50 && microtime(true) < $until);
+    } catch (ValueError) {
+        return '<p class="bad">The search is too long, or the link is not valid.</p>';
+    }
+    $warning = ephpm_kv_degraded() ? '<p class="fair">Keys may be missing: ' . e(ephpm_kv_degraded_reason()) . '</p>' : '';
+    sort($keys, SORT_NATURAL);
+    $row = static fn(string $key): array => ['Key' => name($key)] + match ($ttl = ephpm_kv_ttl(substr($key, 0, 1024))) {
+        -2 => ['Expires in' => '–', 'Owner' => '–'],
+        default => ['Expires in' => $ttl < 0 ? 'never' : duration($ttl), 'Owner' => e(ephpm_kv_owner($key))],
+    };
+    $next = $cursor === '0' ? '' : '<p><a href="?' . e(http_build_query(['q' => $query, 'cursor' => $cursor])) . '#keys">More keys</a></p>';
+    return $warning . listing(array_map($row, $keys), $cursor === '0' ? 'No key matches.' : 'No key matches so far.') . $next;
+}
+
 header('Cache-Control: no-store');
 header('X-Content-Type-Options: nosniff');
 header('Referrer-Policy: no-referrer');
 $nonce = base64_encode(random_bytes(12));
-header("Content-Security-Policy: default-src 'none'; style-src 'nonce-$nonce'; base-uri 'none'; form-action 'none'; "
+header("Content-Security-Policy: default-src 'none'; style-src 'nonce-$nonce'; base-uri 'none'; form-action 'self'; "
     . "frame-ancestors 'none'");
 
 if (!is_allowed($_SERVER['REMOTE_ADDR'] ?? '', ALLOWED_ADDRESSES)) {
@@ -145,6 +227,8 @@ $info = $loaded ? ephpm_kv_info() : ['state' => 'missing', 'reason' => 'the exte
 $why = $info['reason'] === '' ? '' : ": {$info['reason']}";
 $works = $loaded && $info['state'] !== 'disabled';
 $samples = $works ? samples(ephpm_kv_metrics()) : [];
+$hosts = $works ? ephpm_kv_hosts() : [];
+$parameter = static fn(string $name): ?string => is_string($_GET[$name] ?? null) ? $_GET[$name] : null;
 $clustered = $info['clustered'] ?? false;
 $mood = match (true) {
     $info['state'] === 'ready' && $info['reason'] === '', $info['state'] === 'alone' && !$clustered => 'good',
@@ -160,18 +244,40 @@ $mood = match (true) {
 <meta name="robots" content="noindex">
 <title><?= e($info['state']) ?> – ephpm_kv</title>
 <style nonce="<?= $nonce ?>">
-:root { color-scheme: light dark; --line: #8884; --good: #1a7f37; --fair: #9a6700; --bad: #cf222e }
-@media (prefers-color-scheme: dark) { :root { --good: #3fb950; --fair: #d29922; --bad: #f85149 } }
+:root { color-scheme: light dark; --line: #8884; --graph: #0969da; --muted: #656d76; --good: #1a7f37; --fair: #9a6700; --bad: #cf222e }
+@media (prefers-color-scheme: dark) { :root { --graph: #58a6ff; --muted: #9198a1; --good: #3fb950; --fair: #d29922; --bad: #f85149 } }
 body { font: 15px/1.5 system-ui, sans-serif; max-width: 62rem; margin: 0 auto; padding: 1rem }
 h1 { font-size: 1.4rem } h2 { font-size: 1.1rem; margin: 1.6rem 0 .4rem }
 table { border-collapse: collapse; width: 100% }
 th, td { text-align: left; padding: .25rem .8rem .25rem 0; border-bottom: 1px solid var(--line) }
 td { overflow-wrap: anywhere }
-th { font-weight: 600 } tbody th, table:not(:has(thead)) th { width: 17rem; font-weight: 400 }
+th { font-weight: 600 } tbody th, table:not(:has(thead)) th { width: min(17rem, 55%); overflow-wrap: anywhere; font-weight: 400 }
 td.number, th.number { text-align: right; font-variant-numeric: tabular-nums }
 meter { width: 100%; height: 1.2rem }
 .state { font-weight: 700 } .good { color: var(--good) } .fair { color: var(--fair) } .bad { color: var(--bad) }
-footer { margin-top: 2rem; color: #888 }
+footer { margin-top: 2rem }
+footer, small { color: var(--muted) }
+h1, h3, p { overflow-wrap: anywhere }
+h3 { font-size: 1rem; margin: 1rem 0 .2rem }
+h3 + p { margin: 0 0 .3rem }
+small { font-weight: 400 }
+code { font-size: .9em; white-space: pre-wrap; unicode-bidi: isolate }
+form { display: flex; gap: .5rem; margin: .3rem 0 }
+input, button { font: inherit; padding: .4rem .7rem }
+input { flex: 1; min-width: 0 }
+.graphs { display: grid; grid-template-columns: repeat(auto-fit, minmax(9.5rem, 1fr)); gap: .4rem 1rem }
+figure { margin: 0; font-size: .9em }
+svg { display: block; width: 100%; height: 2.6rem; background: #8881 }
+path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-scaling-stroke }
+.line { color: var(--graph) }
+@media (min-width: 44rem) { .listing th, .listing td + td { white-space: nowrap } }
+@media (max-width: 44rem) {
+    .listing thead { display: none }
+    .listing tr { display: flex; flex-wrap: wrap; padding: .3rem 0; border-bottom: 1px solid var(--line) }
+    .listing td { border: 0; padding-block: 0 }
+    .listing td:first-child { width: 100% }
+    .listing td + td::before { content: attr(data-label) " "; color: var(--muted) }
+}
 </style>
 </head>
 <body>
@@ -179,24 +285,59 @@ footer { margin-top: 2rem; color: #888 }
 <p><span class="state <?= $mood ?>"><?= e($info['state']) ?></span><?= e($why) ?></p>
 <?php if ($works): ?>
 
+<?php $span = max(60, ...array_map(static fn(array $host): float => $host['history'][0]['age'] ?? 0, $hosts)) ?>
+<h2>Hosts <small>in the last <?= duration($span) ?></small></h2>
+<?php foreach ($hosts as $host): ?>
+<?php $reason = $clustered ? $host['reason'] : '' ?>
+<h3><?= e($host['node_id']) ?> <small><?= e($host['state'] . ($host['version'] === '' ? '' : ", version {$host['version']}")) ?></small></h3>
+<?= $reason === '' ? '' : '<p class="fair">' . e($reason) . '</p>' ?>
+<?php if ($host['history'] !== []): ?>
+<div class="graphs">
+<?php foreach (['calls' => 'Calls', 'remote' => 'To other hosts', 'degraded' => 'Degraded', 'refused' => 'Refused'] as $field => $title): ?>
+<?= $clustered || in_array($field, ['calls', 'refused'], true) ? graph($title, $host['history'], $field, $span) : '' ?>
+<?php endforeach ?>
+<?= graph('Memory', $host['history'], 'memory_used', $span, $host['memory_total']) ?>
+</div>
+<?php endif ?>
+<?php endforeach ?>
+
+<h2 id="keys">Keys</h2>
+<label for="q">A prefix, or a pattern with * and ?</label>
+<form action="#keys"><input type="search" id="q" name="q" maxlength="500" value="<?= e($parameter('q') ?? '') ?>"><button>Search</button></form>
+<?= $parameter('q') === null ? '' : search($parameter('q'), $parameter('cursor') ?? '0') ?>
+
+<h2>Most refused clients</h2>
+<?php $inNamespace = static fn(array $it): string => $it['namespace'] === '' ? '' : ' <small>in ' . name($it['namespace']) . '</small>' ?>
+<?= listing(array_map(static fn(array $it): array => [
+    'Key' => name($it['key']) . $inNamespace($it),
+    'Rule' => e("$it[limit] in $it[window] s, $it[policy]"),
+    'Last 2 min' => number($it['recent']),
+    'Last 6 min' => number($it['refused']),
+    'Left' => number($it['remaining']),
+    'Blocked for' => $it['retry_after'] > 0 ? duration($it['retry_after']) : '–',
+], ephpm_ratelimit_top(10, true)), 'No client was refused in the last minutes.') ?>
+
 <h2>Memory</h2>
 <p><meter value="<?= $info['memory_used'] ?>" max="<?= max(1, $info['memory_total']) ?>"
   high="<?= 0.85 * $info['memory_total'] ?>" optimum="0"></meter>
 <?= e(bytes($info['memory_used'])) ?> of <?= e(bytes($info['memory_total'])) ?> in use,
 <?= number($info['entries']) ?> entries</p>
+<?= listing(array_map(static fn(array $it): array => [
+    'Keys' => name("$it[prefix]*") . $inNamespace($it),
+    'Kind' => e($it['kind']),
+    'Entries' => number($it['entries']),
+    'Memory' => e(bytes($it['bytes'])),
+], array_slice(ephpm_kv_usage(), 0, 10)), 'The store is empty.') ?>
 
 <?php if ($clustered): ?>
 <h2>Members</h2>
-<table>
-<thead><tr><th>Node</th><th>Address</th><th>State</th><th>Role</th><th class="number">Slots owned</th></tr></thead>
-<?php foreach ($info['members'] as $member): ?>
-<tr><td><?= e($member['node_id']) ?><?= $member['node_id'] === $info['node_id'] ? ' (this host)' : '' ?></td>
-<td><?= e($member['address']) ?></td>
-<td class="<?= $member['live'] ? 'good' : 'bad' ?>"><?= $member['live'] ? 'live' : 'gone' ?></td>
-<td><?= $member['client'] ? 'client' : 'member' ?></td>
-<td class="number"><?= number($member['owner_slots']) ?> (<?= round($member['owner_slots'] / 163.84, 1) ?> %)</td></tr>
-<?php endforeach ?>
-</table>
+<?= listing(array_map(static fn(array $member): array => [
+    'Node' => e($member['node_id']) . ($member['node_id'] === $info['node_id'] ? ' (this host)' : ''),
+    'Address' => e($member['address']),
+    'State' => $member['live'] ? '<span class="good">live</span>' : '<span class="bad">gone</span>',
+    'Role' => $member['client'] ? 'client' : 'member',
+    'Slots owned' => number($member['owner_slots']) . ' (' . round($member['owner_slots'] / 163.84, 1) . ' %)',
+], $info['members']), 'No node has started.') ?>
 <?php endif ?>
 
 <h2>Operations</h2>
@@ -232,7 +373,10 @@ footer { margin-top: 2rem; color: #888 }
 <h2>Trouble</h2>
 <?php
     $trouble = ['Answered without the owner (degraded)' => number($samples['ephpm_kv_degraded_total'] ?? 0, true)];
-    foreach (by_label($samples, 'ephpm_kv_lost_total', 'reason') as $reason => $count) {
+    foreach (array_filter(by_label($samples, 'ephpm_kv_degraded_reasons_total', 'reason')) as $reason => $count) {
+    $trouble["Degraded: $reason"] = number($count, true);
+}
+foreach (by_label($samples, 'ephpm_kv_lost_total', 'reason') as $reason => $count) {
         $trouble["Lost: $reason"] = number($count, true);
     }
     echo facts($trouble + [
@@ -250,6 +394,8 @@ footer { margin-top: 2rem; color: #888 }
     'Node process' => e($info['node_pid'] ?: 'none'),
     'This PHP process' => e(getmypid() . ', ' . PHP_SAPI . ', PHP ' . PHP_VERSION),
     'Segment' => e("{$info['origin']}, layout {$info['layout']}"),
+    'Snapshot' => e($info['snapshot'] ?: 'off') . ($info['snapshot_time'] ? ', of ' . date('Y-m-d H:i:s T', $info['snapshot_time']) : '')
+        . ' <strong class="bad">' . e($info['snapshot_error']) . '</strong>',
     'Protocol' => e($info['protocol']),
     'View' => e("number {$info['epoch']}"),
 ]) ?>

@@ -11,6 +11,13 @@ $(PHP_MODULES): $(builddir)/Makefile $(addprefix $(root)/,Cargo.toml Cargo.lock 
 PHP_TEST_SHARED_EXTENSIONS =
 TESTS = $(root)/tests/phpt
 
+# PIE may install as a user that can write only to the folder of the modules.
+BINDIR = /usr/local/bin
+install: install-command
+install-command:
+	-install -D $(root)/php/bin/ephpm-kv "$(INSTALL_ROOT)$(BINDIR)/ephpm-kv"
+.PHONY: install-command
+
 clean: clean-cargo
 clean-cargo:
 	rm -rf "$(builddir)/target"

@@ -23,6 +23,7 @@ licenses() { # prints the licenses of the module and of the libraries that it co
 rm -rf target/deb
 mkdir -p "$work"
 cp -r packaging/debian docs examples modules php README.md CHANGELOG.md "$work"
+sed -i '1s|.*|#!/usr/bin/php8.2|' "$work/php/bin/ephpm-kv"
 licenses | tr -d '\r' >"$work/debian/copyright"
 cat >"$work/debian/changelog" <<END
 ephpm-kv ($version-1) bookworm; urgency=medium

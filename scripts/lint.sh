@@ -7,7 +7,7 @@ cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo clippy --release --locked --all-targets --all-features -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1
-done < <(find benches tests examples php -name '*.php' -print0 2>/dev/null)
+done < <(find benches tests examples php \( -name '*.php' -o -name ephpm-kv \) -print0 2>/dev/null)
 for file in scripts/*.sh .ci/run; do
     bash -n "$file"
 done

@@ -66,6 +66,7 @@ files source >"$base/source/files"
 check 'source: built and installed' as_documented source 'From source' 2
 check 'source: loaded' as_documented source 'Loading the module' 1
 check 'source: it counts' counts source
+check 'source: the command is installed' on source /usr/local/bin/ephpm-kv --help
 check 'source: built for another PHP, and it counts' on source sh -ec '
     cd ephpm_kv-*/ext
     "$1/phpize"
@@ -152,6 +153,8 @@ keeps_its_count() { # a host without a cluster: an upgrade reloads php-fpm, and 
         [[ $(answer single count) == 3 && $(origin) != "$before" ]]
 }
 check 'upgrade: a single host keeps its count' keeps_its_count
+check "ephpm-kv works for root and for the pool's user" on single sh -ec '
+    [ "$(ephpm-kv get requests)$(runuser -u www-data -- ephpm-kv get requests)" = 33 ]'
 for host in one two three; do
     check "upgrade: $host is installed" start_host "$host"
 done

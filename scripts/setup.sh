@@ -77,6 +77,8 @@ test)
     want apache2 has_file /usr/sbin/apache2
     want "libapache2-mod-php$version" has_file '/usr/lib/apache2/modules/libphp*.so'
     want "php$version-opcache" extension_file opcache
+    want chromium has chromium
+    want nftables has nft
     # ip: hosts in network namespaces.
     want iproute2 has ip
     # unshare: php-fpm as the first process of a container, and processes of other namespaces.
