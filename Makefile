@@ -9,6 +9,7 @@ ifeq ($(shell command -v cargo),)
 export PATH := $(PATH):$(HOME)/.cargo/bin
 endif
 PHP_CONFIG ?= php-config
+BINDIR ?= /usr/local/bin
 
 # For test-php, PHP names a version. The scripts, ext-php-rs and PHP's own Makefile read PHP as the path of a program, so
 # the version must reach neither the environment nor a nested make.
@@ -25,7 +26,7 @@ MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
-	fuzz sanitize bench bench-cluster bench-snapshot lint soak dist deb packages clean
+	fuzz sanitize bench bench-cluster bench-snapshot bench-keys lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -107,11 +108,16 @@ bench-cluster: $(MODULE)
 bench-snapshot: $(MODULE)
 	@php -n benches/snapshot.php $(CURDIR)/$(MODULE) 1000000 10000000
 
+# Lists and deletes by prefix among a million keys on three hosts, and times increments meanwhile.
+bench-keys: $(MODULE)
+	@php -n benches/keys.php $(CURDIR)/$(MODULE)
+
 lint: setup
 	@scripts/lint.sh
 
 install: $(MODULE)
 	install -D -m 0644 $(MODULE) "$(DESTDIR)$$($(PHP_CONFIG) --extension-dir)/ephpm_kv.so"
+	install -D php/bin/ephpm-kv "$(DESTDIR)$(BINDIR)/ephpm-kv"
 	@echo 'Add extension=ephpm_kv.so to each PHP that needs the module: see docs/INSTALL.md.'
 
 # Builds a reproducible source archive of the last commit for phpize and PIE. PIE requires this file name.

@@ -1,55 +1,14 @@
 <?php
-// Measures snapshots: snapshot.php MODULE COUNTERS... It runs itself without arguments as each host.
+// Measures snapshots: snapshot.php MODULE COUNTERS...
 
 declare(strict_types=1);
 
-require __DIR__ . '/support.php';
-
-/** A PHP process that evaluates expressions. */
-final class Host
-{
-    /** @var resource */
-    private $process;
-    /** @var list<resource> */
-    private array $pipes = [];
-
-    /** @param array<string, string|int> $settings */
-    public function __construct(array $settings)
-    {
-        $this->process = proc_open([...php($settings), __FILE__], [['pipe', 'r'], ['pipe', 'w'], STDERR], $this->pipes);
-        $this->eval('1');
-    }
-
-    public function eval(string $code): mixed
-    {
-        fwrite($this->pipes[0], "$code\n");
-        return json_decode(fgets($this->pipes[1]), true);
-    }
-
-    public function stop(): void
-    {
-        proc_close($this->process);
-    }
-}
-
-function seconds(callable $step): float
-{
-    $begun = hrtime(true);
-    $step();
-    return (hrtime(true) - $begun) / 1e9;
-}
+require __DIR__ . '/hosts.php';
 
 function fill(int $count): void
 {
     for ($i = 0; $i < $count; $i++) {
         ephpm_kv_incr_ttl("counter:$i", 1, 3600);
-    }
-}
-
-function ready(): void
-{
-    for ($until = time() + 300; ephpm_kv_info()['state'] !== 'ready' && time() < $until;) {
-        usleep(10_000);
     }
 }
 
@@ -72,9 +31,6 @@ function increments(int $count, string $file, int $pid): string
     return sprintf('p99 %.1f us, %.1f us while writing (%.2f); host memory %.1f and %.1f MiB', $quiet, $busy, $busy / $quiet, ...$memory);
 }
 
-while ($argc === 1 && ($code = fgets(STDIN)) !== false) {
-    echo json_encode(eval("return $code;")), "\n";
-}
 foreach (array_map(intval(...), array_slice($argv, 2)) as $count) {
     $file = dirname(__DIR__) . '/target/bench/snapshot';
     is_file($file) && unlink($file);

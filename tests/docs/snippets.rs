@@ -16,7 +16,7 @@ const NOT_RUN: [(&str, &str); 14] = [
     ("(umask 077; openssl rand", "writes to /etc as root"),
     ("$ ps ", "looks at a running server"),
     ("$ ss ", "looks at a running server"),
-    ("$ php -r ", "needs a cluster whose majority has died"),
+    ("$ ephpm-kv why", "needs a cluster whose majority has died"),
     ("# nftables", "changes a firewall as root"),
     ("[Service]", "is for systemd"),
     ("map $request_uri", "is for nginx"),
