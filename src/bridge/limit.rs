@@ -8,7 +8,7 @@ use crate::caller::{Route, role_of_hit};
 use crate::error::Refusal;
 use crate::metrics::OpKind;
 use crate::placement;
-use crate::ratelimit::{Decision, Hit, Rule, all_or_none};
+use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
 use crate::store::{Ask, Op, Outcome};
 
@@ -30,10 +30,15 @@ impl Host {
     }
 
     /// The same for a request whose script has not begun. Also returns whether it was degraded; the script does not see
-    /// that flag.
+    /// that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
     pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
-        let decision = self.limit(key, rule, Hit { cost: 1, counts: true });
-        let degraded = thread_stats::set_degraded(false);
+        let mut decision = self.limit(key, rule, Hit { cost: 1, counts: true });
+        let degraded = self.degraded();
+        if let (Ok(last @ Decision { allowed: true, remaining: 0, .. }), Policy::Sliding) = (&mut decision, rule.policy)
+        {
+            last.retry_ms = self.limit(key, rule, Hit { cost: 1, counts: false }).map_or(0, |next| next.retry_ms);
+        }
+        thread_stats::set_degraded(false);
         Ok((decision?, degraded))
     }
 

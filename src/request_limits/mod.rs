@@ -47,6 +47,13 @@ impl RequestLimitSettings {
             None => (None, self.rule()?),
         };
         let given = |name: &str| variable(name).filter(|value| !value.is_empty());
+        let is_preflight = given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
+            && given("REQUEST_METHOD").is_some_and(|method| method == b"OPTIONS")
+            && given("CONTENT_LENGTH").is_none_or(|len| len == b"0")
+            && given("HTTP_TRANSFER_ENCODING").is_none();
+        if is_preflight && !self.count_preflights {
+            return None;
+        }
         // A script without a client, such as a worker's own script, is not limited.
         let client = Client::of(&given("REMOTE_ADDR")?, || variable("HTTP_X_FORWARDED_FOR"), &self.trusted_proxies);
         if client.address().is_some_and(|address| self.exclude.contains(address)) {
@@ -112,6 +119,19 @@ mod tests {
         let location = location.map(|text| Location::parse(text).expect(text));
         let limited = settings.limited(location, &variable)?;
         Some(String::from_utf8(limited.key).expect("text"))
+    }
+
+    #[test]
+    fn preflights_are_free_unless_they_are_set_to_count() {
+        let request = [
+            ("REQUEST_METHOD", "OPTIONS"),
+            ("REMOTE_ADDR", "192.0.2.1"),
+            ("HTTP_ACCESS_CONTROL_REQUEST_METHOD", "PUT"),
+            ("CONTENT_LENGTH", "9"),
+        ];
+        let counts = |setting, part| key(&settings(&[("count_preflights", setting)]), Some("5/1"), part).is_some();
+        assert!(!counts("0", &request[..3]) && counts("1", &request[..3]));
+        assert!([&request[..2], &request[1..3], &request].into_iter().all(|other| counts("0", other)));
     }
 
     #[test]

@@ -51,6 +51,8 @@ pub struct RequestLimitSettings {
     pub degraded: Degraded,
     /// Whether allowed requests get the `RateLimit` fields.
     pub headers: bool,
+    /// Whether CORS preflights are limited like other requests.
+    pub count_preflights: bool,
 }
 
 impl Default for RequestLimitSettings {
@@ -67,6 +69,7 @@ impl Default for RequestLimitSettings {
             enforce: true,
             degraded: Degraded::Local,
             headers: true,
+            count_preflights: false,
         }
     }
 }
@@ -125,7 +128,7 @@ fn degraded(text: &str) -> Option<Degraded> {
 
 /// The table, in the order of the documentation.
 pub fn all() -> &'static [Setting<RequestLimitSettings>] {
-    static ALL: [Setting<RequestLimitSettings>; 11] = settings! { "ephpm_ratelimit.":
+    static ALL: [Setting<RequestLimitSettings>; 12] = settings! { "ephpm_ratelimit.":
         "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295",
             |settings, value| put(&mut settings.limit, limit(value));
         "window", "60", "length of the window in seconds", "0.001 to 315576000",
@@ -150,6 +153,8 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
             |settings, value| put(&mut settings.degraded, degraded(value));
         "headers", "1", "whether allowed requests get the RateLimit headers", "1 or 0",
             |settings, value| put(&mut settings.headers, parse::switch(value));
+        "count_preflights", "0", "whether browsers' CORS preflights count and can be refused", "1 or 0",
+            |settings, value| put(&mut settings.count_preflights, parse::switch(value));
     };
     &ALL
 }
