@@ -26,7 +26,7 @@ MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
-	fuzz sanitize bench bench-cluster bench-snapshot bench-keys lint soak dist deb packages clean
+	fuzz sanitize bench bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -111,6 +111,10 @@ bench-snapshot: $(MODULE)
 # Lists and deletes by prefix among a million keys on three hosts, and times increments meanwhile.
 bench-keys: $(MODULE)
 	@php -n benches/keys.php $(CURDIR)/$(MODULE)
+
+# Wakes 201 waiting processes on three hosts, 10,000 times.
+bench-wait: $(MODULE)
+	@php -n benches/wait.php $(CURDIR)/$(MODULE) 10000
 
 lint: setup
 	@scripts/lint.sh

@@ -56,6 +56,27 @@ function ready(): void
     }
 }
 
+/** @param list<Host> $hosts */
+function await(array $hosts, string $condition): void
+{
+    for ($until = time() + 120; array_filter($hosts, static fn(Host $host): bool => !$host->eval($condition)); usleep(100_000)) {
+        time() < $until || throw new RuntimeException("never true: $condition");
+    }
+}
+
+/**
+ * @param array<string, string|int> $settings
+ * @return list<Host> three members, each with its slots
+ */
+function start_cluster(array $settings): array
+{
+    $addresses = array_map(static fn(): string => '127.0.0.1:' . free_port(), range(1, 3));
+    $settings += ['ephpm_kv.role' => 'member', 'ephpm_kv.join' => implode(',', $addresses), 'ephpm_kv.log_level' => 'error', 'memory_limit' => -1];
+    $hosts = array_map(static fn(string $bind): Host => new Host($settings + ['ephpm_kv.bind' => $bind]), $addresses);
+    await($hosts, 'count(array_filter(ephpm_kv_info()["members"], fn($it) => abs($it["owner_slots"] - 5461) < 400)) === 3');
+    return $hosts;
+}
+
 while ($argc === 1 && ($code = fgets(STDIN)) !== false) {
     echo json_encode(eval("return $code;")), "\n";
 }

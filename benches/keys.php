@@ -48,18 +48,10 @@ function increments(int $seconds): float
 }
 
 foreach (['every host has all keys' => [], 'each host has a part' => ['ephpm_kv.copy_all_max' => 1, 'ephpm_kv.replicas' => 1]] as $title => $settings) {
-    $addresses = array_map(static fn(): string => '127.0.0.1:' . free_port(), range(1, 3));
-    $settings += ['extension' => $argv[1], 'ephpm_kv.memory' => '512M', 'ephpm_kv.role' => 'member', 'ephpm_kv.join' => implode(',', $addresses)];
-    $hosts = array_map(static fn(string $bind): Host => new Host($settings + ['ephpm_kv.bind' => $bind, 'ephpm_kv.log_level' => 'error', 'memory_limit' => -1]), $addresses);
+    $hosts = start_cluster($settings + ['extension' => $argv[1], 'ephpm_kv.memory' => '512M']);
     $all = static fn(string $code): array => array_map(static fn(Host $host): mixed => $host->eval($code), $hosts);
-    $await = static function (string $condition) use ($all): void {
-        for ($until = time() + 120; in_array(false, $all($condition), true); usleep(100_000)) {
-            time() < $until || throw new RuntimeException("never true: $condition");
-        }
-    };
-    $await('count(array_filter(ephpm_kv_info()["members"], fn($it) => abs($it["owner_slots"] - 5461) < 400)) === 3');
     $all('fill(' . KEYS . ')');
-    $await('ephpm_kv_count_prefix("") === ' . KEYS);
+    await($hosts, 'ephpm_kv_count_prefix("") === ' . KEYS);
 
     echo "$title\n";
     foreach (['k0:*', 'none:*', '*none*', '*'] as $pattern) {

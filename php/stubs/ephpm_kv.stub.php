@@ -107,6 +107,31 @@ function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array {
 function ephpm_kv_get(string $key): ?string {}
 
 /**
+ * Reads a value at the key's owner. {@see ephpm_kv_get()} reads this host's copy, which lacks the writes that other hosts made in
+ * the last 10 to 20 ms. Without the owner it reads a copy, and is degraded.
+ *
+ * @param string $key 1 to 1,024 bytes
+ * @return string|null as with {@see ephpm_kv_get()}
+ * @throws ValueError if the key is empty or too long
+ */
+function ephpm_kv_get_fresh(string $key): ?string {}
+
+/**
+ * Sleeps until a key changes on any host: by a write, an increment, a delete or its expiry. A new TTL is no change. States in
+ * between may be skipped. After a fault or a change of owner, the same value may come once more with a higher version.
+ *
+ * A version is valid on all hosts. It is too large for a JavaScript number, so send it to a browser as a string.
+ *
+ * @param string $key 1 to 1,024 bytes
+ * @param int $last_version the version of the previous result; 0 or less returns the current state at once
+ * @param int $timeout_ms the longest wait in milliseconds; 0 or less does not wait
+ * @return array{value: string|null, version: int}|false the value is null if there is no such key. False after the timeout, after
+ *     a signal with a handler, and on a refusal
+ * @throws ValueError if the key is empty or too long
+ */
+function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false {}
+
+/**
  * Stores a value, whatever was there before. A canonical decimal integer ("42", "-7", not "07" or "1.5") is stored as
  * a counter.
  *
@@ -376,7 +401,7 @@ function ephpm_kv_count_prefix(string $prefix, bool $local = false): int {}
 function ephpm_kv_del_prefix(string $prefix): int {}
 
 /**
- * The limits that have refused most hits lately, on all hosts together. Each host tracks 80 keys and favours the heavy ones, so
+ * The limits that have refused most hits lately, on all hosts together. Each host tracks 64 keys and favours the heavy ones, so
  * the counts are lower bounds when more clients are refused.
  *
  * @param int $count most rows, at least 1

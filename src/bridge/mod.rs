@@ -27,6 +27,7 @@ mod session_user;
 mod snapshot;
 mod socket;
 mod thread_stats;
+mod wait;
 mod walk;
 
 pub use host::Host;

@@ -134,13 +134,26 @@ impl Host {
 
     /// Hands the value to `f`, outside of every lock; `None`: no such key.
     pub fn get<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
+        self.read(key, false, f)
+    }
+
+    /// Like [`Self::get`]. A `fresh` read asks the owner although this host has a copy.
+    #[inline]
+    pub(super) fn read<R>(
+        &self,
+        key: Key<'_>,
+        fresh: bool,
+        f: impl FnOnce(Value<'_>) -> R,
+    ) -> Result<Option<R>, Refusal> {
         let open = self.open_host()?;
         let mut f = Some(f);
         let mut whole = |value: Value<'_>| match value {
             Value::Placeholder(_) => None,
             value => f.take().map(|f| f(value)),
         };
-        if let ReadRoute::Here { holds_lease } = open.route_read(key) {
+        if let ReadRoute::Here { holds_lease } = open.route_read(key)
+            && !(fresh && open.clustered && matches!(open.route(key), Route::Node))
+        {
             match open.store.read(key, &mut whole)? {
                 Some(None) if open.can_ask() => {}
                 Some(None) => {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::host::{Host, Open};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
-use crate::record::{Key, KeyBuf};
+use crate::record::{Body, Key, KeyBuf};
 use crate::segment::holder::Holder;
-use crate::session::{Session, SessionHost};
+use crate::session::{Session, SessionHost, newer_version};
 use crate::store::{Store, Value};
 use crate::wire::message::Request;
 
@@ -31,6 +31,16 @@ impl Host {
             Poll::Ready(result) => result,
             Poll::Pending => unreachable!("every call blocks"),
         }
+    }
+
+    /// Reads at the key's owner. During a fault it asks the other members for a session, too.
+    pub fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        let owners = self.read(key, true, bytes_of)?;
+        Ok(match key.is_session().then(|| self.run_session(async |calls| Ok(newer_version(calls, key).await))) {
+            Some(Ok(Some(Body::Bytes(bytes)))) => Some(bytes),
+            Some(Ok(Some(Body::Tombstone(_)))) => None,
+            _ => owners,
+        })
     }
 
     /// Lets the next request have the session.
@@ -67,7 +77,7 @@ impl Host {
     }
 }
 
-fn bytes_of(value: Value<'_>) -> Bytes {
+pub(super) fn bytes_of(value: Value<'_>) -> Bytes {
     match value {
         Value::Bytes(bytes) => Bytes::copy_from_slice(bytes),
         Value::Int(number) => number.to_string().into(),

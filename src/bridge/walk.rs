@@ -1,7 +1,7 @@
 //! Walks over the keys of a cluster, page by page: over this host's copies if it has all, otherwise owner by owner.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::host::{Host, Open};
 use crate::error::Refusal;
@@ -220,8 +220,11 @@ impl Open {
 
     /// Has the node ask the host with this origin.
     pub(super) fn inspect_by_node(&self, origin: u64, query: &Query) -> Result<Answer, NoAnswer> {
-        let ask =
-            || self.socket.ask(&Request::Inspect(origin, inspect::encode(query)), Instant::now() + 2 * INSPECT_TIMEOUT);
+        self.inspect_within(origin, query, 2 * INSPECT_TIMEOUT)
+    }
+
+    pub(super) fn inspect_within(&self, origin: u64, query: &Query, timeout: Duration) -> Result<Answer, NoAnswer> {
+        let ask = || self.socket.ask(&Request::Inspect(origin, inspect::encode(query)), Instant::now() + timeout);
         match self.can_ask().then(ask) {
             Some(Ok(Response::Inspected(bytes))) => inspect::decode(&bytes).ok_or(NoAnswer::Unreachable),
             Some(Ok(Response::Error(_))) => Err(NoAnswer::EarlierRelease),

@@ -18,9 +18,11 @@ pub use usage::{Group, usage};
 
 use crate::error::Refusal;
 use crate::metrics::{OpKind, Path};
+use crate::placement;
+use crate::record::Key;
 use crate::segment::refusals::Refused;
 use crate::segment::samples::Totals;
-use crate::store::Store;
+use crate::store::{Store, Versioned};
 
 /// A question to one host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub enum Query {
     Refusals,
     /// Its version, state and activity.
     Report,
+    /// The version of a key that it owns: namespace, name, and the version that the caller knows.
+    Version(Vec<u8>, Vec<u8>, u64),
 }
 
 /// The answer to the [`Query`] of the same name.
@@ -40,6 +44,7 @@ pub enum Answer {
     Page(Page),
     Refusals(Vec<Refused>),
     Report(Report),
+    Version(Versioned),
 }
 
 /// A host's account of itself.
@@ -56,12 +61,18 @@ pub struct Report {
     pub history: Vec<(u64, Totals)>,
 }
 
-/// Answers a query, with bounded work. Errors: Damaged, Busy; NoOwner if this host may not delete.
+/// Answers a query, with bounded work. Errors: Damaged, Busy; NoOwner if the query is for an owner.
 pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
     let (table, annex, now_ms) = (store.segment().table(), store.segment().annex(), store.clock().now_ms());
     Ok(match query {
         Query::Page(query) => Answer::Page(page::page(store, query)?),
         Query::Refusals => Answer::Refusals(annex.refusals.list(now_ms)),
+        Query::Version(_, name, _) if !table.owns(placement::slot(name)) || !table.holds_lease(now_ms) => {
+            return Err(Refusal::NoOwner);
+        }
+        Query::Version(namespace, name, last) => {
+            Answer::Version(store.versioned(Key { namespace, name }, *last, true)?)
+        }
         Query::Report => {
             let stats = store.stats();
             Answer::Report(Report {

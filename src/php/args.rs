@@ -348,6 +348,17 @@ impl<'a> Args<'a> {
         Ok(plain)
     }
 
+    /// A key and two ints.
+    pub fn key_and_two_ints(&self) -> Parsed<(&'a [u8], [i64; 2])> {
+        let (mut key, mut first, mut second) = (ptr::null_mut::<zend_string>(), 0_i64, 0_i64);
+        // SAFETY: each letter has the address of a variable of its type.
+        self.done(unsafe {
+            ffi::zend_parse_parameters(self.given(), c"Sll".as_ptr(), &raw mut key, &raw mut first, &raw mut second)
+        })?;
+        // SAFETY: parsed, hence a string that the frame keeps alive.
+        Ok((check_key(unsafe { bytes_of(key) })?, [first, second]))
+    }
+
     /// An array.
     pub fn table(&self) -> Parsed<*mut HashTable> {
         match (self.count, self.exact(0, IS_ARRAY)) {

@@ -1,6 +1,7 @@
 //! The functions of the extension: their signatures and their handlers. `multi`, `limit` and `inspect` have the others.
 
 use std::cell::UnsafeCell;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ext_php_rs::ffi::HashTable;
@@ -12,6 +13,7 @@ use super::args::{Parsed, Thrown, in_namespace};
 use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
+use super::value::PhpValue;
 use super::{ffi, host, info, ini, inspect, limit, multi};
 use crate::error::Refusal;
 use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
@@ -27,6 +29,8 @@ const EXPECTED: Parameter = Parameter(c"expected", STRING | NULL, None);
 const NEW: Parameter = Parameter(c"new", STRING | NULL, None);
 const DELTAS: Parameter = Parameter(c"deltas", ARRAY, None);
 const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null"));
+const LAST_VERSION: Parameter = Parameter(c"last_version", INT, None);
+const TIMEOUT_MS: Parameter = Parameter(c"timeout_ms", INT, None);
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
 const CURSOR: Parameter = Parameter(c"cursor", STRING, Some(c"\"0\""));
 const PATTERN: Parameter = Parameter(c"pattern", STRING, Some(c"\"*\""));
@@ -59,6 +63,8 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_incr_by", incr_by, [KEY, BY], INT | FALSE;
     c"ephpm_kv_incr_multi", multi::incr_multi, [DELTAS, TTL_OR_NULL], ARRAY;
     c"ephpm_kv_get", get, [KEY], STRING | NULL;
+    c"ephpm_kv_get_fresh", get_fresh, [KEY], STRING | NULL;
+    c"ephpm_kv_wait", wait, [KEY, LAST_VERSION, TIMEOUT_MS], ARRAY | FALSE;
     c"ephpm_kv_set", set, [KEY, VALUE, TTL_NONE], BOOL;
     c"ephpm_kv_setnx", setnx, [KEY, VALUE, TTL_NONE], BOOL;
     c"ephpm_kv_append", append, [KEY, VALUE], INT | FALSE;
@@ -163,6 +169,28 @@ functions! {
                 release_scratch();
             }
             Err(refusal) => warn(key, refusal),
+        }
+    }
+
+    /// `ephpm_kv_get_fresh(string $key): ?string`
+    fn get_fresh(args, result) {
+        let key = args.key()?;
+        match host().get_fresh(in_namespace(key)) {
+            Ok(value) => value.map_or(PhpValue::Null, PhpValue::text).return_in(result),
+            Err(refusal) => warn(key, refusal),
+        }
+    }
+
+    /// `ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false`
+    fn wait(args, result) {
+        let (key, [last, timeout_ms]) = args.key_and_two_ints()?;
+        match host().wait(in_namespace(key), last.max(0) as u64, Duration::from_millis(timeout_ms.max(0) as u64)) {
+            Ok(Some(state)) => {
+                let value = state.value.map_or(PhpValue::Null, PhpValue::Text);
+                PhpValue::Map(vec![("value", value), ("version", PhpValue::Int(state.version))]).return_in(result);
+            }
+            Ok(None) => result.set_bool(false),
+            Err(refusal) => refuse(result, key, refusal),
         }
     }
 

@@ -6,6 +6,7 @@ use super::functions::parked;
 
 /// A PHP value.
 pub enum PhpValue {
+    Null,
     Int(u64),
     Float(f64),
     Text(Vec<u8>),
@@ -41,6 +42,7 @@ impl PhpValue {
             zval
         };
         match self {
+            Self::Null => to.set_null(),
             Self::Int(number) => to.set_long(i64::try_from(*number).unwrap_or(i64::MAX)),
             Self::Float(number) => to.set_double(*number),
             Self::Text(text) => to.set_zend_string(ZendStr::new(text, false)),

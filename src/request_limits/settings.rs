@@ -190,6 +190,7 @@ mod tests {
             ("mode", "on"),
             ("degraded", "yes"),
             ("headers", "2"),
+            ("count_preflights", "2"),
         ];
         for (name, value) in bad {
             let entry = all().iter().find(|entry| entry.name == format!("ephpm_ratelimit.{name}")).expect(name);

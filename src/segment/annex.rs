@@ -8,6 +8,7 @@ use super::published::Text;
 use super::refusals::Refusals;
 use super::samples::Samples;
 use super::table::MEMBERS_MAX;
+use super::waits::Waits;
 use crate::reason::ReasonCell;
 
 /// Times are coarse monotonic milliseconds.
@@ -49,6 +50,8 @@ pub struct Annex {
     pub refusals: Refusals,
     /// This host's recent activity.
     pub samples: Samples,
+    /// Wakes the threads that wait for a change.
+    pub waits: Waits,
 }
 
 /// Whether a server still uses the segment.

@@ -13,6 +13,7 @@ pub mod published;
 pub mod refusals;
 pub mod samples;
 pub mod table;
+pub mod waits;
 
 use std::os::fd::AsRawFd;
 use std::ptr::NonNull;

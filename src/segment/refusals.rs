@@ -13,7 +13,7 @@ use crate::ratelimit::{Decision, Rule};
 use crate::record::Key;
 
 const WAYS: usize = 4;
-const SETS: usize = 20;
+const SETS: usize = 16;
 /// A cell counts the current minute and five before it.
 const MINUTES: u64 = 6;
 /// The bytes that a cell keeps of a key: the namespace's length, the namespace and the name.

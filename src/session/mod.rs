@@ -49,6 +49,20 @@ pub trait SessionHost {
     }
 }
 
+/// For a session of a framework, whose owner has just been asked: a newer version that was written without that owner.
+pub async fn newer_version(host: &impl SessionHost, key: Key<'_>) -> Option<Body> {
+    if !host.degraded() && !is_after_fault(host) {
+        return None;
+    }
+    host.reconcile(&KeyBuf::new(key)).await;
+    let state = host.store().state(key)?;
+    if state.awaits_replay() && !host.degraded() {
+        // The owner must have this version before the next write, or that write would rank below it.
+        host.reconcile(&KeyBuf::new(key)).await;
+    }
+    (state.awaits_replay() || host.degraded() || host.store().segment().table().copies_all()).then_some(state.body)
+}
+
 /// How a request opens its session.
 #[derive(Clone, Copy, Debug)]
 pub struct Opening {

@@ -481,6 +481,7 @@ impl Locked<'_> {
             }
         }
         self.finish();
+        self.wake_later(hash);
         self.inner.count_pending(at.is_some() && old_meta.has(Meta::PENDING), meta.has(Meta::PENDING));
         let was_used = old.is_some_and(|old| old.flags & Shape::USED != 0);
         self.inner.count_used(was_used && old_meta.has_bytes(), used && meta.has_bytes());
@@ -575,6 +576,7 @@ impl Locked<'_> {
             self.put(&self.shard.freeing, u64::from(chain));
         }
         self.finish();
+        self.wake_later(hash);
         self.inner.count_pending(meta.has(Meta::PENDING), false);
         self.inner.count_used(flags & Shape::USED != 0 && meta.has_bytes(), false);
         let _ = self.drain_freeing();

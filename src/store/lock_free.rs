@@ -105,8 +105,9 @@ impl StoreCore {
                 return Some(Counted { value, incarnation, created: false, ttl_ms });
             }
             let swapped = pair(after, Meta(meta.0 | set));
-            match cell.compare_exchange(pair(value, meta), swapped, Ordering::AcqRel, Ordering::Acquire) {
+            match cell.compare_exchange(pair(value, meta), swapped, Ordering::SeqCst, Ordering::Acquire) {
                 Ok(_) => {
+                    self.wakeup(hash).wake();
                     if set & !meta.0 & Meta::DIRTY != 0 {
                         self.hint(self.area.page_of(reference));
                     }

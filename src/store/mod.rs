@@ -33,6 +33,7 @@ mod shard;
 mod slab;
 mod sweep;
 mod verify;
+mod version;
 mod walk;
 
 use std::sync::Arc;
@@ -55,6 +56,7 @@ pub use op::{Op, Outcome};
 pub use placeholders::Held;
 pub use reset::Inherited;
 pub use saved::{SavedEntry, Source};
+pub use version::Versioned;
 pub use walk::Walked;
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The

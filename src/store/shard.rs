@@ -16,6 +16,7 @@ use super::{Fail, StoreCore};
 use crate::error::Refusal;
 use crate::segment::damage::Damaged;
 use crate::segment::mutex::{Busy, Guard, RobustMutex};
+use crate::segment::waits::Wakeup;
 
 /// The timeout of one wait for a lock. A paused holder blocks other processes only this long.
 const LOCK_MS: u64 = 20;
@@ -35,6 +36,16 @@ pub(super) struct Locked<'s> {
     writes: usize,
     global: Option<Guard<'s>>,
     _guard: Guard<'s>,
+    /// It is dropped after the guard, so that the woken threads find the lock free.
+    changed: Option<WakeOnDrop<'s>>,
+}
+
+struct WakeOnDrop<'s>(&'s Wakeup);
+
+impl Drop for WakeOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.wake();
+    }
 }
 
 impl StoreCore {
@@ -61,7 +72,8 @@ impl StoreCore {
             self.area.segment().metrics().lock_recoveries.fetch_add(1, Ordering::Relaxed);
         }
         let area = &self.area;
-        let mut locked = Locked { inner: self, area, shard, index, writes: 0, global: None, _guard: guard };
+        let mut locked =
+            Locked { inner: self, area, shard, index, writes: 0, global: None, _guard: guard, changed: None };
         let unfinished = shard.committed.load(Ordering::Acquire)
             | shard.pinned.load(Ordering::Relaxed)
             | shard.building.load(Ordering::Relaxed)
@@ -189,6 +201,11 @@ impl Locked<'_> {
         let offset = reference as u64 * 16;
         self.push(offset | PAIR, value as u64);
         self.push((offset + 8) | PAIR, meta.0);
+    }
+
+    /// Wakes the threads that wait for the key with this hash, at the latest when the lock is released.
+    pub fn wake_later(&mut self, hash: u64) {
+        self.changed = Some(WakeOnDrop(self.inner.wakeup(hash)));
     }
 
     /// Commits and applies. A pin stays.

@@ -222,6 +222,8 @@ pub fn queries(data: &[u8]) {
     for (name, namespace) in data.chunks(100).flat_map(|name| [(name, &b""[..]), (name, b"\0")]) {
         store.incr(Key { namespace, name }, 1, None, WriteRole::Owner { term: 0 }).expect("room");
     }
-    let answer = inspect::answer(&store, &query).expect("an answer");
+    let Ok(answer) = inspect::answer(&store, &query) else {
+        return assert!(matches!(query, inspect::Query::Version(..)));
+    };
     assert_eq!(inspect::decode(&inspect::encode(&answer)), Some(answer));
 }

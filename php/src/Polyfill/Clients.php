@@ -8,7 +8,7 @@ namespace Ephpm\Kv\Polyfill;
 final class Clients
 {
     /** Most keys that are tracked; the one that was refused longest ago goes first. */
-    private const KEYS_MAX = 80;
+    private const KEYS_MAX = 64;
 
     /** @var array<array{array{int, float, string}, array<int, int>}> by key: the rule, and the refusals of each minute */
     private static array $refused = [];

@@ -10,11 +10,14 @@ final class Store
     /** About what PHP needs for an entry besides the bytes of its key and value. */
     private const OVERHEAD = 200;
 
-    /** @var array<array{int|string|array<list<int>>, ?int, int}> by key: value, expiry (milliseconds; null: none), size */
+    /** @var array<array{int|string|array<list<int>>, ?int, int, int}> by key: value, expiry (milliseconds; null: none), size, version */
     private array $entries = [];
 
     /** The sum of their sizes. */
     private int $used = 0;
+
+    /** The version of the last write. It is even; that of an absent key is odd. */
+    private int $version = 0;
 
     public function __construct(private readonly int $memory, private readonly int $valueMax, private readonly Metrics $metrics)
     {
@@ -40,6 +43,18 @@ final class Store
     {
         $found = $this->find($key);
         return $found === null ? null : (string)$found[0];
+    }
+
+    /** @return array{value: ?string, version: int}|false no other process writes here, so only an expiry ends a wait early */
+    public function wait(string $key, int $last, int $milliseconds): array|false
+    {
+        [$value, $expiry, , $version] = $this->find($key) ?? [null, null, 0, $this->version + 1];
+        if ($version > $last && ($version & $last & 1) === 0) {
+            return ['value' => $value === null ? null : (string)$value, 'version' => $version];
+        }
+        $sleep = min($milliseconds, $expiry === null ? PHP_INT_MAX : self::until($expiry));
+        $slept = $sleep > 0 && time_nanosleep(intdiv($sleep, 1000), $sleep % 1000 * 1_000_000) === true;
+        return $slept ? $this->wait($key, $last, $milliseconds - $sleep) : false;
     }
 
     public function set(string $key, string $value, int|float|null $ttl): bool
@@ -189,7 +204,7 @@ final class Store
             throw new Refusal('memory is full (ephpm_kv.memory)');
         }
         $this->remove($key);
-        $this->entries[$key] = [$value, $expiry, $size];
+        $this->entries[$key] = [$value, $expiry, $size, $this->version += 2];
         $this->used += $size;
     }
 

@@ -74,6 +74,18 @@ function ephpm_kv_get(string $key): ?string
     return $call->run('get', null, static fn(Store $keys) => $keys->get($key));
 }
 
+function ephpm_kv_get_fresh(string $key): ?string
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', null, static fn(Store $keys) => $keys->get($key));
+}
+
+function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', false, static fn(Store $keys) => $keys->wait($key, max(0, $last_version), $timeout_ms));
+}
+
 function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
