@@ -90,10 +90,12 @@ test)
     want php-cache-integration-tests has_file /usr/share/php/Cache/IntegrationTests/autoload.php
     want php-psr-simple-cache has_file /usr/share/php/Psr/SimpleCache/autoload.php
     want php-symfony-rate-limiter has_file /usr/share/php/Symfony/Component/RateLimiter/autoload.php
-    want php-illuminate-cache has_file /usr/share/php/Illuminate/Cache/autoload.php
-    want php-illuminate-config has_file /usr/share/php/Illuminate/Config/autoload.php
-    want php-illuminate-http has_file /usr/share/php/Illuminate/Http/autoload.php
-    want php-illuminate-container has_file /usr/share/php/Illuminate/Container/autoload.php
+    want php-symfony-cache has_file /usr/share/php/Symfony/Component/Cache/autoload.php
+    want php-symfony-lock has_file /usr/share/php/Symfony/Component/Lock/autoload.php
+    want php-laravel-framework has_file /usr/share/php/Illuminate/Foundation/Application.php
+    want wordpress has_file /usr/share/wordpress/wp-settings.php
+    want mariadb-server-core has_file /usr/sbin/mariadbd
+    want "php$version-mysql" extension_file mysqli
     # The tests parse the stub file with PHPStan's parsers.
     want php-phpstan-phpdoc-parser has_file /usr/share/php/PHPStan/PhpDocParser/autoload.php
     want php-parser has_file /usr/share/php/PhpParser/autoload.php

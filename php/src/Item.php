@@ -27,7 +27,7 @@ final class Item implements CacheItemInterface
 
     public function get(): mixed
     {
-        return $this->isHit ? $this->value : null;
+        return $this->value;
     }
 
     public function isHit(): bool
@@ -62,10 +62,10 @@ final class Item implements CacheItemInterface
         return $this;
     }
 
-    /** @internal what is to be saved */
-    public function value(): mixed
+    /** @internal the pool has stored it */
+    public function markSaved(): void
     {
-        return $this->value;
+        $this->isHit = true;
     }
 
     /** @internal null: it stays */
@@ -77,8 +77,11 @@ final class Item implements CacheItemInterface
     /** @internal as it would come back once it is saved */
     public function asStored(): self
     {
-        $left = $this->secondsLeft();
-        $there = $left === null || $left > 0;
-        return new self($this->key, $there, $there ? unserialize(serialize($this->value)) : null);
+        if (($this->secondsLeft() ?? 1) <= 0) {
+            return new self($this->key);
+        }
+        $stored = new self($this->key, true, unserialize(serialize($this->value)));
+        $stored->expiresAt = $this->expiresAt;
+        return $stored;
     }
 }

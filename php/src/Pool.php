@@ -33,18 +33,18 @@ final class Pool implements CacheItemPoolInterface
         if (isset($this->deferred[$key])) {
             return $this->deferred[$key]->asStored();
         }
-        $stored = @ephpm_kv_get($name);
-        return $stored === null ? new Item($key) : new Item($key, true, Space::decode($stored));
+        $stored = $this->space->get($name);
+        return $stored === null ? new Item($key) : new Item($key, true, $stored[0]);
     }
 
-    /** @return array<string, Item> */
+    /** @return iterable<string, Item> */
     public function getItems(array $keys = []): iterable
     {
         $items = [];
         foreach ($keys as $key) {
             $items[$key] = $this->getItem($key);
         }
-        return $items;
+        return StringKeys::of($items);
     }
 
     public function hasItem($key): bool
@@ -85,7 +85,9 @@ final class Pool implements CacheItemPoolInterface
             @ephpm_kv_del($name);
             return true;
         }
-        return $this->space->set($name, $item->value(), $left ?? 0);
+        $saved = $this->space->set($name, $item->get(), $left ?? 0);
+        $saved && $item->markSaved();
+        return $saved;
     }
 
     public function saveDeferred(CacheItemInterface $item): bool
@@ -93,8 +95,12 @@ final class Pool implements CacheItemPoolInterface
         if (!$item instanceof Item) {
             return false;
         }
-        $this->deferred[$item->getKey()] = clone $item;
-        return true;
+        try {
+            $this->deferred[$item->getKey()] = (clone $item)->set(unserialize(serialize($item->get())));
+            return true;
+        } catch (\Exception) {
+            return false;
+        }
     }
 
     public function commit(): bool

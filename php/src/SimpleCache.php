@@ -26,8 +26,33 @@ final class SimpleCache implements CacheInterface
 
     public function get($key, $default = null): mixed
     {
-        $stored = @ephpm_kv_get($this->name($key));
-        return $stored === null ? $default : Space::decode($stored);
+        return ($this->space->get($this->name($key)) ?? [$default])[0];
+    }
+
+    /**
+     * The value of a key. If it is absent, one process of the cluster computes it, and the others wait for up to 10 s.
+     *
+     * @param int|DateInterval|null $ttl seconds for which the value is current; null: for ever
+     * @param int $stale further seconds for which it is kept. Then one process computes it again, and the others get the old value
+     */
+    public function remember(string $key, int|DateInterval|null $ttl, callable $compute, int $stale = 0): mixed
+    {
+        [$name, $seconds] = [$this->name($key), self::seconds($ttl)];
+        $stale = $seconds === null ? 0 : max(0, $stale);
+        // This mark ends when the value becomes old.
+        $current = $this->space->name("current:$key");
+        $read = fn(bool $fresh): ?array => $stale === 0 || $this->space->get($current, $fresh) ? $this->space->get($name, $fresh) : null;
+        $store = function (mixed $value) use ($name, $current, $seconds, $stale): array {
+            if (($seconds ?? 1) > 0 && $this->space->set($name, $value, $seconds + $stale) && $stale !== 0) {
+                $this->space->set($current, true, $seconds);
+            }
+            return [$value];
+        };
+        if ($found = $read(false)) {
+            return $found[0];
+        }
+        $old = $this->space->get($name);
+        return Once::run($name, static fn(): array => $read(true) ?? $store($compute()), $old ? static fn(): array => $old : null)[0];
     }
 
     public function set($key, $value, $ttl = null): bool
@@ -58,7 +83,7 @@ final class SimpleCache implements CacheInterface
         foreach (self::each($keys) as $key) {
             $values[$key] = $this->get($key, $default);
         }
-        return $values;
+        return StringKeys::of($values);
     }
 
     public function setMultiple($values, $ttl = null): bool
@@ -89,7 +114,7 @@ final class SimpleCache implements CacheInterface
 
     public function has($key): bool
     {
-        return @ephpm_kv_exists($this->name($key));
+        return $this->space->get($this->name($key)) !== null;
     }
 
     /** @return list<mixed> */

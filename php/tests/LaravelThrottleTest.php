@@ -80,6 +80,26 @@ final class LaravelThrottleTest extends TestCase
         $this->assertSame(5, $this->served);
     }
 
+    public function testLimitsMeanWhatTheyMeanInLaravel(): void
+    {
+        // Laravel 12 has this property.
+        $after = new class ('', 1) extends Limit {
+            public $afterCallback;
+        };
+        $after->afterCallback = fn(): bool => $this->served === 3;
+        $cases = ['shared' => [Limit::perMinute(2), 2], 'zero' => [Limit::perMinute(0), 1], 'null' => [null, 5], 'after' => [$after, 3]];
+        foreach ($cases as $name => [$limit, $expected]) {
+            $this->limiter->for($name, static fn() => $limit);
+            for ($this->served = $client = 0; $client < 5; $client++) {
+                try {
+                    $this->request("192.0.2.$client", $name);
+                } catch (ThrottleRequestsException) {
+                }
+            }
+            $this->assertSame($expected, $this->served, $name);
+        }
+    }
+
     public function testALimiterMayAllowEverythingOrAnswerItself(): void
     {
         $this->limiter->for('free', fn() => Limit::none());

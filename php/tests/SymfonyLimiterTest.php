@@ -9,7 +9,7 @@ use Ephpm\Kv\Symfony\LimiterFactory;
 use PHPUnit\Framework\TestCase;
 use Symfony\Component\RateLimiter\CompoundLimiter;
 use Symfony\Component\RateLimiter\Exception\RateLimitExceededException;
-use Symfony\Component\RateLimiter\Exception\ReserveNotSupportedException;
+use Symfony\Component\RateLimiter\Exception\MaxWaitDurationExceededException;
 
 final class SymfonyLimiterTest extends TestCase
 {
@@ -38,8 +38,29 @@ final class SymfonyLimiterTest extends TestCase
         $this->assertEqualsWithDelta($retry, (float)$refused->getRetryAfter()->format('U.u') - microtime(true), 2);
         // Asking is free, also when nothing is left.
         $this->assertTrue($limiter->consume(0)->isAccepted());
+        $this->assertEqualsWithDelta(time() + $retry, $limiter->consume(0)->getRetryAfter()->getTimestamp(), 3);
         $this->expectException(RateLimitExceededException::class);
         $refused->ensureAccepted();
+    }
+
+    public function testReservationsQueueAndOthersComeAfterThem(): void
+    {
+        foreach (['fixed' => [0, 0, 60, 60, 120, 120], 'gcra' => [0, 0, 30, 60, 90, 120], 'sliding' => [0, 0, 90, 120, 150, 180]] as $policy => $expected) {
+            $limiter = new Limiter("queue-$policy", 2, 60, $policy);
+            $waits = array_map(static fn(): float => $limiter->reserve()->getWaitDuration(), range(1, 5));
+            $refused = $limiter->consume();
+            $this->assertEqualsWithDelta($expected, [...$waits, $refused->getRetryAfter()->getTimestamp() - time()], 3);
+            $limiter->reset();
+            $this->assertSame([false, true], [$refused->isAccepted(), $limiter->consume(2)->isAccepted()]);
+        }
+    }
+
+    public function testAWorkerWaitsForItsTokens(): void
+    {
+        [$limiter, $begun] = [new Limiter('worker', 2, 0.1), microtime(true)];
+        array_map(static fn() => $limiter->reserve()->wait(), range(1, 7));
+        $this->assertGreaterThan(0.28, microtime(true) - $begun);
+        $this->assertTrue((new LimiterFactory(['id' => 'free', 'policy' => 'no_limit']))->create()->consume(1 << 40)->isAccepted());
     }
 
     public function testItWorksInACompoundLimiter(): void
@@ -57,7 +78,7 @@ final class SymfonyLimiterTest extends TestCase
         $limiter = new Limiter('few', 2, 60);
         foreach ([
             \InvalidArgumentException::class => fn() => $limiter->consume(3),
-            ReserveNotSupportedException::class => fn() => $limiter->reserve(),
+            MaxWaitDurationExceededException::class => fn() => [($one = new Limiter('one', 1, 60))->reserve(), $one->reserve(1, 30)],
         ] as $expected => $call) {
             try {
                 $call();

@@ -5,9 +5,10 @@ declare(strict_types=1);
 
 require __DIR__ . '/ours.php';
 $packages = [
-    'Cache/IntegrationTests', 'Symfony/Component/RateLimiter', 'Illuminate/Cache', 'Illuminate/Container', 'Illuminate/Config',
-    'Illuminate/Http', 'PhpParser', 'PHPStan/PhpDocParser',
+    'Cache/IntegrationTests', 'Symfony/Component/RateLimiter', 'Symfony/Component/Cache', 'Symfony/Component/Lock',
+    'Illuminate', 'PhpParser', 'PHPStan/PhpDocParser',
 ];
 foreach ($packages as $package) {
     require_once "$package/autoload.php";
 }
+require __DIR__ . '/contracts.php';

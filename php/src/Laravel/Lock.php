@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Extension;
+
 /**
  * A lock that one process of the whole cluster holds. Where no owner of the key can be reached, no process gets it.
  *
@@ -26,18 +28,21 @@ final class Lock extends \Illuminate\Cache\Lock
 
     public function acquire()
     {
-        return @ephpm_kv_setnx($this->name, $this->token . $this->owner, max(0, $this->seconds));
+        return @ephpm_kv_setnx($this->name, $this->token . $this->owner, Extension::ttl($this->seconds));
     }
 
     /** Only its owner can. */
     public function release()
     {
-        if (@ephpm_kv_cas($this->name, $this->token . $this->owner, null)) {
-            return true;
-        }
-        // A restored lock does not know the token.
-        $value = @ephpm_kv_get($this->name);
-        return $value !== null && self::ownerIn($value) === $this->owner && @ephpm_kv_cas($this->name, $value, null);
+        return @ephpm_kv_cas($this->name, $this->token . $this->owner, null)
+            || ($value = $this->ownValue()) !== null && @ephpm_kv_cas($this->name, $value, null);
+    }
+
+    /** Lets the lock last so many seconds from now; 0: without an end. Only its owner can. */
+    public function refresh($seconds = null)
+    {
+        $value = $this->ownValue();
+        return $value !== null && @ephpm_kv_cas($this->name, $value, $value, Extension::ttl($seconds ?? $this->seconds));
     }
 
     public function forceRelease()
@@ -47,7 +52,15 @@ final class Lock extends \Illuminate\Cache\Lock
 
     protected function getCurrentOwner()
     {
-        return self::ownerIn(@ephpm_kv_get($this->name) ?? '');
+        $value = Extension::fresh($this->name);
+        return $value === null ? null : self::ownerIn($value);
+    }
+
+    /** The stored value, if it has this owner. A restored lock does not know the token in it. */
+    private function ownValue(): ?string
+    {
+        $value = Extension::fresh($this->name);
+        return $value !== null && self::ownerIn($value) === (string)$this->owner ? $value : null;
     }
 
     private function around(mixed $callback, \Closure $run): mixed

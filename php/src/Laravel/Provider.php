@@ -6,22 +6,33 @@ namespace Ephpm\Kv\Laravel;
 
 use Illuminate\Support\ServiceProvider;
 
-/**
- * Adds the cache driver `ephpm_kv`, and puts {@see RateLimiter} in the place of Laravel's own: for the facade, the throttle
- * middleware and everything else.
- */
+/** Adds the cache store and the session driver `ephpm_kv`. Where the limiter's store is ours, it installs {@see RateLimiter}. */
 final class Provider extends ServiceProvider
 {
     public function register(): void
     {
-        $this->app->singleton(
+        $config = $this->app['config'];
+        $config->set('cache.stores.ephpm_kv', $config->get('cache.stores.ephpm_kv', ['driver' => 'ephpm_kv']));
+        // Laravel binds these closures to its managers, so they must not be static.
+        $this->callAfterResolving('cache', fn($cache) => $cache->extend('ephpm_kv', function ($app, array $config) use ($cache) {
+            $prefix = $config['prefix'] ?? $app['config']->get('cache.prefix') ?? 'laravel:cache:';
+            $store = new Store($prefix, $app['config']->get('cache.serializable_classes'));
+            $repository = new Repository($store, array_intersect_key($config, ['store' => 0]));
+            $events = $cache->repository($store, $config)->getEventDispatcher();
+            $events && $repository->setEventDispatcher($events);
+            return $repository;
+        }));
+        $this->callAfterResolving('session', fn($sessions) => $sessions->extend('ephpm_kv', fn($app) => new SessionHandler(
+            (string)$app['config']->get('session.cookie'),
+            60 * (float)$app['config']->get('session.lifetime'),
+            static fn(): mixed => $app->resolved('auth') && $app['auth']->hasUser() ? $app['auth']->id() : null,
+        )));
+
+        // Laravel's cache provider is deferred, so it would overwrite a binding. Only a bare container needs one.
+        $this->app->singletonIf(
             \Illuminate\Cache\RateLimiter::class,
-            static fn($app) => new RateLimiter($app->make('cache')->driver($app['config']->get('cache.limiter'))),
+            static fn($app) => new \Illuminate\Cache\RateLimiter($app['cache']->driver($app['config']->get('cache.limiter'))),
         );
-        $this->app->resolving('cache', static function ($cache): void {
-            $cache->extend('ephpm_kv', fn($app, array $config) => $cache->repository(
-                new Store($config['prefix'] ?? $app['config']->get('cache.prefix', 'laravel:cache:')),
-            ));
-        });
+        $this->app->extend(\Illuminate\Cache\RateLimiter::class, RateLimiter::inPlaceOf(...));
     }
 }

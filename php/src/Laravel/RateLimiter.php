@@ -4,18 +4,39 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Extension;
+
 /**
- * Laravel's rate limiter over one counter per key, which is created with its expiry in one step. (Laravel's own keeps a counter
- * and a timer, in separate steps: a request that ends, or a key that expires, between them leaves a counter without an end.)
- * It keeps what `RateLimiter::for` was told.
+ * Laravel's rate limiter, with a counter that gets its expiry in the step that creates it. Laravel's own takes several steps, and can
+ * leave a counter without an end. Both use the same keys of a {@see Store}.
  */
 class RateLimiter extends \Illuminate\Cache\RateLimiter
 {
-    private const PREFIX = 'laravel:limit:';
+    /** Replaces Laravel's own limiter if its store is ours. The named limiters stay. */
+    public static function inPlaceOf(object $limiter): object
+    {
+        if ($limiter::class !== parent::class || !$limiter->cache->getStore() instanceof Store) {
+            return $limiter;
+        }
+        $ours = new self($limiter->cache);
+        $ours->limiters = $limiter->limiters;
+        return $ours;
+    }
+
+    /** @internal the prefix that keeps the limits of applications apart */
+    public static function prefixOf(parent $limiter): string
+    {
+        return (string)$limiter->cache->getStore()->getPrefix();
+    }
 
     public function tooManyAttempts($key, $maxAttempts)
     {
-        return $this->attempts($key) >= $maxAttempts;
+        $attempts = Extension::fresh($this->name($key));
+        if ($attempts === null || (int)$attempts < $maxAttempts) {
+            return false;
+        }
+        // Laravel's own limiter may have left this counter without an end.
+        return @ephpm_kv_ttl($this->name($key)) !== -1 || !$this->resetAttempts($key);
     }
 
     public function hit($key, $decaySeconds = 60)
@@ -25,8 +46,15 @@ class RateLimiter extends \Illuminate\Cache\RateLimiter
 
     public function increment($key, $decaySeconds = 60, $amount = 1)
     {
+        $seconds = (int)Extension::ttl(max(1, $this->secondsUntil($decaySeconds)));
         // A refusal (memory full) must not block anybody.
-        return (int)@ephpm_kv_incr_ttl($this->name($key), (int)$amount, max(1, (int)$decaySeconds));
+        $hits = (int)@ephpm_kv_incr_ttl($this->name($key), (int)$amount, $seconds);
+        if ($hits === (int)$amount) {
+            // Laravel's limiter reads this timer on hosts that still run it, and it follows the clock of a test.
+            $left = max(1, min($seconds, @ephpm_kv_ttl($this->name($key))));
+            Extension::set($this->name("$key:timer"), (string)($this->currentTime() + $left), $left);
+        }
+        return $hits;
     }
 
     public function decrement($key, $decaySeconds = 60, $amount = 1)
@@ -36,7 +64,7 @@ class RateLimiter extends \Illuminate\Cache\RateLimiter
 
     public function attempts($key)
     {
-        return (int)@ephpm_kv_get($this->name($key));
+        return (int)Extension::fresh($this->name($key));
     }
 
     public function resetAttempts($key)
@@ -47,15 +75,18 @@ class RateLimiter extends \Illuminate\Cache\RateLimiter
     public function clear($key)
     {
         $this->resetAttempts($key);
+        @ephpm_kv_del($this->name("$key:timer"));
     }
 
     public function availableIn($key)
     {
-        return max(0, @ephpm_kv_ttl($this->name($key)));
+        $end = Extension::fresh($this->name("$key:timer"));
+        return max(0, $end === null ? @ephpm_kv_ttl($this->name($key)) : (int)$end - $this->currentTime());
     }
 
-    private function name($key): string
+    private function name(mixed $key): string
     {
-        return self::PREFIX . $this->cleanRateLimiterKey($key);
+        [$store, $key] = [$this->cache->getStore(), $this->cleanRateLimiterKey((string)$key)];
+        return $store instanceof Store ? $store->name($key) : Extension::key(self::prefixOf($this) . "laravel:limit:$key");
     }
 }

@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Extension;
+use Ephpm\Kv\Once;
 use Ephpm\Kv\Space;
 use Illuminate\Cache\TaggableStore;
 use Illuminate\Contracts\Cache\LockProvider;
@@ -14,29 +16,60 @@ use Illuminate\Contracts\Cache\LockProvider;
  *
  * What cannot be done (memory full, a value that is too long) returns false, without a warning.
  */
-final class Store extends TaggableStore implements LockProvider
+final class Store extends TaggableStore implements FlushesLocks, LockProvider
 {
-    private readonly Space $space;
+    private Space $space;
 
-    public function __construct(string $prefix = 'laravel:cache:')
+    /** @var list<string> the keys that are read at their owner, during {@see once()} */
+    private array $fresh = [];
+
+    /** @param list<string>|bool|null $classes Laravel's `cache.serializable_classes`; null: all */
+    public function __construct(string $prefix = 'laravel:cache:', private readonly array|bool|null $classes = null)
     {
-        $this->space = new Space($prefix);
+        $this->setPrefix($prefix);
+    }
+
+    /** The key of the cluster that stands for a key of this store. */
+    public function name(string $key): string
+    {
+        return $this->space->name($key);
+    }
+
+    /**
+     * Calls `$load`. If one of the keys is absent, one process does so first, and the others wait.
+     *
+     * @internal
+     * @param non-empty-list<string> $keys
+     */
+    public function once(array $keys, \Closure $load): mixed
+    {
+        if (array_filter($keys, fn(string $key): bool => !@ephpm_kv_exists($this->name($key))) === []) {
+            return $load();
+        }
+        [$before, $this->fresh] = [$this->fresh, $keys];
+        try {
+            return Once::run($this->name($keys[0]), $load);
+        } finally {
+            $this->fresh = $before;
+        }
     }
 
     public function get($key)
     {
-        $stored = @ephpm_kv_get($this->space->name((string)$key));
-        return $stored === null ? null : Space::decode($stored);
+        // Under its lock, flexible() reads this key to learn whether another process has just computed the value.
+        $fresh = in_array((string)$key, $this->fresh, true) || str_starts_with((string)$key, Repository::CREATED);
+        return $this->space->get($this->name((string)$key), $fresh)[0] ?? null;
     }
 
     public function many(array $keys)
     {
-        return array_combine($keys, array_map($this->get(...), $keys));
+        $read = fn($key): mixed => $this->space->get($this->name((string)$key), in_array((string)$key, $this->fresh, true))[0] ?? null;
+        return array_combine($keys, array_map($read, $keys));
     }
 
     public function put($key, $value, $seconds)
     {
-        return $this->space->set($this->space->name((string)$key), $value, max(1, $seconds));
+        return Extension::set($this->name((string)$key), Space::encode($value), max(1, $seconds));
     }
 
     public function putMany(array $values, $seconds)
@@ -52,15 +85,26 @@ final class Store extends TaggableStore implements LockProvider
     public function add($key, $value, $seconds)
     {
         try {
-            return @ephpm_kv_setnx($this->space->name((string)$key), Space::encode($value), max(0, $seconds));
+            return @ephpm_kv_setnx($this->name((string)$key), Space::encode($value), Extension::ttl($seconds));
         } catch (\ValueError) {
             return false;
         }
     }
 
+    /** A float or a numeric string becomes an integer first. False for any other value. */
     public function increment($key, $value = 1)
     {
-        return @ephpm_kv_incr($this->space->name((string)$key), (int)$value);
+        $name = $this->name((string)$key);
+        $sum = @ephpm_kv_incr($name, (int)$value);
+        if ($sum !== false) {
+            return $sum;
+        }
+        $stored = Extension::fresh($name);
+        $number = $this->space->decode($stored)[0] ?? null;
+        if (!is_int($number) && is_numeric($number) && abs((float)$number) < PHP_INT_MAX) {
+            @ephpm_kv_cas($name, $stored, (string)(int)$number, Extension::ttl(@ephpm_kv_pttl($name) / 1000));
+        }
+        return @ephpm_kv_incr($name, (int)$value);
     }
 
     public function decrement($key, $value = 1)
@@ -70,18 +114,18 @@ final class Store extends TaggableStore implements LockProvider
 
     public function forever($key, $value)
     {
-        return $this->space->set($this->space->name((string)$key), $value, 0);
+        return Extension::set($this->name((string)$key), Space::encode($value), 0);
     }
 
     /** Gives a key that is there another time to live. */
     public function touch($key, $seconds)
     {
-        return @ephpm_kv_expire($this->space->name((string)$key), max(1, $seconds));
+        return @ephpm_kv_expire($this->name((string)$key), Extension::ttl(max(1, $seconds)));
     }
 
     public function forget($key)
     {
-        return @ephpm_kv_del($this->space->name((string)$key)) === 1;
+        return @ephpm_kv_del($this->name((string)$key)) === 1;
     }
 
     /** Clears this store's keys and no others. Locks are kept. */
@@ -90,14 +134,29 @@ final class Store extends TaggableStore implements LockProvider
         return $this->space->clear();
     }
 
+    public function flushLocks(): bool
+    {
+        return Extension::deletePrefix("{$this->space->prefix}lock:");
+    }
+
+    public function hasSeparateLockStore(): bool
+    {
+        return true;
+    }
+
     public function getPrefix()
     {
         return $this->space->prefix;
     }
 
+    public function setPrefix($prefix)
+    {
+        $this->space = new Space((string)$prefix, $this->classes ?? true);
+    }
+
     public function lock($name, $seconds = 0, $owner = null)
     {
-        return new Lock("{$this->space->prefix}lock:$name", $seconds, $owner);
+        return new Lock(Extension::key("{$this->space->prefix}lock:$name"), $seconds, $owner);
     }
 
     public function restoreLock($name, $owner)

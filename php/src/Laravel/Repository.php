@@ -1,0 +1,40 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Laravel;
+
+use Closure;
+
+/** Laravel's repository, in which one process computes a missing value while the others wait. */
+class Repository extends \Illuminate\Cache\Repository
+{
+    /** The prefix of the key in which Laravel notes the age of a flexible value. */
+    public const CREATED = 'illuminate:cache:flexible:created:';
+
+    public function remember($key, $ttl, Closure $callback)
+    {
+        return $this->once($key, [''], fn() => parent::remember($key, $ttl, $callback));
+    }
+
+    public function rememberForever($key, Closure $callback)
+    {
+        return $this->once($key, [''], fn() => parent::rememberForever($key, $callback));
+    }
+
+    public function flexible($key, $ttl, $callback, $lock = null, $alwaysDefer = false)
+    {
+        // A request with a fatal error keeps its lock, so the lock needs an end.
+        $lock = ($lock ?? []) + ['seconds' => 60];
+        return $this->once($key, [self::CREATED, ''], fn() => parent::flexible($key, $ttl, $callback, $lock, $alwaysDefer));
+    }
+
+    /** @param non-empty-list<string> $prefixes */
+    private function once(mixed $key, array $prefixes, Closure $load): mixed
+    {
+        $key = $key instanceof \UnitEnum ? $key->value ?? $key->name : $key;
+        return $this->store instanceof Store && !is_array($key)
+            ? $this->store->once(array_map(static fn(string $prefix): string => $prefix . $key, $prefixes), $load)
+            : $load();
+    }
+}

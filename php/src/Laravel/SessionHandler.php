@@ -1,0 +1,86 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Laravel;
+
+use Ephpm\Kv\Extension;
+
+/** Laravel's sessions. They have the keys of PHP's own, so the extension protects them alike and `cache:clear` leaves them. */
+final class SessionHandler implements \SessionHandlerInterface
+{
+    /** The extension's value for the user of a session that an operator has ended. */
+    private const ENDED = 'ended';
+    /** The user's key lasts so many seconds longer than its session, so that most requests need not extend it. */
+    private const SPARE = 120;
+
+    /** The id of a session that exists, but that no reachable host could give. */
+    private ?string $unreadable = null;
+
+    /**
+     * @param string $application keeps the sessions of applications apart
+     * @param float $seconds how long a session lasts after its last request
+     * @param \Closure(): mixed $user gives the id of the user, if the request knows it
+     */
+    public function __construct(private readonly string $application, private readonly float $seconds, private readonly \Closure $user)
+    {
+    }
+
+    public function open(string $path, string $name): bool
+    {
+        return true;
+    }
+
+    public function close(): bool
+    {
+        return true;
+    }
+
+    public function read(string $id): string
+    {
+        // The visitor's last request may have run on another host a moment ago.
+        $data = Extension::fresh($key = $this->key($id));
+        $this->unreadable = $data === null && ephpm_kv_degraded() && @ephpm_kv_exists($key) ? $id : null;
+        if (@ephpm_kv_get("$key:user") === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
+            $this->destroy($id);
+            return '';
+        }
+        return $data ?? '';
+    }
+
+    public function write(string $id, string $data): bool
+    {
+        [$key, $seconds] = [$this->key($id), max(1, $this->seconds)];
+        $before = @ephpm_kv_get("$key:user");
+        if ($id === $this->unreadable || $before === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
+            return false;
+        }
+        $user = ($this->user)();
+        if ($user !== null && "=$user" !== $before) {
+            Extension::set("$key:user", "=$user", $seconds + self::SPARE);
+        } elseif ($before !== null && @ephpm_kv_ttl("$key:user") < $seconds + self::SPARE / 2) {
+            @ephpm_kv_expire("$key:user", Extension::ttl($seconds + self::SPARE));
+        }
+        // Laravel ignores a false, and the visitor would lose the session without a trace.
+        return Extension::set($key, $data, $seconds)
+            ?: throw new \RuntimeException('ephpm_kv cannot store a session of ' . strlen($data) . ' bytes: see ephpm_kv.value_max and ephpm_kv.memory');
+    }
+
+    public function destroy(string $id): bool
+    {
+        @ephpm_kv_del($this->key($id));
+        @ephpm_kv_del($this->key($id) . ':user');
+        return true;
+    }
+
+    public function gc(int $max_lifetime): int
+    {
+        return 0;
+    }
+
+    /** PHP's own ids have no dot, so no request can open this session as one of them. */
+    private function key(string $id): string
+    {
+        return 'session:{' . hash('xxh3', $this->application) . ".$id}";
+    }
+}

@@ -1,0 +1,92 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Symfony;
+
+use Ephpm\Kv\Extension;
+use Ephpm\Kv\Once;
+use Symfony\Component\Cache\Adapter\AbstractAdapter;
+use Symfony\Component\Cache\CacheItem;
+use Symfony\Component\Cache\Marshaller\DefaultMarshaller;
+use Symfony\Component\Cache\Marshaller\MarshallerInterface;
+
+/** A pool of Symfony's cache. In `get()`, one process of the cluster computes a value; the others wait, or get the old one. */
+final class CacheAdapter extends AbstractAdapter
+{
+    private const PREFIX = 'symfony:cache:';
+
+    /** Whether reads ask the owner. */
+    private bool $fresh = false;
+
+    public function __construct(
+        string $namespace = '',
+        int $defaultLifetime = 0,
+        private readonly MarshallerInterface $marshaller = new DefaultMarshaller(),
+    ) {
+        parent::__construct($namespace, $defaultLifetime);
+        $this->setCallbackWrapper(self::computeOnce(...));
+    }
+
+    protected function doFetch(array $ids): iterable
+    {
+        $read = fn(string $id): ?string => $this->fresh ? Extension::fresh(self::name($id)) : @ephpm_kv_get(self::name($id));
+        return array_map($this->marshaller->unmarshall(...), array_filter(array_combine($ids, array_map($read, $ids)), is_string(...)));
+    }
+
+    protected function doHave(string $id): bool
+    {
+        return @ephpm_kv_exists(self::name($id));
+    }
+
+    protected function doClear(string $namespace): bool
+    {
+        return Extension::deletePrefix(self::PREFIX . $namespace);
+    }
+
+    protected function doDelete(array $ids): bool
+    {
+        array_map(static fn(string $id): int => @ephpm_kv_del(self::name($id)), $ids);
+        return true;
+    }
+
+    protected function doSave(array $values, int $lifetime): array|bool
+    {
+        foreach ($this->marshaller->marshall($values, $failed) as $id => $value) {
+            Extension::set(self::name((string)$id), $value, $lifetime) || $failed[] = $id;
+        }
+        return $failed;
+    }
+
+    /** Symfony 5.4 keeps getId() private. */
+    private function idOf(string $key): string
+    {
+        return (new \ReflectionMethod(parent::class, 'getId'))->invoke($this, $key);
+    }
+
+    private static function name(string $id): string
+    {
+        return Extension::key(self::PREFIX . $id);
+    }
+
+    private static function computeOnce(callable $compute, CacheItem $item, bool &$save, self $pool, \Closure $addMetadata): mixed
+    {
+        // The value must be stored before the lock ends.
+        $save = false;
+        $load = static function () use ($compute, $item, $pool, $addMetadata): mixed {
+            $pool->fresh = true;
+            $stored = $item->isHit() ? null : $pool->getItem($item->getKey());
+            [$pool->fresh, $keep] = [false, true];
+            if ($stored?->isHit()) {
+                return $stored->get();
+            }
+            $item->set($compute($item, $keep));
+            if ($keep) {
+                $addMetadata($item);
+                $pool->save($item);
+            }
+            return $item->get();
+        };
+        return Once::run(self::name($pool->idOf($item->getKey())), $load, $item->isHit() ? $item->get(...) : null);
+    }
+}

@@ -1,0 +1,100 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Tests;
+
+use Ephpm\Kv\Laravel\Provider;
+use Ephpm\Kv\Laravel\RateLimiter;
+use Ephpm\Kv\Laravel\SessionHandler;
+use Illuminate\Cache\CacheServiceProvider;
+use Illuminate\Config\Repository;
+use Illuminate\Contracts\Cache\CanFlushLocks;
+use Illuminate\Foundation\Application;
+use Illuminate\Session\SessionServiceProvider;
+use PHPUnit\Framework\TestCase;
+
+final class LaravelApplicationTest extends TestCase
+{
+    private const LIMITER = \Illuminate\Cache\RateLimiter::class;
+
+    /** The cache provider is deferred, as in every application. */
+    private static function app(string $prefix, string $store = 'ephpm_kv'): Application
+    {
+        $app = new Application();
+        $app->instance('config', new Repository([
+            'cache' => ['default' => $store, 'prefix' => $prefix, 'stores' => ['array' => ['driver' => 'array']]],
+            'session' => ['driver' => 'ephpm_kv', 'cookie' => $prefix, 'lifetime' => '120'],
+        ]));
+        array_map($app->register(...), [SessionServiceProvider::class, Provider::class]);
+        $app->addDeferredServices(array_fill_keys(['cache', self::LIMITER], CacheServiceProvider::class));
+        return $app;
+    }
+
+    public function testTheLimiterIsOursOnlyOverOurStore(): void
+    {
+        $this->assertSame(self::LIMITER, self::app('a-', 'array')[self::LIMITER]::class);
+        [$shop, $blog] = [self::app('shop-')[self::LIMITER], self::app('blog-')[self::LIMITER]];
+        $this->assertInstanceOf(RateLimiter::class, $shop);
+        foreach (['date' => now()->addMinutes(15), 'interval' => new \DateInterval('PT15M'), str_repeat('é', 2000) => '900'] as $key => $decay) {
+            $this->assertSame([1, true, 0], [$shop->hit($key, $decay), $shop->tooManyAttempts($key, 1), $blog->attempts($key)]);
+            $this->assertEqualsWithDelta(900, $shop->availableIn($key), 3);
+        }
+        $laravels = new (self::LIMITER)(self::app('shop-')['cache']->store());
+        $this->assertSame([true, 2], [$laravels->tooManyAttempts('date', 1), $laravels->hit('date')]);
+    }
+
+    public function testNumbersOfAnyTypeCountAndKeepTheirExpiry(): void
+    {
+        $cache = self::app('numbers-')['cache'];
+        foreach ([['5', 6], [5.0, 6], [5.5, 6], ['five', false], [INF, false], [PHP_INT_MAX, false]] as [$value, $expected]) {
+            $cache->put('n', $value, 60);
+            $this->assertSame([$value, $expected, $expected ?: $value], [$cache->get('n'), $cache->increment('n'), $cache->get('n')]);
+            $this->assertEqualsWithDelta(60, ephpm_kv_ttl($cache->name('n')), 3);
+        }
+    }
+
+    public function testOnlyAllowedClassesAreRead(): void
+    {
+        $app = self::app('classes-');
+        $app['config']->set('cache.serializable_classes', false);
+        $app['cache']->put('object', new \stdClass(), new \DateTime('2099-01-01'));
+        $this->assertInstanceOf(\__PHP_Incomplete_Class::class, $app['cache']->get('object'));
+    }
+
+    public function testLocksAreRefreshedAndFlushed(): void
+    {
+        $store = self::app('locks-')['cache']->getStore();
+        $this->assertInstanceOf(CanFlushLocks::class, $store);
+        $lock = $store->lock('report', 10);
+        $this->assertSame([null, false, true], [(fn() => $this->getCurrentOwner())->call($lock), $lock->refresh(), $lock->get()]);
+        $this->assertSame([true, false], [$store->restoreLock('report', $lock->owner())->refresh(99), $store->lock('report')->refresh(5)]);
+        $this->assertEqualsWithDelta(99, ephpm_kv_ttl('locks-lock:report'), 3);
+        $store->forever('kept', 1);
+        $this->assertSame([true, true, 1], [$store->flushLocks(), $store->lock('report', PHP_INT_MAX)->get(), $store->get('kept')]);
+    }
+
+    public function testASessionOutlivesTheCacheAndBelongsToOneApplication(): void
+    {
+        $visit = static function (string $name): int {
+            $session = ($app = self::app($name))['session']->driver();
+            $session->setId(str_repeat('a', 40));
+            $session->start();
+            $session->increment('visits');
+            $session->save();
+            $app['cache']->flush();
+            return $session->get('visits');
+        };
+        $this->assertSame([1, 2, 1], array_map($visit, ['one', 'one', 'other']));
+    }
+
+    public function testAnOperatorEndsTheSessionsOfAUser(): void
+    {
+        $handler = new SessionHandler('shop', 60, static fn(): int => 42);
+        $this->assertTrue($handler->write('id', 'in'));
+        if (extension_loaded('ephpm_kv')) {
+            $this->assertSame([1, false, ''], [ephpm_kv_end_sessions('42'), $handler->write('id', 'still in'), $handler->read('id')]);
+        }
+        $this->assertSame([true, 'again'], [$handler->write('id', 'again'), $handler->read('id')]);
+    }
+}
