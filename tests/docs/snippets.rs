@@ -11,7 +11,7 @@ use crate::sources::root;
 const BEFORE: &str = "$ip = '192.0.2.7';\n";
 
 /// Blocks that are neither PHP nor settings of ours, by how they begin, and why they are not run.
-const NOT_RUN: [(&str, &str); 14] = [
+const NOT_RUN: [(&str, &str); 15] = [
     ("make", "builds, installs or tests everything, as root"),
     ("(umask 077; openssl rand", "writes to /etc as root"),
     ("$ ps ", "looks at a running server"),
@@ -21,6 +21,7 @@ const NOT_RUN: [(&str, &str); 14] = [
     ("[Service]", "is for systemd"),
     ("map $request_uri", "is for nginx"),
     ("location = ", "is for nginx"),
+    ("services:", "needs a Symfony application"),
     ("scrape_configs:", "is for Prometheus"),
     ("pie repository", "needs PIE, which Debian does not have"),
     ("\"repositories\"", "is for Composer"),
