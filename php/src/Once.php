@@ -16,8 +16,8 @@ final class Once
     /** A second process takes the lock if the first one fails. After that all compute, or they would queue for a value that cannot be stored. */
     private const ROUNDS = 2;
 
-    /** @var array<string, true> the locks of this request */
-    private static array $held = [];
+    /** @var array<string, array{string, int}>|null the locks of this request, with token and process id */
+    private static ?array $held = null;
 
     /**
      * Calls `$load` under the lock of `$key`, or after the holder has finished. Without an owner of the lock it calls it at once.
@@ -32,10 +32,14 @@ final class Once
         while ($rounds > 0 && hrtime(true) < $until) {
             $token = ephpm_kv_lock_token();
             if (@ephpm_kv_setnx($lock, $token, self::SECONDS)) {
-                self::$held[$lock] = true;
-                // exit() skips a finally block, but it runs destructors.
-                $guard = new self($lock, $token, getmypid());
-                return $load();
+                // exit() and a fatal error skip a finally block, and a worker outlives both.
+                self::$held ?? register_shutdown_function(static fn() => array_map(self::release(...), array_keys(self::$held)));
+                self::$held[$lock] = [$token, getmypid()];
+                try {
+                    return $load();
+                } finally {
+                    self::release($lock);
+                }
             }
             if (ephpm_kv_degraded()) {
                 break;
@@ -52,16 +56,11 @@ final class Once
         return $load();
     }
 
-    private function __construct(private readonly string $lock, private readonly string $token, private readonly int $pid)
+    private static function release(string $lock): void
     {
-    }
-
-    public function __destruct()
-    {
-        // A forked child has a copy of the guard, but not the lock.
-        if ($this->pid === getmypid()) {
-            unset(self::$held[$this->lock]);
-            @ephpm_kv_cas($this->lock, $this->token, null);
-        }
+        [$token, $pid] = self::$held[$lock];
+        unset(self::$held[$lock]);
+        // A forked child does not hold the locks of its parent.
+        $pid === getmypid() && @ephpm_kv_cas($lock, $token, null);
     }
 }

@@ -93,7 +93,9 @@ final class LaravelApplicationTest extends TestCase
         $handler = new SessionHandler('shop', 60, static fn(): int => 42);
         $this->assertTrue($handler->write('id', 'in'));
         if (extension_loaded('ephpm_kv')) {
+            ($slow = clone $handler)->read('id');
             $this->assertSame([1, false, ''], [ephpm_kv_end_sessions('42'), $handler->write('id', 'still in'), $handler->read('id')]);
+            $this->assertFalse($slow->write('id', 'still in'));
         }
         $this->assertSame([true, 'again'], [$handler->write('id', 'again'), $handler->read('id')]);
     }

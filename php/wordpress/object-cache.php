@@ -112,6 +112,26 @@ class WP_Object_Cache
         return $this->incr($key, -(int)$offset, $group);
     }
 
+    public function get_multiple($keys, $group = '', $force = false): array
+    {
+        return wp_cache_get_multiple($keys, $group, $force);
+    }
+
+    public function set_multiple(array $data, $group = '', $expire = 0): array
+    {
+        return wp_cache_set_multiple($data, $group, $expire);
+    }
+
+    public function add_multiple(array $data, $group = '', $expire = 0): array
+    {
+        return wp_cache_add_multiple($data, $group, $expire);
+    }
+
+    public function delete_multiple(array $keys, $group = ''): array
+    {
+        return wp_cache_delete_multiple($keys, $group);
+    }
+
     /** Clears this site, or all sites of its network. False if a host may still have keys. */
     public function flush(): bool
     {
@@ -217,7 +237,7 @@ class WP_Object_Cache
         $ttl = $left === -1 ? 0 : max(1, $left) / 1000;
         if (!is_numeric($stored)) {
             $value = self::decode($stored);
-            @ephpm_kv_cas($name, $stored, (string)(is_numeric($value) ? (int)$value : 0), $ttl);
+            @ephpm_kv_cas($name, $stored, (string)max(is_numeric($value) ? (int)$value : 0, min(0, -$by)), $ttl);
         }
         // If the key expires just now, the increment must not create one without an end.
         $sum = $ttl === 0 ? @ephpm_kv_incr($name, $by) : @ephpm_kv_incr_ttl($name, $by, $ttl);

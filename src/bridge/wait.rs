@@ -70,6 +70,10 @@ impl Open {
                 let origin = table.member(index).origin.load(Ordering::Relaxed);
                 match self.inspect_within(origin, &query, Duration::from_millis(self.config.timeout_ms)) {
                     Ok(Answer::Version(state)) => return Ok((state, true)),
+                    // One late reply is no reason to number a copy that may be older. The caller asks again.
+                    Err(NoAnswer::Unreachable) if last != 0 && self.holds_lease() => {
+                        return Ok((Versioned::default(), false));
+                    }
                     other => other == Err(NoAnswer::EarlierRelease) && table.is_complete(),
                 }
             }

@@ -136,6 +136,7 @@ fn wordpress_shares_pages_transients_and_counters_while_a_host_dies() {
             "[true,true,1]",
         ),
         ("[wp_cache_incr('n'), wp_cache_set('n', '5'), wp_cache_decr('n', 9), wp_cache_incr('n')]", "[false,true,0,1]"),
+        ("[$wp_object_cache->set_multiple([-5]), wp_cache_incr(0), wp_cache_incr(0)]", "[[true],0,1]"),
         ("[wp_cache_add('n', 7), wp_cache_replace('m', 7), wp_cache_set(' ', 7)]", "[false,false,false]"),
         ("[wp_cache_set('n', str_repeat('x', 2 << 20)), wp_cache_get('n', '', true)]", "[false,false]"),
         (

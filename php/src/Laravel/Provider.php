@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Illuminate\Contracts\Http\Kernel;
+use Illuminate\Routing\Middleware\ThrottleRequests;
 use Illuminate\Support\ServiceProvider;
 
 /** Adds the cache store and the session driver `ephpm_kv`. Where the limiter's store is ours, it installs {@see RateLimiter}. */
@@ -22,11 +24,18 @@ final class Provider extends ServiceProvider
             $events && $repository->setEventDispatcher($events);
             return $repository;
         }));
+        // The auth middleware changes the default guard for its request.
+        $guard = $config->get('auth.defaults.guard');
         $this->callAfterResolving('session', fn($sessions) => $sessions->extend('ephpm_kv', fn($app) => new SessionHandler(
             (string)$app['config']->get('session.cookie'),
             60 * (float)$app['config']->get('session.lifetime'),
-            static fn(): mixed => $app->resolved('auth') && $app['auth']->hasUser() ? $app['auth']->id() : null,
+            static fn(): mixed => $app->resolved('auth') && $app['auth']->guard($guard)->hasUser() ? $app['auth']->guard($guard)->id() : null,
         )));
+        $this->callAfterResolving(Kernel::class, static function (Kernel $kernel): void {
+            if (method_exists($kernel, 'addToMiddlewarePriorityAfter')) {
+                $kernel->addToMiddlewarePriorityAfter(ThrottleRequests::class, Throttle::class);
+            }
+        });
 
         // Laravel's cache provider is deferred, so it would overwrite a binding. Only a bare container needs one.
         $this->app->singletonIf(

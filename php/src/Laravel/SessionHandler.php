@@ -16,6 +16,8 @@ final class SessionHandler implements \SessionHandlerInterface
 
     /** The id of a session that exists, but that no reachable host could give. */
     private ?string $unreadable = null;
+    /** The id of the last session that was read, if it had a user. */
+    private ?string $withUser = null;
 
     /**
      * @param string $application keeps the sessions of applications apart
@@ -41,7 +43,9 @@ final class SessionHandler implements \SessionHandlerInterface
         // The visitor's last request may have run on another host a moment ago.
         $data = Extension::fresh($key = $this->key($id));
         $this->unreadable = $data === null && ephpm_kv_degraded() && @ephpm_kv_exists($key) ? $id : null;
-        if (@ephpm_kv_get("$key:user") === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
+        $user = @ephpm_kv_get("$key:user");
+        $this->withUser = $data !== null && $user !== null && $user !== self::ENDED ? $id : null;
+        if ($user === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
             $this->destroy($id);
             return '';
         }
@@ -52,7 +56,9 @@ final class SessionHandler implements \SessionHandlerInterface
     {
         [$key, $seconds] = [$this->key($id), max(1, $this->seconds)];
         $before = @ephpm_kv_get("$key:user");
-        if ($id === $this->unreadable || $before === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
+        // A later request removes the mark, so a user that has gone is an end too.
+        $hasEnded = fn(?string $user): bool => $user === self::ENDED || $user === null && $id === $this->withUser;
+        if ($id === $this->unreadable || $hasEnded($before) && $hasEnded(Extension::fresh("$key:user"))) {
             return false;
         }
         $user = ($this->user)();

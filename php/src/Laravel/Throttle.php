@@ -39,11 +39,12 @@ final class Throttle
         [$policy, $name] = in_array($policy, ['fixed', 'sliding', 'gcra'], true) ? [$policy, $limit] : ['fixed', "$limit $policy"];
         // Two windows must not share a key.
         $name .= $named === null && (float)$minutes !== 1.0 ? "/$minutes" : '';
-        [$rules, $afterwards] = [[], []];
+        [$rules, $afterwards, $repeats] = [[], [], []];
         foreach ($limits as $index => $one) {
             // Laravel 11 counts in seconds.
             $seconds = $named === null ? 60 * (float)$minutes : ($one->decaySeconds ?? 60 * $one->decayMinutes);
-            $key = Extension::key(RateLimiter::prefixOf($this->limiter) . "laravel:throttle:$name:$index:$one->key");
+            $repeat = $repeats["$one->key"] = ($repeats["$one->key"] ?? -1) + 1;
+            $key = Extension::key(RateLimiter::prefixOf($this->limiter) . "laravel:throttle:$name:$repeat:$one->key");
             // With a limit of 0, Laravel lets the first request of a window pass.
             $most = max(1, min(Extension::LIMIT_MAX, (int)$one->maxAttempts));
             $rules[$index] = [$key, $most, Extension::ttl(max(0.001, $seconds)), 1, $policy];
