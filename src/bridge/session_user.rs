@@ -99,7 +99,7 @@ impl Host {
             self.set(key, ENDED, Some(left_ms + SPARE_MS))?;
             self.del(Key { name: &[key.name.strip_suffix(SESSION_USER_END).unwrap_or_default(), b"}"].concat(), ..key })
         })?;
-        // A crash must not bring the sessions back.
+        // A cluster's node then writes a snapshot early. A standalone one sleeps until its interval ends.
         self.open_host()?.segment.annex().snapshot.wanted.fetch_or(u64::from(ended != 0), Ordering::Relaxed);
         Ok(ended)
     }

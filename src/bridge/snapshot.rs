@@ -14,7 +14,7 @@ use super::launcher::LEAVE_SLACK;
 use crate::clock::Clock;
 use crate::config::{Config, Role, SnapshotPath};
 use crate::dataplane::is_served;
-use crate::node::{LogSink, host_address};
+use crate::node::{LAST_CALLS, LogSink, host_address};
 use crate::segment::Segment;
 use crate::segment::annex::Usage;
 use crate::segment::descriptors::Notice;
@@ -100,8 +100,6 @@ pub(super) fn move_entries(
     new: &Store,
     config: &Config,
 ) -> Result<u64, Box<dyn std::error::Error>> {
-    /// The time that calls in progress get.
-    const LAST_CALLS: Duration = Duration::from_millis(20);
     old.annex().advance_to(Usage::Closing);
     old.table().retire();
     old.descriptors().notify(Notice::Abandoned);

@@ -59,7 +59,7 @@ const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The reason for the state of a standalone host.
 pub const NO_CLUSTER: &str = "no cluster is configured";
 /// The time that calls in progress get before the last snapshot of a closing segment.
-const LAST_CALLS: Duration = Duration::from_millis(20);
+pub const LAST_CALLS: Duration = Duration::from_millis(20);
 
 /// A request from a PHP thread of the node's own process.
 pub enum Job {

@@ -44,7 +44,8 @@ pub fn read(is_cli: bool) -> Entries {
         else {
             return Ok(());
         };
-        match settings::all().find(|setting| letters(setting.name) == letters(&name)) {
+        let typed = letters(&name);
+        match settings::all().find(|setting| letters(setting.name) == typed) {
             Some(setting) if setting.name == name && !entry.value.is_array() => {
                 exact.push((setting.name, setting.defines_cluster().then(|| text_of(entry.value))))
             }

@@ -218,8 +218,9 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
         let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new, strict };
         host.run_session(async |calls| session.open(calls, opening).await)?;
         let (previous, _) = CURRENT.replace((id.to_vec(), Some(opening.ttl_ms)));
-        HAS_ENDED_SESSIONS.set(HAS_ENDED_SESSIONS.get() && is_regenerating());
-        if is_regenerating() {
+        let regenerates = is_regenerating();
+        HAS_ENDED_SESSIONS.set(HAS_ENDED_SESSIONS.get() && regenerates);
+        if regenerates {
             host.copy_session_user(in_namespace(&previous), in_namespace(id), opening.ttl_ms)?;
         } else if !is_new && host.renew_session_user(in_namespace(id), opening.ttl_ms) {
             host.run_session(async |calls| Ok(session.discard(calls).await?))?;

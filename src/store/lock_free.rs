@@ -36,7 +36,7 @@ pub(super) enum Quick<T> {
     Unsure,
 }
 
-fn same_revision(one: Meta, other: Meta) -> bool {
+pub(super) fn same_revision(one: Meta, other: Meta) -> bool {
     one.0 >> Meta::REVISION == other.0 >> Meta::REVISION
 }
 

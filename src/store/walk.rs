@@ -4,6 +4,7 @@ use std::sync::atomic::{Ordering, fence};
 
 use super::Store;
 use super::layout::{ENTRY_HEAD, Meta, Shape, class_size};
+use super::lock_free::same_revision;
 use crate::error::Refusal;
 use crate::record::{KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX};
 use crate::segment::damage::guard;
@@ -67,7 +68,7 @@ impl Store {
             }
             fence(Ordering::Acquire);
             // With the same revision, the entry had this key all the time.
-            if area.meta(at).0 >> Meta::REVISION == meta.0 >> Meta::REVISION {
+            if same_revision(area.meta(at), meta) {
                 break (value, meta, shape);
             }
         };
