@@ -103,11 +103,12 @@ fn removing_bind_leaves_the_cluster_and_restoring_it_rejoins() {
     servers[0].restart_gracefully();
     assert_eq!(clients[0].info().origin, before.origin, "the segment stays");
     assert_eq!(clients[0].incr(&keys[0]), (2, false), "what it counted is still there");
-    poll("the node has left", Duration::from_secs(10), || {
-        let nodes = servers[0].nodes();
-        if nodes.is_empty() { Ok(()) } else { Err(format!("{nodes:?}")) }
+    // The first request after the leave starts a standalone node.
+    poll("a standalone node has replaced the member", Duration::from_secs(10), || {
+        let (info, nodes) = (clients[0].info(), servers[0].nodes());
+        let is_replaced = info.state == "alone" && info.node_pid != before.node_pid && nodes == [info.node_pid];
+        if is_replaced { Ok(()) } else { Err(format!("{nodes:?}, {info:?}")) }
     });
-    assert_eq!(clients[0].info().state, "alone");
     ready(&clients[1..], 1);
     // The leaving node handed the last increment over only if it came before the node noticed the new settings.
     let known = clients[1].incr(&keys[0]).0;
