@@ -317,17 +317,25 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
     'Blocked for' => $it['retry_after'] > 0 ? duration($it['retry_after']) : '–',
 ], ephpm_ratelimit_top(10, true)), 'No client was refused in the last minutes.') ?>
 
+<?php
+    $usage = ephpm_kv_usage();
+    // The groups are estimates, so a small rest means nothing.
+    $rest = $info['memory_used'] - array_sum(array_column($usage, 'bytes'));
+?>
 <h2>Memory</h2>
 <p><meter value="<?= $info['memory_used'] ?>" max="<?= max(1, $info['memory_total']) ?>"
   high="<?= 0.85 * $info['memory_total'] ?>" optimum="0"></meter>
 <?= e(bytes($info['memory_used'])) ?> of <?= e(bytes($info['memory_total'])) ?> in use,
 <?= number($info['entries']) ?> entries</p>
+<?php if ($rest > $info['memory_total'] / 10): ?>
+<p>About <?= e(bytes($rest)) ?> of it is deleted or expired keys that are not freed yet.</p>
+<?php endif ?>
 <?= listing(array_map(static fn(array $it): array => [
     'Keys' => name("$it[prefix]*") . $inNamespace($it),
     'Kind' => e($it['kind']),
     'Entries' => number($it['entries']),
     'Memory' => e(bytes($it['bytes'])),
-], array_slice(ephpm_kv_usage(), 0, 10)), 'The store is empty.') ?>
+], array_slice($usage, 0, 10)), 'The store is empty.') ?>
 
 <?php if ($clustered): ?>
 <h2>Members</h2>
@@ -374,9 +382,9 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 <?php
     $trouble = ['Answered without the owner (degraded)' => number($samples['ephpm_kv_degraded_total'] ?? 0, true)];
     foreach (array_filter(by_label($samples, 'ephpm_kv_degraded_reasons_total', 'reason')) as $reason => $count) {
-    $trouble["Degraded: $reason"] = number($count, true);
-}
-foreach (by_label($samples, 'ephpm_kv_lost_total', 'reason') as $reason => $count) {
+        $trouble["Degraded: $reason"] = number($count, true);
+    }
+    foreach (by_label($samples, 'ephpm_kv_lost_total', 'reason') as $reason => $count) {
         $trouble["Lost: $reason"] = number($count, true);
     }
     echo facts($trouble + [
