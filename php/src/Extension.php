@@ -15,6 +15,13 @@ final class Extension
     public const LIMIT_MAX = 4_294_967_295;
     private const KEY_MAX = 1024;
     private const SECONDS_MAX = 315_576_000;
+    /** How long a write waits for a new owner of its key, in seconds. A takeover takes about 2. */
+    private const TAKEOVER_MAX = 5;
+    /** After a wait in vain, no write waits for so many seconds. */
+    private const PAUSE = 60;
+
+    /** The end of that pause, by hrtime(). */
+    private static int|float $pauseEnd = 0;
 
     /** A longer key keeps its beginning, so that a prefix finds it. A hash replaces the rest. */
     public static function key(string $key): string
@@ -42,6 +49,37 @@ final class Extension
         } catch (\ValueError) {
             return false;
         }
+    }
+
+    /**
+     * Repeats a `setnx` or `cas` while it fails for lack of an owner, until another host has taken over.
+     *
+     * @param \Closure(): bool $write
+     */
+    public static function overTakeover(\Closure $write): bool
+    {
+        $until = hrtime(true) + self::TAKEOVER_MAX * 1e9;
+        while (!$write()) {
+            if (!ephpm_kv_degraded() || hrtime(true) < self::$pauseEnd) {
+                return false;
+            }
+            if (hrtime(true) >= $until) {
+                self::$pauseEnd = hrtime(true) + self::PAUSE * 1e9;
+                return false;
+            }
+            usleep(50_000);
+        }
+        return true;
+    }
+
+    /**
+     * A `setnx` that waits for a takeover on the command line, where a false makes a scheduler skip its task.
+     * Web requests do not wait: without a quorum they would use up the server's workers.
+     */
+    public static function claim(string $key, string $value, int|float|string|null $seconds): bool
+    {
+        $write = static fn(): bool => @ephpm_kv_setnx($key, $value, self::ttl($seconds));
+        return PHP_SAPI === 'cli' ? self::overTakeover($write) : $write();
     }
 
     /** False if a host may still have such keys. */

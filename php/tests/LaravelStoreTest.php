@@ -104,6 +104,23 @@ final class LaravelStoreTest extends TestCase
         $this->assertSame(!extension_loaded('ephpm_kv'), $this->cache->lock('for a job', 60)->get(fn() => true));
     }
 
+    public function testRememberWithWarmthComputesUnderTheLock(): void
+    {
+        // The macro stands in for the method of Laravel 13.
+        Repository::macro('rememberWithWarmth', fn($key, $ttl, $compute) => [$compute(), false]);
+        $isLocked = fn(): bool => ephpm_kv_exists('computing:' . $this->name('warm'));
+        $this->assertSame([[true, false], false], [$this->cache->rememberWithWarmth('warm', 60, $isLocked), $isLocked()]);
+    }
+
+    public function testLocksWaitForATakeover(): void
+    {
+        $said = shell_exec(escapeshellarg(PHP_BINARY) . ' ' . escapeshellarg(__DIR__ . '/takeover.php'));
+        $this->assertSame([
+            'get' => [true, 2], 'held by another' => [false, 0], 'refresh' => [true, 2], 'release by another' => [false, 0],
+            'release' => [true, 2], 'add' => [true, 2], 'no quorum' => [false, 5], 'still none' => [false, 0], 'later' => [true, 2],
+        ], json_decode($said, true), $said);
+    }
+
     public function testTheRateLimiterIsOurs(): void
     {
         $limiter = $this->app->make(\Illuminate\Cache\RateLimiter::class);

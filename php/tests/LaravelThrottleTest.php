@@ -12,6 +12,7 @@ use Illuminate\Cache\Repository;
 use Illuminate\Http\Exceptions\ThrottleRequestsException;
 use Illuminate\Http\Request;
 use Illuminate\Http\Response;
+use Illuminate\Routing\Exceptions\MissingRateLimiterException;
 use PHPUnit\Framework\TestCase;
 
 final class LaravelThrottleTest extends TestCase
@@ -108,6 +109,14 @@ final class LaravelThrottleTest extends TestCase
             $this->request('192.0.2.1', 'free')->getContent(), $this->request('192.0.2.1', 'closed')->getContent(),
         ]);
         $this->expectException(\InvalidArgumentException::class);
+        $this->request('192.0.2.1', 'unheard of');
+    }
+
+    /** @depends testALimiterMayAllowEverythingOrAnswerItself */
+    public function testAMissingLimiterIsLaravelsExceptionWhereItHasOne(): void
+    {
+        require __DIR__ . '/missing_limiter.php';
+        $this->expectExceptionObject(MissingRateLimiterException::forLimiter('unheard of'));
         $this->request('192.0.2.1', 'unheard of');
     }
 }

@@ -28,21 +28,21 @@ final class Lock extends \Illuminate\Cache\Lock
 
     public function acquire()
     {
-        return @ephpm_kv_setnx($this->name, $this->token . $this->owner, Extension::ttl($this->seconds));
+        return Extension::claim($this->name, $this->token . $this->owner, $this->seconds);
     }
 
     /** Only its owner can. */
     public function release()
     {
         return @ephpm_kv_cas($this->name, $this->token . $this->owner, null)
-            || ($value = $this->ownValue()) !== null && @ephpm_kv_cas($this->name, $value, null);
+            || ($value = $this->ownValue()) !== null && $this->replace($value, null);
     }
 
     /** Lets the lock last so many seconds from now; 0: without an end. Only its owner can. */
     public function refresh($seconds = null)
     {
         $value = $this->ownValue();
-        return $value !== null && @ephpm_kv_cas($this->name, $value, $value, Extension::ttl($seconds ?? $this->seconds));
+        return $value !== null && $this->replace($value, $value, Extension::ttl($seconds ?? $this->seconds));
     }
 
     public function forceRelease()
@@ -61,6 +61,12 @@ final class Lock extends \Illuminate\Cache\Lock
     {
         $value = Extension::fresh($this->name);
         return $value !== null && self::ownerIn($value) === (string)$this->owner ? $value : null;
+    }
+
+    /** Waits for a takeover, or a lock without an end would stay for ever. */
+    private function replace(string $value, ?string $new, float $seconds = 0): bool
+    {
+        return Extension::overTakeover(fn(): bool => @ephpm_kv_cas($this->name, $value, $new, $seconds));
     }
 
     private function around(mixed $callback, \Closure $run): mixed

@@ -17,6 +17,12 @@ class Repository extends \Illuminate\Cache\Repository
         return $this->once($key, [''], fn() => parent::remember($key, $ttl, $callback));
     }
 
+    /** Laravel has it since version 13. */
+    public function rememberWithWarmth($key, $ttl, Closure $callback): array
+    {
+        return $this->once($key, [''], fn() => parent::rememberWithWarmth($key, $ttl, $callback));
+    }
+
     public function rememberForever($key, Closure $callback)
     {
         return $this->once($key, [''], fn() => parent::rememberForever($key, $callback));

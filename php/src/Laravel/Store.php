@@ -43,7 +43,8 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
      */
     public function once(array $keys, \Closure $load): mixed
     {
-        if (array_filter($keys, fn(string $key): bool => !@ephpm_kv_exists($this->name($key))) === []) {
+        // Laravel 13's remember() calls rememberWithWarmth(), which must not wait a second time.
+        if ($keys === $this->fresh || array_filter($keys, fn(string $key): bool => !@ephpm_kv_exists($this->name($key))) === []) {
             return $load();
         }
         [$before, $this->fresh] = [$this->fresh, $keys];
@@ -85,7 +86,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function add($key, $value, $seconds)
     {
         try {
-            return @ephpm_kv_setnx($this->name((string)$key), Space::encode($value), Extension::ttl($seconds));
+            return Extension::claim($this->name((string)$key), Space::encode($value), $seconds);
         } catch (\ValueError) {
             return false;
         }

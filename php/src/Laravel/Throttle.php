@@ -8,6 +8,7 @@ use Closure;
 use Ephpm\Kv\Extension;
 use Illuminate\Cache\RateLimiting\Limit;
 use Illuminate\Http\Exceptions\ThrottleRequestsException;
+use Illuminate\Routing\Exceptions\MissingRateLimiterException;
 use Illuminate\Support\Carbon;
 use Symfony\Component\HttpFoundation\Response;
 
@@ -76,7 +77,13 @@ final class Throttle
         $most = $user ? end($parts) : $parts[0];
         $most = is_numeric($most) ? $most : $user->$most ?? null;
         if (!is_numeric($most)) {
-            throw new \InvalidArgumentException("There is no rate limiter \"$text\": RateLimiter::for() defines one.");
+            throw match (true) {
+                // Laravel has this class since version 11.3.
+                !class_exists(MissingRateLimiterException::class)
+                    => new \InvalidArgumentException("There is no rate limiter \"$text\": RateLimiter::for() defines one."),
+                $user === null => MissingRateLimiterException::forLimiter($text),
+                default => MissingRateLimiterException::forLimiterAndUser($text, $user::class),
+            };
         }
         return new Limit($user ? 'user:' . $user->getAuthIdentifier() : 'ip:' . $request->ip(), (int)$most);
     }
