@@ -412,7 +412,7 @@ impl Replicator {
             let Some((wanted, cursor, slots)) = self.plan_pull(&node_id, generation) else { return };
             let pulled = self.pull_from(&node_id, cursor, slots, true, Some(wanted.to_wire())).await;
             if pulled == Pulled::NoRoom && self.inner.lock().no_room_log.due() {
-                tracing::error!(peer = %node_id, "no memory for the keys of a peer: ephpm_kv.memory is smaller than on other hosts");
+                tracing::error!(peer = %node_id, "no memory for the keys of a peer: raise ephpm_kv.memory");
             }
             match self.pulled(&node_id, generation, wanted, pulled) {
                 Some(true) => {
@@ -481,11 +481,11 @@ impl Replicator {
                 return Pulled::Interrupted;
             };
             for copy in &copies {
-                room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
-            }
-            if !room && sender_owns {
-                // Stop early: searching for memory for the remaining pages would be slow and would fail.
-                return Pulled::NoRoom;
+                // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
+                let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0).is_some();
+                if room || !sender_owns || deletes() {
+                    room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
+                }
             }
             match next {
                 Some(next) => cursor = next,

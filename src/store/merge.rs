@@ -375,7 +375,9 @@ impl Locked<'_> {
         Ok(())
     }
 
-    fn apply(&mut self, key: Key<'_>, hash: u64, state: &State, sender_owns: bool) -> Result<Applied, Fail> {
+    /// With `bare`, a tombstone does not list the shares that it ended. Then it needs no memory beyond its entry.
+    fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
+        let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         let local = found.map(|reference| {
             self.pin(reference);
@@ -390,6 +392,7 @@ impl Locked<'_> {
                 Ok(Applied::Stale)
             }
             Verdict::Write(item, content, lost) => {
+                let content = if bare && item.kind == Kind::Tombstone { Content::Drop } else { content };
                 let local = found.zip(local.as_ref()).filter(|_| matches!(item.kind, Kind::Placeholder(_)));
                 let replaced = local.and_then(|(at, local)| self.replaced_by(at, local, &item, now_ms));
                 self.save(key, hash, found, &item, content, None)?;
@@ -581,8 +584,13 @@ impl Store {
             Body::Bytes(_) => Room::Bytes,
             _ => Room::Copies,
         };
-        let applied = self.attempt_for(hash, room, |locked| locked.apply(key, hash, &copy.state, sender_owns));
-        applied.unwrap_or(Applied::Full)
+        let apply = |room, bare| self.attempt_for(hash, room, |locked| locked.apply(copy, hash, sender_owns, bare));
+        match apply(room, false) {
+            // A copy that outlives its delete would bring the key back at a takeover.
+            Err(_) if copy.state.is_tombstone() => apply(Room::Free, true),
+            applied => applied,
+        }
+        .unwrap_or(Applied::Full)
     }
 
     /// Hinted handoff: as the owner in `term`, merges the shares of another host's state.

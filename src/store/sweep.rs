@@ -29,6 +29,8 @@ pub(super) enum Room {
     Copies,
     /// The bytes of a copy. They evict nothing, because other values are worth as much.
     Bytes,
+    /// Only memory that is free. A search for more would be repeated for many entries, in vain.
+    Free,
 }
 
 /// The entries that a visit to a page may free.
@@ -287,7 +289,7 @@ impl StoreCore {
     /// The caller must hold no lock.
     pub(super) fn reclaim(&self, shard: usize, class: usize, pages: usize, room: Room) -> bool {
         let area = &self.area;
-        if pages > area.page_count {
+        if pages > area.page_count || room == Room::Free {
             return false;
         }
         let enough = |locked: &Locked<'_>| {

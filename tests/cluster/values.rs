@@ -628,3 +628,19 @@ fn fill_counter(host: &mut Host, index: usize) {
     let code = format!("for ($i = 0; $i < 500; $i++) {{ $last = ephpm_kv_incr(\"counter:{index}\"); }} echo $last;");
     assert_eq!(host.run(&code), "500");
 }
+
+#[test]
+fn deletes_reach_hosts_whose_memory_is_full_of_counters() {
+    let mut cluster = cluster(3, &[("memory", "8M"), ("timeout_ms", "1000")]);
+    wait_complete(&mut cluster);
+    let fill = r#"set_error_handler(fn() => true);
+        for ($i = 0; ephpm_kv_incr("v:$i:" . str_repeat('z', 400)) !== false; $i++); echo $i;"#;
+    assert!(cluster.hosts[0].run(fill).parse::<u32>().expect("a number") > 5_000);
+    poll("no host has a copy", Duration::from_secs(60), || {
+        let left: Vec<String> = (cluster.hosts.iter_mut())
+            .map(|host| host.run("ephpm_kv_del_prefix('v:'); echo ephpm_kv_count_prefix('v:', true);"))
+            .collect();
+        if left == ["0"; 3] { Ok(()) } else { Err(format!("{left:?}")) }
+    });
+    cluster.quit();
+}

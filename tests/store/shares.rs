@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use ephpm_kv::record::{Body, Incarnation, KeyBuf, KeyState, Share, State};
+use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::store::{Applied, Joined, Replayed, Ttl, Value, WriteRole};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -244,6 +244,25 @@ fn a_tombstone_travels_and_an_older_copy_does_not_bring_the_key_back() {
     assert_eq!(c.value(), Some(3));
     assert!(matches!(hand_off(&c, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), c.value(), c.lost()), (Some(3), Some(3), 0));
+}
+
+#[test]
+fn a_tombstone_needs_no_free_memory() {
+    let (a, full) = (Host::new(1_000), Host::new(1_000));
+    let names: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
+    let keys = || names.iter().map(|name| Key { namespace: b"", name: name.as_bytes() });
+    let replicate = |key: Key<'_>| {
+        Some(full.store.apply_copy(&KeyState { key: KeyBuf::new(key), state: a.store.state(key)? }, true))
+    };
+    let stored =
+        |key: &Key<'_>| a.store.incr(*key, 1, None, owner(1)).is_ok() && replicate(*key) == Some(Applied::Stored);
+    let copies: Vec<Key<'_>> = keys().filter(stored).collect();
+    assert!((1_000..15_000).contains(&copies.len()), "{} copies", copies.len());
+    for key in copies {
+        a.store.del(key, owner(1)).unwrap();
+        assert_eq!((replicate(key), full.store.ttl(key)), (Some(Applied::Stored), Ok(Ttl::NoKey)));
+    }
+    full.store.verify().unwrap();
 }
 
 #[test]
