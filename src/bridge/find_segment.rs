@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::identity::local_sockets;
 use super::sapi::Sapi;
-use super::snapshot::move_entries;
+use super::snapshot::{move_entries, open_file};
 use crate::clock::Clock;
 use crate::config::{Config, SnapshotPath};
 use crate::dataplane::attach::{Attached, attach};
@@ -53,7 +53,7 @@ pub(super) fn find(
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let (segment, source) = match former(config, sapi, warn) {
         Some(segment) if segment.size() == Segment::size_of(config.memory) => (segment, SegmentSource::Former),
-        Some(segment) => resize(&segment, config, warn)?,
+        Some(segment) => resize(&segment, config, sapi, warn)?,
         None => match attach_to_node(config, sapi) {
             AttachResult::Attached(segment) => (segment, SegmentSource::Node),
             AttachResult::NoListener | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
@@ -119,6 +119,7 @@ fn abandon(descriptors: &Descriptors, config: &Config) {
 fn resize(
     old: &Arc<Segment>,
     config: &Config,
+    sapi: &Sapi,
     warn: &mut dyn FnMut(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let segment = fresh(config, warn)?;
@@ -128,8 +129,16 @@ fn resize(
     segment.table().set_keyring(&old.table().keyring());
     let options = StoreOptions { clustered: config.wants_cluster(), value_max: config.value_max };
     match move_entries(old, &Store::try_open(segment.clone(), Clock::System, options)?, config) {
-        Ok(0) => {}
-        Ok(left_out) => warn(&format!("ephpm_kv.memory has become too small: {left_out} keys are left out")),
+        Ok((0, _)) => {}
+        Ok((left_out, whole)) => {
+            let file = open_file(config, sapi, false, &mut |_| ());
+            let kept = match file.map(|file| file.keep_rejected(Clock::System.wall_ms(), &whole)) {
+                Some(Ok(path)) => format!("all keys are in {}", path.display()),
+                Some(Err(error)) => format!("cannot keep them in a file: {error}"),
+                None => "no file has them".to_owned(),
+            };
+            warn(&format!("ephpm_kv.memory has become too small: {left_out} keys are left out; {kept}"));
+        }
         Err(error) => {
             warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
             return Ok((segment, SegmentSource::Fresh));

@@ -94,12 +94,13 @@ pub(super) fn wait_for_node(segment: &Segment, leave_timeout: Duration) {
     }
 }
 
-/// Ends the node of `old`, and copies its entries to `new` by a snapshot in memory. Returns how many did not fit.
+/// Ends the node of `old`, and copies its entries to `new` by a snapshot in memory. Returns how many did not fit,
+/// and that snapshot.
 pub(super) fn move_entries(
     old: &Arc<Segment>,
     new: &Store,
     config: &Config,
-) -> Result<u64, Box<dyn std::error::Error>> {
+) -> Result<(u64, File), Box<dyn std::error::Error>> {
     old.annex().advance_to(Usage::Closing);
     old.table().retire();
     old.descriptors().notify(Notice::Abandoned);
@@ -117,5 +118,5 @@ pub(super) fn move_entries(
     old.annex().advance_to(Usage::Closed);
     written?;
     old.table().users().for_each(|user| new.segment().table().add_user(user));
-    Ok(snapshot::load(new, config, &memory)?.left_out)
+    Ok((snapshot::load(new, config, &memory)?.left_out, memory))
 }

@@ -16,6 +16,9 @@ use crate::segment::history::{NEVER_JOINED, WakeState};
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::{COMPACTION_KEPT_S, Inherited};
 
+/// If cluster time has grown by this much more than the wall clock, the cluster was founded anew. In milliseconds.
+const CLOCKS_APART_MS: u64 = 86_400_000;
+
 /// Why a host does not join yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WaitsFor {
@@ -135,12 +138,21 @@ fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<Wai
 
 /// Drops everything but undelivered shares and diverged writes, and pulls as a new host does.
 async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>]) {
-    tracing::info!("other hosts have newer data than the snapshot: pulling their keys");
     let history = node.history();
     let (own_time, leased_at) = (history.cluster_time.load(Relaxed), history.leased_at.load(Relaxed));
     let stopped_ms = node.store.clock().wall_ms().saturating_sub(leased_at >> 16);
     let newest = others.iter().map(|other| other.cluster_time).filter(|time| *time > NEVER_JOINED).max();
     let missed_ms = newest.map_or(stopped_ms, |time| time.saturating_sub(own_time));
+    if history.wake().has_snapshot() && own_time > NEVER_JOINED && missed_ms > stopped_ms + CLOCKS_APART_MS {
+        tracing::warn!(
+            "the cluster has begun anew without this host: pulling its keys, and keeping the snapshot as a rejected file"
+        );
+        let status = &node.segment.annex().snapshot;
+        status.keep_file.store(1, Relaxed);
+        status.wanted.store(1, Relaxed);
+    } else {
+        tracing::info!("other hosts have newer data than the snapshot: pulling their keys");
+    }
     // After a crash, the owners may already have these writes, and only tombstones would show that they were deleted
     // since. After an orderly stop they have only an older amount, which they recognise until its compaction record ends.
     let is_remembered = leased_at == 0 || stopped_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);

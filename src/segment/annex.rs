@@ -76,6 +76,8 @@ pub struct SnapshotStatus {
     pub writing: AtomicU64,
     /// 1 if the next snapshot should not wait for its interval.
     pub wanted: AtomicU64,
+    /// 1 if the next snapshot must not replace the file, because the host has dropped keys that only the file has.
+    pub keep_file: AtomicU64,
     /// The store's fingerprint before the last snapshot.
     pub fingerprint: AtomicU64,
     /// When the file was last known to be current, in milliseconds since 1970; 0: never.

@@ -87,8 +87,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     if header.cluster_id != config.cluster_id && (header.clustered || !store.options().clustered) {
         return Err(LoadError::OtherCluster(header.cluster_id.chars().take(64).collect()));
     }
-    decoder.entries(|_| ())?;
-    input.rewind()?;
+    let mut passes = [false; 2];
+    decoder.entries(|entry| passes[usize::from(entry.is_evictable())] = true)?;
 
     let (segment, clock) = (store.segment(), store.clock());
     if store.stats().bytes_used == 0 {
@@ -98,7 +98,13 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     let at_ms = clock.now_ms() as i64 - clock.wall_ms().saturating_sub(header.wall_ms) as i64;
     let source = Source { origin: header.origin, clustered: header.clustered, stamp: header.stamp, at_ms };
     let mut live = 0_u64;
-    Decoder::open(input)?.0.entries(|entry| live += u64::from(store.import(entry, &source) != Ok(false)))?;
+    // If memory is short, the entries that a full store would evict are left out first.
+    for evictable in [false, true].into_iter().filter(|evictable| passes[usize::from(*evictable)]) {
+        input.rewind()?;
+        let (decoder, _) = Decoder::open(&mut input)?;
+        decoder
+            .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))?;
+    }
     restore_history(store, config, &header);
     let keys = store.stats().entries;
     Ok(Loaded { wall_ms: header.wall_ms, orderly: header.orderly, keys, left_out: live.saturating_sub(keys) })

@@ -3,9 +3,9 @@
 //! A master opens the directory, often as root. Workers and the node use that descriptor, so they need no access to
 //! the directories above, and a pool may have a chroot.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{DirBuilder, File, Permissions};
-use std::io;
+use std::io::{self, Seek};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -135,9 +135,27 @@ impl SnapshotFile {
     /// Renames the snapshot, so that the next one does not replace it. Returns its new path.
     pub(super) fn set_aside(&self, wall_ms: u64) -> io::Result<PathBuf> {
         self.expect_file()?;
-        let name = self.name(&format!(".rejected-{wall_ms}"));
+        let name = self.rejected_name(wall_ms);
         rustix::fs::renameat(&self.directory, self.name(""), &self.directory, &name)?;
         Ok(self.path.with_file_name(name))
+    }
+
+    /// Saves a snapshot that has no file yet as a rejected one. Returns its path. An error leaves no file.
+    pub fn keep_rejected(&self, wall_ms: u64, mut snapshot: &File) -> io::Result<PathBuf> {
+        let name = self.rejected_name(wall_ms);
+        let mut file = self.create(&name)?;
+        let written = snapshot.rewind().and_then(|()| io::copy(&mut snapshot, &mut file)).and_then(|_| file.sync_all());
+        written.inspect_err(|_| _ = rustix::fs::unlinkat(&self.directory, &name, AtFlags::empty()))?;
+        Ok(self.path.with_file_name(name))
+    }
+
+    fn rejected_name(&self, wall_ms: u64) -> OsString {
+        self.name(&format!(".rejected-{wall_ms}"))
+    }
+
+    fn create(&self, name: &OsStr) -> io::Result<File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(&self.directory, name, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
     /// Has `write` fill a new file, and puts that in place once it is on disk. An error keeps the previous snapshot.
@@ -161,9 +179,7 @@ impl SnapshotFile {
         self.expect_file()?;
         let remove = || _ = rustix::fs::unlinkat(&self.directory, self.name(UNFINISHED), AtFlags::empty());
         remove();
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let filled =
-            fill(&rustix::fs::openat(&self.directory, self.name(UNFINISHED), flags, Mode::RUSR | Mode::WUSR)?.into());
+        let filled = fill(&self.create(&self.name(UNFINISHED))?);
         remove();
         filled
     }

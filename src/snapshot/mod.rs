@@ -125,6 +125,10 @@ impl Snapshots {
     /// Replaces the file, or logs why not. For `orderly` and `pause` see [`write()`]; `Interrupted` cancels quietly.
     pub fn save(&self, orderly: bool, pause: &mut dyn FnMut() -> io::Result<()>) {
         self.attempt(|| {
+            if self.status().keep_file.load(Relaxed) != 0 && self.file.exists() {
+                self.file.set_aside(self.store.clock().wall_ms())?;
+            }
+            self.status().keep_file.store(0, Relaxed);
             let (fingerprint, wall_ms) =
                 (self.store.fingerprint().map_err(io::Error::other)?, self.store.clock().wall_ms());
             let (begun, user) = (Instant::now(), self.store.segment().table().users().next());

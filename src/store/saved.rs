@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::item::{Content, Item, Kind, SHARES_MAX};
 use super::layout::{Meta, SHARDS, Shape};
 use super::shard::Locked;
-use super::{Store, TOMBSTONE_GRACE_MS};
+use super::sweep::Room;
+use super::{Fail, Store, TOMBSTONE_GRACE_MS};
 use crate::error::Refusal;
 use crate::placement;
 use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Share};
@@ -77,6 +78,12 @@ impl SavedEntry<'_> {
             && self.shares.len() <= SHARES_MAX
             && self.shares.iter().all(|share| share.origin != 0)
             && (self.own.is_none() || matches!(self.body, SavedBody::Counter | SavedBody::Tombstone))
+    }
+
+    /// Whether a full store would evict this entry before others: a value, unless it is a session in use.
+    pub fn is_evictable(&self) -> bool {
+        let is_value = matches!(self.body, SavedBody::Bytes(_)) && self.diverged.is_none();
+        is_value && !self.used && !self.key().is_limit() && !self.key().is_session_user()
     }
 
     fn key(&self) -> Key<'_> {
@@ -169,19 +176,19 @@ impl Store {
         self.inner.options.clustered || self.segment().table().has_had_node()
     }
 
-    /// Stores a valid entry, unless its key has one. Returns whether the entry is a live key. Errors (nothing
-    /// changed): MemoryFull, Busy, Damaged.
-    pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> Result<bool, Refusal> {
+    /// Stores a valid entry, unless its key has one. It evicts nothing. Returns whether the entry is a live key, also if
+    /// it does not fit.
+    pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
         // An older snapshot of another host may have the state before a recent write, with a later expiry.
         let is_recent = source.stamp.saturating_sub(entry.stamp) >> 16 < TOMBSTONE_GRACE_MS;
         let shortened = source.clustered && (entry.shortened || is_recent);
-        let Some((item, content)) = self.item_of(entry, source, shortened) else { return Ok(false) };
+        let Some((item, content)) = self.item_of(entry, source, shortened) else { return false };
         let (key, table) = (entry.key(), self.segment().table());
         if item.term != 0 && item.term > table.term(placement::slot(key.name)) {
             table.set_owner(placement::slot(key.name), Owner::Nobody, item.term);
         }
         let (hash, is_live) = (self.inner.area.hash(key), item.kind != Kind::Tombstone);
-        self.run(hash, |locked| {
+        let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
             if locked.find(key, hash).is_none() {
                 let at = locked.save(key, hash, None, &item, content, None)?;
                 let used = entry.used && matches!(item.kind, Kind::Bytes(_));
@@ -192,8 +199,9 @@ impl Store {
                 cell.store(shape.encode(), Ordering::Relaxed);
                 self.inner.count_used(false, used);
             }
-            Ok(is_live)
-        })
+            Ok(())
+        });
+        is_live
     }
 
     /// The entry as this segment keeps it; `None`: it does not.

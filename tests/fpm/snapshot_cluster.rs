@@ -152,5 +152,23 @@ fn after_a_power_cut_an_old_snapshot_brings_no_deleted_key_back() {
     std::fs::write(file, old).expect("a snapshot");
     let hosts: Vec<Fpm> = stopped.into_iter().map(Stopped::start).collect();
     have_everything(&hosts, 4);
+    assert!(!hosts[0].log().contains("begun anew"), "{}", hosts[0].log());
     assert!(hosts.iter().all(|host| host.log().contains("loaded the last snapshot before a crash")));
+}
+
+#[test]
+fn a_host_keeps_its_snapshot_if_empty_hosts_have_founded_a_new_cluster() {
+    let hosts = cluster(|plan| plan);
+    let files: Vec<_> = hosts.iter().map(snapshot_path).collect();
+    let mut stopped = stop_together(hosts);
+    files[..2].iter().for_each(|file| std::fs::remove_file(file).expect("a snapshot"));
+    let (late, whole) = (stopped.remove(2), std::fs::read(&files[2]).expect("a snapshot"));
+    let empty: Vec<Fpm> = stopped.into_iter().map(start_and_count).collect();
+    ready(&[empty[0].client(0), empty[1].client(0)], 2);
+    let late = late.start();
+    becomes(&late.client(0), "[ephpm_kv_get('n1'), ephpm_kv_degraded()]", "[\"2\",false]");
+    assert!(late.log().contains("the cluster has begun anew without this host"), "{}", late.log());
+    late.terminate();
+    let others = std::fs::read_dir(files[2].parent().expect("a directory")).expect("a directory").flatten();
+    assert!(others.filter_map(|file| std::fs::read(file.path()).ok()).any(|bytes| bytes == whole));
 }

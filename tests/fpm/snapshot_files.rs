@@ -86,6 +86,21 @@ fn a_snapshot_that_does_not_fit_is_loaded_in_part_and_kept() {
 }
 
 #[test]
+fn a_reload_into_too_little_memory_keeps_all_keys_in_a_file() {
+    let (plan, file, dir) = with_file();
+    let mut host = Fpm::start(&plan);
+    host.client(0).eval("count(array_map(fn($i) => ephpm_kv_incr(\"n$i\"), range(1, 60000)))");
+    host.plan.ini.insert("memory".into(), "4M".into());
+    host.reload();
+    becomes(&host.client(0), "ephpm_kv_info()['entries'] < 60000", "true");
+    host.terminate();
+    let kept = files_in(dir.path()).into_iter().find(|path| *path != file).expect("a rejected file");
+    assert_eq!(kept.metadata().expect("a file").mode() & 0o777, 0o600);
+    fs::rename(kept, file).expect("a file");
+    assert_eq!(Fpm::start(&plan).client(0).eval("ephpm_kv_info()['entries']"), "60000");
+}
+
+#[test]
 fn a_full_or_read_only_disk_gives_one_line_and_keeps_the_previous_snapshot() {
     if !is_root() {
         return println!("not run: only root can mount");

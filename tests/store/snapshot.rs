@@ -176,3 +176,18 @@ fn the_fingerprint_shows_each_write_and_no_read() {
     assert!(store.incr(key("timed"), 1, None, OWNER).is_ok() && has_changed());
     assert!(store.expire(key("short"), None, OWNER).is_ok() && has_changed());
 }
+
+#[test]
+fn a_small_store_loads_counters_before_values_and_evicts_nothing() {
+    let large = host(1_000, false);
+    for number in 0..5_000 {
+        large.incr(key(&format!("n{number}")), 1, None, OWNER).unwrap();
+        large.set(key(&format!("v{number}")), &[b'x'; 900], None, OWNER).unwrap();
+    }
+    let small = Store::open(Segment::create(4 << 20).unwrap(), Clock::manual(1_000).0, large.options());
+    let loaded = load_into(&small, &save(&large)).unwrap();
+    assert!(loaded.keys > 5_000 && loaded.left_out > 0 && loaded.keys + loaded.left_out == 10_000, "{loaded:?}");
+    assert!((0..5_000).all(|number| text(&small, &format!("n{number}")).is_some()));
+    assert_eq!(small.segment().metrics().evictions.load(Ordering::Relaxed), 0);
+    small.verify().unwrap();
+}
