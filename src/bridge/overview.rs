@@ -52,7 +52,7 @@ impl Open {
         // The last word of a cut key could be most of a session id.
         let cut =
             key.name.iter().rev().take(40).take_while(|byte| refused.is_cut && byte.is_ascii_alphanumeric()).count();
-        let name = redact(Some(&self.store), Key { name: &key.name[..key.name.len() - cut], ..key });
+        let name = redact(Some(&self.store), Key { name: &key.name[..key.name.len() - cut], ..key }, &mut 0);
         refused.name = [&*name, if refused.is_cut { &b"..."[..] } else { b"" }].concat();
     }
 }
@@ -124,6 +124,6 @@ impl Host {
 
     /// The name of a key for a message, with session ids masked.
     pub fn redact(&self, key: Key<'_>) -> Vec<u8> {
-        redact(self.current().ok().map(|open| &open.store), key).into_owned()
+        redact(self.current().ok().map(|open| &open.store), key, &mut 0).into_owned()
     }
 }

@@ -49,8 +49,8 @@ impl<'a> Client<'a> {
     fn is_shown_as(&self, store: &Store, key: Key<'_>) -> bool {
         let is_masked = self.text.windows(MASK.len()).any(|part| part == MASK);
         match self.text.strip_suffix(b"...") {
-            Some(beginning) => !beginning.is_empty() && redact(Some(store), key).starts_with(beginning),
-            None => is_masked && *redact(Some(store), key) == *self.text,
+            Some(beginning) => !beginning.is_empty() && redact(Some(store), key, &mut 0).starts_with(beginning),
+            None => is_masked && *redact(Some(store), key, &mut 0) == *self.text,
         }
     }
 }

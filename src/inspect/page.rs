@@ -84,11 +84,11 @@ pub(super) fn page(store: &Store, query: &PageQuery) -> Result<Page, Refusal> {
         Selection::Pattern(pattern) => {
             let pattern = Pattern::new(pattern);
             walk(store, query, &pattern.prefix(), |key, work| {
-                is_scripts(key).then(|| redact(Some(store), key)).filter(|name| pattern.matches(name, work))
+                is_scripts(key).then(|| redact(Some(store), key, work)).filter(|name| pattern.matches(name, work))
             })
         }
-        Selection::Prefix(prefix) if query.action == Action::Count => walk(store, query, prefix, |key, _| {
-            is_scripts(key).then(|| redact(Some(store), key)).filter(|name| name.starts_with(prefix))
+        Selection::Prefix(prefix) if query.action == Action::Count => walk(store, query, prefix, |key, work| {
+            is_scripts(key).then(|| redact(Some(store), key, work)).filter(|name| name.starts_with(prefix))
         }),
         Selection::Prefix(prefix) => walk(store, query, prefix, |key, _| is_scripts(key).then(|| key.name.into())),
         Selection::Client(client) => {

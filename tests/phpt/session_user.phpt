@@ -28,6 +28,8 @@ $users();
 
 ephpm_kv_set("cart$phone:items", "3");
 echo json_encode(ephpm_kv_keys()), "\n";
+ephpm_kv_set("in:cart{$phone}items", "3");
+echo json_encode(ephpm_kv_keys("in:*")), "\n";
 
 // A request extends the user with the session.
 ephpm_kv_expire("session:{{$phone}}:user", 5);
@@ -57,6 +59,7 @@ Warning: ephpm_kv_session_user(): no session is open with session.save_handler=e
 bool(false)
 1 1 1 2 {"42":1,"anne":2}
 ["***:items"]
+["in:***"]
 2 bool(true)
 ended 21 3 1 2 4 {"42":1,"anne":1}
 5 1 1 2 1 []
