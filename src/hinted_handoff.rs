@@ -31,15 +31,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Pause after the owner could not accept a key, or while this host has no lease.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
-/// How a key's state goes to its owner.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum HandoffKind {
-    /// The owner merges the shares.
-    Share,
-    /// The owner replays a diverged write.
-    Replay,
-}
-
 /// Delivers shares and diverged writes to their owners, and receives those of other hosts.
 pub struct HintedHandoff {
     store: Store,
@@ -65,23 +56,18 @@ impl HintedHandoff {
     /// Takes changed entries that other hosts own. Sends those with a diverged write or a share of this host to the
     /// owner.
     pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
-        let mut by_owner: BTreeMap<(String, HandoffKind), Vec<KeyState>> = BTreeMap::new();
-        for copy in copies {
-            let kind = match (copy.state.diverged, self.own_share(&copy)) {
-                (Some(_), _) => HandoffKind::Replay,
-                (None, Some(_)) => HandoffKind::Share,
-                (None, None) => continue,
-            };
+        let mut by_owner: BTreeMap<(String, bool), Vec<KeyState>> = BTreeMap::new();
+        for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.own_share(copy).is_some()) {
             match self.reachable_owner(&copy.key) {
-                Some(owner) => by_owner.entry((owner, kind)).or_default().push(copy),
+                Some(owner) => by_owner.entry((owner, copy.state.diverged.is_some())).or_default().push(copy),
                 None => self.park(copy.key, Duration::ZERO),
             }
         }
-        for ((owner, kind), copies) in by_owner {
+        for ((owner, _), copies) in by_owner {
             for chunk in chunks(copies) {
                 self.inner.lock().sent += chunk.len() as u64;
                 let (handoff, owner) = (self.clone(), owner.clone());
-                tokio::spawn(async move { handoff.send(&owner, kind, chunk).await });
+                tokio::spawn(async move { handoff.send(&owner, chunk).await });
             }
         }
         self.publish();
@@ -172,13 +158,9 @@ impl HintedHandoff {
         self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
     }
 
-    async fn send(self: Arc<Self>, owner: &str, kind: HandoffKind, copies: Vec<KeyState>) {
+    async fn send(self: Arc<Self>, owner: &str, copies: Vec<KeyState>) {
         let count = copies.len() as u64;
-        let request = match kind {
-            HandoffKind::Share => Request::Share(copies.clone()),
-            HandoffKind::Replay => Request::Replay(copies.clone()),
-        };
-        match self.peers.ask(owner, request, CHANGE_AGE_MAX).await {
+        match self.peers.ask(owner, Request::Handoff(copies.clone()), CHANGE_AGE_MAX).await {
             Ok(Response::Shares(results)) if results.len() == copies.len() => {
                 for (copy, result) in copies.into_iter().zip(results) {
                     self.settle(copy, result);
@@ -223,40 +205,27 @@ impl HintedHandoff {
         self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
-    /// As the owner, merges another host's shares.
-    pub fn receive(&self, copies: Vec<KeyState>) -> Response {
-        self.answer_each(copies, |copy, term| {
-            match self.store.merge_handoff(copy, term) {
+    /// As the owner, replays another host's diverged writes and merges its shares.
+    pub fn receive(&self, copies: &[KeyState]) -> Response {
+        Response::Shares(copies.iter().map(|copy| self.receive_one(copy)).collect())
+    }
+
+    fn receive_one(&self, copy: &KeyState) -> HandoffResult {
+        match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
+            Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),
                 Joined::Ended(state) => HandoffResult::Ended(state),
                 // The sender keeps the share and retries.
                 Joined::Early => HandoffResult::NotOwner,
                 Joined::Full => HandoffResult::Full,
-            }
-        })
-    }
-
-    /// As the owner, replays another host's diverged writes.
-    pub fn replay(&self, copies: Vec<KeyState>) -> Response {
-        self.answer_each(copies, |copy, term| {
-            if !self.holds_lease() {
-                return HandoffResult::NotOwner;
-            }
-            match self.store.replay(copy, term) {
+            },
+            Some(term) if self.holds_lease() => match self.store.replay(copy, term) {
                 Replayed::Applied(state) => HandoffResult::Merged(state),
                 Replayed::Yielded(state) => HandoffResult::Ended(state),
                 Replayed::Full => HandoffResult::Full,
-            }
-        })
-    }
-
-    fn answer_each(&self, copies: Vec<KeyState>, answer: impl Fn(&KeyState, u64) -> HandoffResult) -> Response {
-        let table = self.peers.table();
-        let answer = |copy: &KeyState| match table.ownership(placement::slot(copy.key.as_key().name)) {
-            (owner, term) if table.is_self(owner) => answer(copy, term),
+            },
             _ => HandoffResult::NotOwner,
-        };
-        Response::Shares(copies.iter().map(answer).collect())
+        }
     }
 }
 

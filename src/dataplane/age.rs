@@ -105,7 +105,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         Request::Call(_) => call_max,
         // It may be a delete.
         Request::Inspect(..) => CHANGE_AGE_MAX,
-        Request::Replicate(_) | Request::Share(_) | Request::Replay(_) | Request::Offer(_) => CHANGE_AGE_MAX,
+        Request::Replicate(_) | Request::Handoff(_) | Request::Offer(_) => CHANGE_AGE_MAX,
         _ => Duration::MAX,
     };
     if u128::from(late_ms) > late_max.as_millis() {
@@ -147,7 +147,7 @@ mod tests {
     fn late_changes_are_refused_and_late_pings_are_not() {
         let call_max = Duration::from_millis(200);
         let batch = || Request::Replicate(Batch { position: 1, after: 0, applied: Vec::new(), copies: Vec::new() });
-        let results = || [batch(), Request::Share(Vec::new()), Request::Replay(Vec::new()), Request::Offer(Vec::new())];
+        let results = || [batch(), Request::Handoff(Vec::new()), Request::Offer(Vec::new())];
         for request in results() {
             assert!(aged(request, 1_000, call_max).is_some());
         }

@@ -115,7 +115,9 @@ impl<H: Handler> Handler for FaultyHandler<H> {
                 Some(reply) => return Answer::Now(Response::Reply(reply)),
                 None => deleted = self.to_resurrect(call),
             },
-            Request::Share(copies) => copies.iter_mut().for_each(|copy| self.corrupt_shares(copy)),
+            Request::Handoff(copies) => {
+                copies.iter_mut().filter(|it| it.state.diverged.is_none()).for_each(|copy| self.corrupt_shares(copy))
+            }
             Request::Replicate(batch) => {
                 // `lose`: the node acknowledges a copy and does not store it.
                 batch.copies.retain(|_| !is_due("lose"));

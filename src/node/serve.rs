@@ -60,8 +60,7 @@ impl PeerHandler {
                 to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
             }
             Request::Announce { slots, term } => Answer::Now(node.ownership.take_announcement(peer, &slots, term)),
-            Request::Share(copies) => Answer::Now(node.handoff.receive(copies)),
-            Request::Replay(copies) => Answer::Now(node.handoff.replay(copies)),
+            Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 let results = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
                 Answer::Now(Response::Results { results, left: node.peers.has_left(&node_id, origin) })

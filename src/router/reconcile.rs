@@ -24,7 +24,7 @@ impl Router {
             ours.as_ref().filter(|copy| copy.state.awaits_replay()).zip(self.peers.owner_of(slot))
         {
             // An owner of an earlier release ignores the offer, but needs the write before the lock is released.
-            let _ = self.peers.send(&owner, Request::Replay(vec![copy.clone()]));
+            let _ = self.peers.send(&owner, Request::Handoff(vec![copy.clone()]));
         }
         for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {

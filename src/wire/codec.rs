@@ -20,7 +20,7 @@ use crate::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{KeyBuf, KeyState, Limited, RequestId, WriteId};
 use crate::store::{Op, Outcome};
 
-/// Most copies in a [`Request::Share`] or [`Request::Replay`], and most results in its response. The smallest result
+/// Most copies in a [`Request::Handoff`], and most results in its response. The smallest result
 /// takes one byte on the wire but a hundred in memory.
 pub const SHARES_MAX: usize = 65_536;
 
@@ -111,8 +111,11 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             put_slots(out, slots);
             out.put_u64_le(*term);
         }),
-        Request::Share(copies) => encode_frame(kind::SHARE, id, out, |out| put_list(out, copies, put_copy)),
-        Request::Replay(copies) => encode_frame(kind::REPLAY, id, out, |out| put_list(out, copies, put_copy)),
+        Request::Handoff(copies) => {
+            // Release 0.1.0 decides by the kind of the message.
+            let kind = if copies.iter().any(|copy| copy.state.diverged.is_some()) { kind::REPLAY } else { kind::SHARE };
+            encode_frame(kind, id, out, |out| put_list(out, copies, put_copy))
+        }
         Request::Resolve { stream, ids, of: (node_id, origin) } => encode_frame(kind::RESOLVE, id, out, |out| {
             out.put_u64_le(*stream);
             put_ids(out, ids);
@@ -292,8 +295,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
             Request::Claim { slots: slots(r)?, synced_to }
         }
         kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.u64()? },
-        kind::SHARE => Request::Share(shares(r)?),
-        kind::REPLAY => Request::Replay(shares(r)?),
+        kind::SHARE | kind::REPLAY => Request::Handoff(shares(r)?),
         kind::RESOLVE => Request::Resolve { stream: r.u64()?, ids: ids(r)?, of: (r.text()?, r.u64()?) },
         kind::WAS_CONNECTED => Request::WasConnected,
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list(10, slot_digest)? },

@@ -161,11 +161,9 @@ pub enum Request {
         /// The term.
         term: u64,
     },
-    /// Shares of the sender's host, each with the state its key has there.
-    Share(Vec<KeyState>),
-    /// Diverged writes of the sender's host. The owner applies those whose base is still its state. Answered like
-    /// Share.
-    Replay(Vec<KeyState>),
+    /// Hinted handoff: the owner replays the states that are diverged writes, and merges the shares of the others.
+    /// Release 0.1.0 needs either all or none of them to be diverged.
+    Handoff(Vec<KeyState>),
     /// Asks for the results of these requests, and voids those that are not applied yet.
     Resolve {
         /// Their stream.

@@ -93,15 +93,16 @@ impl FaultyHandler {
 
     /// Plays the injected fault, if this request gives an occasion. `Err`: the answer.
     fn tamper(&self, request: Request) -> Result<Request, Box<Response>> {
+        let has_shares = |copies: &[KeyState]| copies.iter().all(|copy| copy.state.diverged.is_none());
         match (self.injection, request) {
-            (Injection::DropShare, Request::Share(copies)) => {
+            (Injection::DropShare, Request::Handoff(copies)) if has_shares(&copies) => {
                 self.played();
                 let merged = copies.into_iter().map(|copy| HandoffResult::Merged(copy.state)).collect();
                 Err(Box::new(Response::Shares(merged)))
             }
-            (Injection::RepeatShare, Request::Share(copies)) => {
+            (Injection::RepeatShare, Request::Handoff(copies)) if has_shares(&copies) => {
                 copies.iter().for_each(|copy| self.repeat(copy));
-                Ok(Request::Share(copies))
+                Ok(Request::Handoff(copies))
             }
             (Injection::StaleCopy | Injection::Resurrect, Request::Replicate(batch)) => {
                 Ok(Request::Replicate(self.exchange(batch)))

@@ -107,8 +107,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (vec(arb_key(), 0..4), any::<bool>()).prop_map(|(keys, older)| Request::Fetch { keys, older }),
         (arb_slots(), any::<u64>()).prop_map(|(slots, synced_to)| Request::Claim { slots, synced_to }),
         (arb_slots(), any::<u64>()).prop_map(|(slots, term)| Request::Announce { slots, term }),
-        arb_copies().prop_map(Request::Share),
-        arb_copies().prop_map(Request::Replay),
+        arb_copies().prop_map(Request::Handoff),
         (any::<u64>(), vec(any::<u64>(), 0..5), (".{0,20}", any::<u64>()))
             .prop_map(|(stream, ids, of)| Request::Resolve { stream, ids, of }),
         arb_bytes(64).prop_map(|namespace| Request::Flush { namespace }),
@@ -240,7 +239,9 @@ proptest! {
         let mut out = BytesMut::new();
         if let Ok((id, request)) = decode_request(frame.clone()) {
             encode_request(id, &request, &mut out);
-            prop_assert_eq!(one_frame(&out), frame);
+            // The content of a handoff decides its kind.
+            let kind = if matches!(request, Request::Handoff(_)) { one_frame(&out).kind } else { kind };
+            prop_assert_eq!(one_frame(&out), Frame { kind, ..frame });
         } else if let Ok((id, response)) = decode_response(frame.clone()) {
             encode_response(id, &response, &mut out);
             prop_assert_eq!(one_frame(&out), frame);
@@ -379,9 +380,9 @@ fn byte_counts_are_pinned() {
     let state =
         |body| State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged: None, body };
     let copy = KeyState { key: key(b"k"), state: state(Body::Bytes(Bytes::new())) };
-    assert_eq!(request_len(Request::Share(vec![copy.clone()])), 4 + COPY_LEN_MIN);
+    assert_eq!(request_len(Request::Handoff(vec![copy.clone()])), 4 + COPY_LEN_MIN);
     let placeholder = KeyState { key: key(b"k"), state: state(Body::Placeholder { len: 1 << 20 }) };
-    assert_eq!(request_len(Request::Share(vec![placeholder])), 4 + COPY_LEN_MIN);
+    assert_eq!(request_len(Request::Handoff(vec![placeholder])), 4 + COPY_LEN_MIN);
     let sync = Request::Sync { cursor: 0, slots: Vec::new(), owned: true, wants: Some(Wants::All) };
     assert_eq!(request_len(sync), 8 + 4 + 1 + 1);
     let batch =
@@ -390,6 +391,17 @@ fn byte_counts_are_pinned() {
     assert_eq!(response_len(Response::Acked { position: 1, full: vec![3], vouches: true }), 8 + 4 + 4 + 1);
     assert_eq!(response_len(Response::Results { results: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
     assert_eq!(response_len(Response::Shares(vec![HandoffResult::Full])), 4 + 1);
+}
+
+#[test]
+fn a_handoff_has_the_kind_that_release_0_1_expects() {
+    for (diverged, kind) in [(None, kind::SHARE), (Some(Diverged { at: 1, amount: 0, sets: true }), kind::REPLAY)] {
+        let body = Body::Counter(Vec::new());
+        let state = State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged, body };
+        let mut bytes = BytesMut::new();
+        encode_request(1, &Request::Handoff(vec![KeyState { key: key(b"k"), state }]), &mut bytes);
+        assert_eq!(one_frame(&bytes).kind, kind);
+    }
 }
 
 #[test]
