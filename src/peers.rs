@@ -411,9 +411,11 @@ impl Peers {
         }
     }
 
-    /// The highest term of `slot` that an announcement or a copy has shown.
-    pub fn highest_term(&self, slot: u16) -> u64 {
-        self.table().term(slot).max(self.inner.lock().copy_terms.get(&slot).copied().unwrap_or(0))
+    /// The highest term that an announcement or a copy has shown for any of `slots`, which must be ascending.
+    pub fn highest_term(&self, slots: &[u16]) -> u64 {
+        let inner = self.inner.lock();
+        let of_copies = inner.copy_terms.iter().filter(|(slot, _)| slots.binary_search(slot).is_ok());
+        slots.iter().map(|slot| self.table().term(*slot)).chain(of_copies.map(|(_, term)| *term)).max().unwrap_or(0)
     }
 
     /// The slots in which copies on this host outrank the owner's writes. Their owner must claim them again.

@@ -37,6 +37,28 @@ impl Ownership {
         });
     }
 
+    /// Announces a takeover before this node writes in its term. Returns whether a quorum has accepted the term. Then
+    /// every later owner hears of it, and takes a higher one.
+    pub(super) async fn announce_to_quorum(&self, view: &View, ranges: &[SlotRange], term: u64) -> bool {
+        let mut asked = tokio::task::JoinSet::new();
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let request = Request::Announce { slots: ranges.to_vec(), term };
+            asked.spawn(async move { (peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await, node_id) });
+        }
+        let mut accepted = BTreeSet::new();
+        while !view.voters.is_quorum(|node_id| view.is_me(node_id) || accepted.contains(node_id)) {
+            match asked.join_next().await {
+                Some(Ok((Ok(Response::Announced { contested }), node_id))) if contested.is_empty() => {
+                    accepted.insert(node_id);
+                }
+                Some(_) => {}
+                None => return false,
+            }
+        }
+        true
+    }
+
     /// Announces all slots of this node to `node_id`, which may have missed announcements while it was disconnected.
     pub fn link_up(self: &Arc<Self>, node_id: &str) {
         for (term, slots) in self.owned_by_term() {
@@ -219,6 +241,7 @@ impl Ownership {
         }
         let table = self.peers.table();
         let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
+        let outranked = self.peers.outranked_slots();
         for slot in ranges.iter().flat_map(slots_of) {
             let (mine, before) = (self.holds(slot), table.owner(slot));
             if mine && Self::should_own(&self.inner.lock(), slot) {
@@ -230,7 +253,8 @@ impl Ownership {
                 if mine {
                     superseded.push(slot);
                 }
-            } else if table.owner(slot) != Owner::Member(index) || term < self.peers.highest_term(slot) {
+            } else if table.owner(slot) != Owner::Member(index) || term < table.term(slot) || outranked.contains(&slot)
+            {
                 // Another owner, or the peer before a restart, had a higher term. Its copies would outrank new writes.
                 contested.push(slot);
             }

@@ -1,4 +1,4 @@
-//! Moves each slot to the member that placement chooses. See `docs/design/ownership.md`.
+//! Moves each slot to the member that placement chooses. See `docs/design/claims.md`.
 //!
 //! A node claims its slots from every live member. In a handover, the owner freezes the slots, sends its last changes
 //! and releases them. In a takeover the owner is gone. The claimant then waits until that owner's lease has run out,
@@ -300,14 +300,18 @@ impl Ownership {
         let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
         let may_take =
             |slot: &u16| Self::should_own(&self.inner.lock(), *slot) && !is_back(*slot) && !has_changed(*slot);
-        let slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
+        let mut slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
+        let known = claims.term.max(self.peers.highest_term(&slots));
+        let is_takeover = orphans && sure && known != 0;
+        let term = term_after(known + if is_takeover { TERMS_UNSEEN << 32 } else { 0 }, self.store.segment().origin());
+        if is_takeover && !slots.is_empty() && !self.announce_to_quorum(&view, &ranges_of(&slots), term).await {
+            return false;
+        }
+        slots.retain(may_take);
         if slots.is_empty() {
             return false;
         }
         let ranges = ranges_of(&slots);
-        let known = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
-        let unseen = if orphans && sure && claims.term.max(known) != 0 { TERMS_UNSEEN << 32 } else { 0 };
-        let term = term_after(claims.term.max(known) + unseen, self.store.segment().origin());
         // Include members that joined meanwhile: when they connected, these slots were not announced yet.
         let view = self.peers.view();
         // If this node was paused during the claim, another node may have taken the slots long ago.
@@ -355,8 +359,11 @@ impl Ownership {
     /// replicated again. The keys get `term` only if this host is `sure` that it has their newest state.
     async fn adopt_keys(&self, slots: &[u16], term: u64, sure: bool) {
         self.visit(slots, |copy| {
-            // This also marks the key for replication.
-            self.store.adopt_as_owner(copy.key.as_key(), term, sure);
+            // A slot may have been handed over meanwhile. Its shares and diverged writes then need the new owner.
+            if self.holds(crate::placement::slot(copy.key.as_key().name)) {
+                // This also marks the key for replication.
+                self.store.adopt_as_owner(copy.key.as_key(), term, sure);
+            }
         })
         .await;
     }
@@ -368,6 +375,8 @@ impl Ownership {
         let mut inner = self.inner.lock();
         inner.contested.extend(self.peers.outranked_slots());
         inner.contested.retain(|slot| self.peers.table().owns(*slot));
+        let may_hold_lease = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_OVER_MS);
+        let may_hold_lease: Vec<u16> = may_hold_lease.filter_map(|(node_id, _)| table.index_of(node_id)).collect();
         let mut slots = Vec::new();
         for slot in 0..SLOTS as u16 {
             if !Self::should_own(&inner, slot) {
@@ -379,12 +388,7 @@ impl Ownership {
                         slots.push(slot);
                     }
                 }
-                Owner::Member(index) if table.member(index).presence.load(Ordering::Acquire) != 1 => {
-                    let gone = inner.gone.get(&table.member(index).node_id.get());
-                    if gone.is_none_or(|gone_ms| now_ms >= gone_ms + LEASE_OVER_MS) {
-                        slots.push(slot);
-                    }
-                }
+                Owner::Member(index) if may_hold_lease.contains(&index) => {}
                 Owner::Frozen => {}
                 Owner::Member(_) | Owner::Nobody => slots.push(slot),
             }
@@ -518,7 +522,7 @@ impl Ownership {
         let table = self.peers.table();
         let me = self.peers.view().me().info.node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
-        let term = slots.iter().map(|slot| self.peers.highest_term(*slot)).max().unwrap_or(0);
+        let term = self.peers.highest_term(&slots);
         if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen) {
             return Response::NotOwner { owner: None, term };
         }

@@ -265,10 +265,13 @@ impl Replicator {
                     step.foreign.push(item.copy);
                     continue;
                 }
-                if (item.pending || item.copy.state.diverged.is_some()) && self.holds_lease() {
+                // In a frozen slot an entry waits for the next owner, and with a higher term for the next claim.
+                if (item.pending || item.copy.state.diverged.is_some())
+                    && let Some(term) = self.peers.table().own_term(slot).filter(|term| item.copy.state.term <= *term)
+                    && self.holds_lease()
+                {
                     // The entry changed while this owner had no lease. Make it a regular write of the owner.
-                    step.settled |=
-                        self.store.adopt_as_owner(item.copy.key.as_key(), self.peers.table().term(slot), true);
+                    step.settled |= self.store.adopt_as_owner(item.copy.key.as_key(), term, true);
                 }
                 own.push(item.copy);
             }

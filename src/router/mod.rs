@@ -276,7 +276,9 @@ impl Router {
                 Ok(reply)
             }
             Response::NotOwner { owner, term } => {
-                let index = owner.and_then(|owner| self.peers.index_of(&owner));
+                // Only its own claim makes this node an owner.
+                let is_other = |index: &u16| self.peers.table().self_index() != Some(*index);
+                let index = owner.and_then(|owner| self.peers.index_of(&owner)).filter(is_other);
                 let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }

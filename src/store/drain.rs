@@ -284,7 +284,8 @@ impl Store {
         self.scan_up_to(cursor, max_bytes, &|key| filter(key).then_some(u32::MAX))
     }
 
-    /// Like [`Self::scan`], but a value longer than `whole_max(key)` becomes a placeholder. `None` skips the key.
+    /// Like [`Self::scan`], but a value longer than `whole_max(key)` becomes a placeholder, unless it is a diverged
+    /// write. `None` skips the key.
     pub fn scan_up_to(
         &self,
         cursor: u64,
@@ -304,7 +305,10 @@ impl Store {
                 if bytes >= max_bytes {
                     return (copies, Some((page as u64) << 16 | index as u64));
                 }
-                if let Some(state) = self.state_up_to(key.as_key(), whole_max) {
+                let state = self.state_up_to(key.as_key(), whole_max);
+                // A new owner would adopt a diverged placeholder, and the writer may have replaced its bytes by then.
+                let is_diverged = state.as_ref().and_then(|it| it.diverged).is_some_and(|write| write.sets);
+                if let Some(state) = if is_diverged { self.state(key.as_key()) } else { state } {
                     bytes += 128 + key.as_bytes().len() + size_of_body(&state.body);
                     copies.push(KeyState { key, state });
                 }
