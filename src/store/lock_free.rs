@@ -195,3 +195,17 @@ impl StoreCore {
         }
     }
 }
+
+#[cfg(test)]
+impl super::Store {
+    /// A number that changes with every change of the key's entry; 0: it has none.
+    pub(crate) fn revision(&self, key: Key<'_>) -> u128 {
+        match self.inner.look(key, self.inner.area.hash(key)) {
+            Lookup::Entry(reference, _) => {
+                let (value, meta) = self.inner.area.halves(reference);
+                pair(value, Meta(meta.0 & !Meta::DIRTY)) ^ u128::from(reference) << 32
+            }
+            Lookup::Nothing | Lookup::Unsure => 0,
+        }
+    }
+}

@@ -30,6 +30,8 @@ const SHORT_TTL_MS: u64 = 2_500;
 pub struct Verdict {
     /// What must not be.
     pub violations: Vec<String>,
+    /// So many of them, the first ones, are broken invariants.
+    pub broken: usize,
     /// Times that two nodes counted as owners of one key at once.
     pub forks: u64,
     /// Calls.
@@ -425,7 +427,7 @@ fn one_winner(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &
     }
     let winners: Vec<&&Record> = calls.iter().filter(|record| record.ret == Ret::Done(true)).collect();
     if let [one, other] = winners[..]
-        && run.are_strangers(one.origin, other.origin, other.at)
+        && !run.have_met(one.origin, other.origin, other.at, true)
     {
         // Hosts that started while a cut kept them apart are two clusters, and cannot know it.
         return;

@@ -197,6 +197,22 @@ impl Plan {
         plan
     }
 
+    /// Five hosts start, and a test plays the faults.
+    pub fn of_five_hosts(random: &mut Random) -> Self {
+        let mut plan = Self::between(5, FOUNDED_MS, 60_000, random);
+        plan.faults.sort_by_key(|(at, _)| *at);
+        plan
+    }
+
+    /// One of three hosts dies, and stays dead for 10 s.
+    pub fn of_one_death_in_three(random: &mut Random) -> Self {
+        let begin = FOUNDED_MS + random.between(700, 1_000);
+        let mut plan = Self::between(3, begin, begin + 10_000, random);
+        plan.faults.push((begin, Fault::KillHost(random.below(3))));
+        plan.faults.sort_by_key(|(at, _)| *at);
+        plan
+    }
+
     /// Hosts that start together and are cut off from each other before all have heard of all may found a cluster on each
     /// side, as those do that never meet. Nothing short of consensus on who is to come prevents that, either.
     fn cut_no_founders_apart(&mut self) {

@@ -124,6 +124,16 @@ impl Machine {
         self.hand.store(self.base_ms + now, Ordering::Relaxed);
     }
 
+    /// What its clock shows at the simulation's time `now`, also if the host is paused.
+    pub fn clock_at(&self, now: u64) -> u64 {
+        self.base_ms + now
+    }
+
+    /// Whether it holds the lease at the simulation's time `now`.
+    pub fn holds_lease_at(&self, now: u64) -> bool {
+        self.segment.table().holds_lease(self.clock_at(now))
+    }
+
     /// What its clock shows.
     pub fn now_ms(&self) -> u64 {
         self.hand.load(Ordering::Relaxed)
@@ -301,6 +311,7 @@ impl Process {
                 });
             }
             tokio::time::sleep_until(time.at(end)).await;
+            handler.tamper_with_state();
         });
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::history::{Counted, OwnerLog};
 use super::network::HostIndex;
@@ -11,7 +12,7 @@ use crate::dataplane::{Answer, Handler, Peer};
 use crate::node::parts::Node;
 use crate::node::serve::PeerHandler;
 use crate::placement;
-use crate::record::{Body, KeyBuf, KeyState};
+use crate::record::{Body, KeyBuf, KeyState, term_after};
 use crate::store::{Op, Outcome, WriteRole};
 use crate::wire::message::{Batch, HandoffResult, Reply, Request, Response};
 
@@ -34,6 +35,24 @@ pub enum Injection {
     KeepLock,
     /// A host does not undo a call whose caller got `false`.
     DropUndo,
+    /// An owner releases its slots to a claimant, and keeps them.
+    KeepSlots,
+    /// A new owner takes its slots in the first term.
+    ReuseTerm,
+    /// A node renews its lease without replies.
+    RenewUnheard,
+    /// A node removes missing voters without an agreement.
+    ForgetVoters,
+    /// A host acknowledges a batch without storing its counters.
+    SkipCounters,
+    /// A host acknowledges a batch without storing its values.
+    SkipValues,
+    /// Every host drops the bytes of large values.
+    DropBytes,
+    /// A host replaces its tombstone with an older copy.
+    RewindDelete,
+    /// A host replaces its counter with an older copy, instead of joining the shares.
+    RewindCounter,
 }
 
 /// The real handler behind the notes and the fault.
@@ -111,7 +130,65 @@ impl FaultyHandler {
                 self.played();
                 Err(Box::new(Response::Done))
             }
+            (Injection::KeepSlots, Request::Claim { slots, .. }) => {
+                Err(Box::new(Response::Claimed { term: 0, released: slots, owners: Vec::new() }))
+            }
+            (Injection::SkipCounters, Request::Replicate(mut batch)) => {
+                batch.copies.retain(|copy| !matches!(copy.state.body, Body::Counter(_)));
+                Ok(Request::Replicate(batch))
+            }
+            (Injection::SkipValues, Request::Replicate(mut batch)) => {
+                batch.copies.retain(|copy| copy.state.byte_len().is_none());
+                Ok(Request::Replicate(batch))
+            }
+            (Injection::RewindDelete | Injection::RewindCounter, Request::Replicate(batch)) => {
+                self.rewind(&batch);
+                Ok(Request::Replicate(batch))
+            }
             (_, request) => Ok(request),
+        }
+    }
+
+    /// Plays the injected faults that need no request. Runs at the end of each step.
+    pub fn tamper_with_state(&self) {
+        let (node, table) = (self.node(), self.node().segment.table());
+        match self.injection {
+            Injection::ReuseTerm => {
+                for slot in self.log.lock().keys.keys().map(|name| placement::slot(name)).filter(|it| table.owns(*it)) {
+                    table.set_owner(slot, table.owner(slot), term_after(0, node.segment.origin()));
+                }
+            }
+            Injection::RenewUnheard => {
+                let view = node.peers.view();
+                view.members.iter().for_each(|member| node.peers.note_answer(&member.info.node_id, Instant::now()));
+            }
+            Injection::ForgetVoters => {
+                let mut membership = node.membership.lock();
+                let missing = membership.missing();
+                if !missing.is_empty() {
+                    let _ = membership.forget(&missing);
+                }
+            }
+            Injection::DropBytes => {
+                let (values, _) = node.store.values(0, node.config.small_value_max);
+                values.iter().for_each(|held| _ = node.store.drop_bytes(held));
+            }
+            _ => {}
+        }
+    }
+
+    /// Puts the first copy that this node has received of each key into the place of its tombstone or counter.
+    fn rewind(&self, batch: &Batch) {
+        let (mut former, store) = (self.former.lock(), &self.node().store);
+        for copy in &batch.copies {
+            former.entry(copy.key.clone()).or_insert_with(|| copy.clone());
+        }
+        let wants_tombstone = self.injection == Injection::RewindDelete;
+        for first in former.values().filter(|first| matches!(first.state.body, Body::Counter(_))) {
+            if store.state(first.key.as_key()).is_some_and(|state| state.is_tombstone() == wants_tombstone) {
+                store.drop_copy(first.key.as_key());
+                store.apply_copy(first, true);
+            }
         }
     }
 

@@ -18,6 +18,7 @@ mod gossip;
 mod history;
 mod host;
 mod injection;
+mod invariants;
 mod network;
 mod php;
 mod random;
@@ -179,10 +180,12 @@ fn a_lock_has_one_winner_while_partitions_change_the_voters() {
 }
 
 /// A diverged placeholder over its own bytes; two changes of one time; a chain of refused appends; a placeholder over
-/// an undone value; copies of a term that was never announced; a lock without its bytes; a lock of a restarted host.
+/// an undone value; copies of a term that was never announced; a lock without its bytes; a lock of a restarted host; a
+/// write in another owner's term; an adopted diverged placeholder; keys that were adopted after their handover, and
+/// during it.
 #[test]
 fn seeds_that_have_found_faults_hold() {
-    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235] {
+    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235, 5, 20, 502, 1_641] {
         assert_eq!(run(seed, Injection::Nothing).violations, [""; 0], "seed {seed}");
     }
 }
@@ -211,8 +214,9 @@ fn is_found(injection: Injection) {
     let mut played = 0;
     for seed in 1..=SEEDS_TO_FIND {
         let verdict = run(seed, injection);
-        if !verdict.violations.is_empty() && run(seed, Injection::Nothing).violations.is_empty() {
-            println!("{injection:?} is found with seed {seed}: {}", verdict.violations[0]);
+        // The checker of the outcome must find it without the invariants.
+        if verdict.violations.len() > verdict.broken && run(seed, Injection::Nothing).violations.is_empty() {
+            println!("{injection:?} is found with seed {seed}: {}", verdict.violations[verdict.broken]);
             return;
         }
         played += verdict.injected;

@@ -89,6 +89,7 @@ impl Conn {
 #[derive(Clone, Copy)]
 struct Line {
     cut_since: Option<u64>,
+    delivered_at: u64,
     delay_ms: (u64, u64),
 }
 
@@ -119,7 +120,7 @@ impl Network {
     /// Between `places` hosts that are not there yet.
     pub fn new(places: usize, delay_ms: (u64, u64), random: Random) -> Self {
         Self {
-            lines: vec![vec![Line { cut_since: None, delay_ms }; places]; places],
+            lines: vec![vec![Line { cut_since: None, delivered_at: 0, delay_ms }; places]; places],
             conns: BTreeMap::new(),
             at: vec![At::Nothing; places],
             last_conn: 0,
@@ -234,6 +235,11 @@ impl Network {
         self.lines[from][to].delay_ms = delay_ms;
     }
 
+    /// When a line last delivered a packet to a node.
+    pub fn delivered_at(&self, from: HostIndex, to: HostIndex) -> u64 {
+        self.lines[from][to].delivered_at
+    }
+
     /// What has arrived by `now`, in order, and where. For places that are not `awake` it waits.
     pub fn arrivals(&mut self, now: u64, awake: &[bool]) -> Vec<(HostIndex, Arrival)> {
         let mut out: Vec<(u64, u64, HostIndex, Arrival)> = Vec::new();
@@ -258,6 +264,7 @@ impl Network {
                     }
                     let Some(Waiting { due, seq, packet }) = conn.queues[way as usize].pop_front() else { break };
                     if taken {
+                        self.lines[source][target].delivered_at = now;
                         out.push((due, seq, target, Arrival { conn: *id, way, packet }));
                     } else if self.at[target] != At::Nothing && !conn.closed {
                         // The machine says that nobody there has this connection.

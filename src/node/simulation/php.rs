@@ -126,11 +126,6 @@ impl Thread {
         self.answered(now, record, How::Lost, &reply, machine, workload);
     }
 
-    /// Deletes a key now.
-    pub fn delete(&mut self, now: u64, key: usize, host: &mut Host, workload: &mut Workload) {
-        self.call(now, key, Op::Del, host, workload);
-    }
-
     /// Its machine is gone.
     pub fn die(&mut self) {
         self.doing = Doing::Nothing;
@@ -142,7 +137,8 @@ impl Thread {
         }
     }
 
-    fn call(&mut self, now: u64, key: usize, op: Op, host: &mut Host, workload: &mut Workload) {
+    /// Begins a call now.
+    pub fn call(&mut self, now: u64, key: usize, op: Op, host: &mut Host, workload: &mut Workload) {
         let Some(machine) = &host.machine else { return };
         let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
         let origin = machine.segment.origin();

@@ -12,6 +12,7 @@ use super::gossip::Gossips;
 use super::history::{How, KeyUse, OwnerLog, Use};
 use super::host::{Host, Machine, World};
 use super::injection::Injection;
+use super::invariants::{Invariant, Watcher};
 use super::network::{Arrival, HostIndex, Life, Network};
 use super::php::{Thread, Workload, key_of};
 use super::random::Random;
@@ -21,8 +22,11 @@ use crate::config::{Config, HostPort};
 use crate::metrics::Lost;
 use crate::record::{Body, Key, KeyBuf, Share, State};
 use crate::segment::table::{NodeState, Owner, SLOTS};
+use crate::store::Op;
 
 mod restarts;
+mod scenes;
+mod set_owners;
 
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.
 const STEP_MS: u64 = 2;
@@ -62,8 +66,8 @@ pub struct Run {
     pub kills: Vec<Kill>,
     /// What was lost and itemised on machines that are gone, by reason.
     pub lost_before: [u64; 3],
-    /// When one segment's node first had another's in its view.
-    met: BTreeMap<(u64, u64), u64>,
+    /// When one segment's node first had another's in its view, and whether either is a client.
+    met: BTreeMap<(u64, u64), (u64, bool)>,
     /// The last view of each place that was looked at.
     views: Vec<(Life, u64)>,
     threads: Vec<Thread>,
@@ -80,6 +84,7 @@ pub struct Run {
     next_fault: usize,
     /// Each host writes a snapshot this often, in milliseconds, and when it has left. `None`: never.
     pub snapshot_every_ms: Option<u64>,
+    watcher: Watcher,
     watched: Option<KeyBuf>,
     shown: Vec<String>,
 }
@@ -158,6 +163,7 @@ impl Run {
             digest: seed,
             next_fault: 0,
             snapshot_every_ms: None,
+            watcher: Watcher::default(),
             watched,
             shown: vec![String::new(); plan.places],
             plan,
@@ -166,6 +172,21 @@ impl Run {
 
     /// Runs to the end and judges.
     pub fn go(mut self) -> (Self, Verdict) {
+        let mut verdict = self.play_and_judge();
+        verdict.broken = self.watcher.broken.0.len();
+        verdict.violations.splice(..0, self.watcher.broken.0.values().cloned());
+        (self, verdict)
+    }
+
+    /// Whether the run breaks `invariant` before its heal.
+    pub fn breaks(mut self, invariant: Invariant) -> bool {
+        while self.now < self.plan.heal && !self.watcher.broken.0.contains_key(&invariant) {
+            self.step();
+        }
+        self.watcher.broken.0.contains_key(&invariant)
+    }
+
+    fn play_and_judge(&mut self) -> Verdict {
         while self.now < self.plan.heal {
             self.step();
         }
@@ -173,30 +194,25 @@ impl Run {
         let until = self.plan.heal + 300;
         // A node that could not leave in order is taken over from when it has gone.
         let leaves = |run: &Self| run.running().any(|(_, _, process)| process.is_leaving());
-        while self.now < until || self.threads.iter().any(Thread::is_busy) || leaves(&self) {
+        while self.now < until || self.threads.iter().any(Thread::is_busy) || leaves(self) {
             self.step();
         }
         let deadline = self.now + AGREE_WITHIN_MS;
         let mut agreed_since = None;
         let mut why = String::new();
         while self.now < deadline || agreed_since.is_some() {
-            let until = self.now + LOOK_MS;
-            while self.now < until {
-                self.step();
-            }
-            match check::agreement(&self) {
+            self.pass(LOOK_MS);
+            match check::agreement(self) {
                 Ok(()) => {
                     let since = *agreed_since.get_or_insert(self.now);
                     if self.now - since >= STEADY_MS {
-                        let verdict = self.judge();
-                        return (self, verdict);
+                        return self.judge();
                     }
                 }
                 Err(difference) => (agreed_since, why) = (None, difference),
             }
         }
-        let verdict = Verdict::failed(format!("no agreement {AGREE_WITHIN_MS} ms after everything was whole: {why}"));
-        (self, verdict)
+        Verdict::failed(format!("no agreement {AGREE_WITHIN_MS} ms after everything was whole: {why}"))
     }
 
     fn judge(&mut self) -> Verdict {
@@ -221,14 +237,9 @@ impl Run {
     /// Deletes every key on the healed cluster: none may come back.
     fn delete_all(&mut self, mut verdict: Verdict) -> Verdict {
         let place = self.hosts.iter().position(|host| host.process.is_some()).unwrap_or(0);
-        let keys: Vec<usize> = (0..self.workload.keys.len()).collect();
         self.workload.until = 0;
         let first = self.workload.records.len();
-        for key in keys {
-            let mut thread = Thread::new(place, 1, Random::new(0));
-            thread.delete(self.now, key, &mut self.hosts[place], &mut self.workload);
-            self.threads.push(thread);
-        }
+        (0..self.workload.keys.len()).for_each(|key| self.call(place, key, Op::Del));
         let until = self.now + 200;
         while self.now < until || self.threads.iter().any(Thread::is_busy) {
             self.step();
@@ -245,12 +256,16 @@ impl Run {
             self.step();
         }
         verdict.violations.extend(check::present(self).map(|what| format!("just deleted: {what}")));
-        let until = self.now + 700;
-        while self.now < until {
-            self.step();
-        }
+        self.pass(700);
         verdict.violations.extend(check::present(self).map(|what| format!("deleted a while ago: {what}")));
         verdict
+    }
+
+    /// Begins a call in a new thread.
+    fn call(&mut self, place: HostIndex, key: usize, op: Op) {
+        let mut thread = Thread::new(place, 1, Random::new(0));
+        thread.call(self.now, key, op, &mut self.hosts[place], &mut self.workload);
+        self.threads.push(thread);
     }
 
     /// Lost for this reason, so far, on all machines that ever were.
@@ -264,8 +279,33 @@ impl Run {
         &self.world.log
     }
 
+    /// The simulation's time.
+    pub fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// The origin of the segment at `place`; 0 while the machine is off.
+    pub fn origin(&self, place: HostIndex) -> u64 {
+        self.hosts[place].machine.as_ref().map_or(0, |machine| machine.segment.origin())
+    }
+
+    /// Whether the host at `place` owns `slot` or is handing it over.
+    pub fn holds(&self, place: HostIndex, slot: u16) -> bool {
+        let table = self.hosts[place].machine.as_ref().map(|machine| machine.segment.table());
+        table.is_some_and(|table| table.owns(slot) || table.owner(slot) == Owner::Frozen)
+    }
+
+    /// When a packet of `from` last reached the node at `to`.
+    pub fn heard_at(&self, to: HostIndex, from: HostIndex) -> u64 {
+        self.world.network.lock().delivered_at(from, to)
+    }
+
     fn is_awake(&self, place: HostIndex) -> bool {
         self.now >= self.stopped_hosts[place] && self.hosts[place].is_awake(self.now)
+    }
+
+    fn pass(&mut self, ms: u64) {
+        (0..ms.div_ceil(STEP_MS)).for_each(|_| self.step());
     }
 
     fn step(&mut self) {
@@ -302,6 +342,9 @@ impl Run {
             }
         }
         self.meet();
+        let mut watcher = std::mem::take(&mut self.watcher);
+        watcher.check(self);
+        self.watcher = watcher;
         self.now = end;
         self.part();
         self.watch();
@@ -317,31 +360,35 @@ impl Run {
                 continue;
             }
             for member in view.members.iter().filter(|member| !member.is_me) {
-                self.met.entry((machine.segment.origin(), member.info.origin)).or_insert(self.now);
+                self.met
+                    .entry((machine.segment.origin(), member.info.origin))
+                    .or_insert((self.now, host.client || member.info.client));
             }
         }
     }
 
-    /// Whether two segments belonged to clusters of which no member had seen any of the other before `at`.
-    pub fn are_strangers(&self, one: u64, other: u64, at: u64) -> bool {
+    /// Whether a chain of nodes that had seen each other before `at` links two segments.
+    pub fn have_met(&self, one: u64, other: u64, at: u64, through_clients: bool) -> bool {
         let (mut known, mut next) = (BTreeSet::from([one]), vec![one]);
         while let Some(origin) = next.pop() {
-            for ((a, b), _) in self.met.iter().filter(|(_, met_at)| **met_at < at) {
+            for ((a, b), _) in
+                self.met.iter().filter(|(_, (met_at, client))| *met_at < at && (through_clients || !client))
+            {
                 let found = if *a == origin { *b } else { *a };
                 if (*a == origin || *b == origin) && known.insert(found) {
                     next.push(found);
                 }
             }
         }
-        !known.contains(&other)
+        known.contains(&other)
     }
 
     /// Whether there was a host at `at` that this segment's cluster had never seen.
     pub fn has_strangers(&self, origin: u64, at: u64) -> bool {
         let origins =
             self.hosts.iter().filter_map(|host| host.machine.as_ref()).map(|machine| machine.segment.origin());
-        let there = |other: u64| self.met.iter().any(|((one, _), met_at)| *one == other && *met_at < at);
-        origins.filter(|other| *other != origin && there(*other)).any(|other| self.are_strangers(origin, other, at))
+        let there = |other: u64| self.met.iter().any(|((one, _), (met_at, _))| *one == other && *met_at < at);
+        origins.filter(|other| *other != origin && there(*other)).any(|other| !self.have_met(origin, other, at, true))
     }
 
     /// Tells how the key that is watched changes on each host.
@@ -374,7 +421,7 @@ impl Run {
                 format!("host {place} has left, {}", if clean { "with nothing" } else { "keeping something" })
             });
             if !clean {
-                let origin = self.hosts[place].machine.as_ref().map_or(0, |machine| machine.segment.origin());
+                let origin = self.origin(place);
                 // Cut off from everybody else, it takes with it what a killed one would.
                 let isolated_since = self.plan.isolated_since(place, self.now);
                 self.kills.push(Kill { origin, at: self.now, machine_too: true, isolated_since });

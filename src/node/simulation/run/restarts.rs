@@ -60,7 +60,10 @@ impl Restarts {
     /// Lets time pass. Fails if an authoritative answer would be wrong.
     fn pass(&mut self, ms: u64) -> Result<(), String> {
         for _ in 0..ms.div_ceil(10 * STEP_MS) {
-            (0..10).for_each(|_| self.run.step());
+            self.run.pass(10 * STEP_MS);
+            if let Some(broken) = self.run.watcher.broken.0.values().next() {
+                return Err(broken.clone());
+            }
             for (name, expected) in &self.model {
                 if let Some(Ok(found)) = self.owner(name).map(|(store, _)| read(&store, name))
                     && found != *expected
