@@ -24,12 +24,20 @@ struct KeyHistory {
     authoritative: i64,
     /// By origin and incarnation: the largest amount of a share on any host, and on any host but its own.
     counted: BTreeMap<(u64, Incarnation), (i64, i64)>,
-    /// The words of its conditional writes that succeeded, and when each was called.
-    decided: Vec<(Bytes, u64)>,
+    /// Its conditional writes that succeeded.
+    decided: Vec<Decided>,
     /// When each incarnation of its bytes was first seen.
     written: BTreeMap<Incarnation, u64>,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
+}
+
+#[derive(Clone, Debug)]
+struct Decided {
+    word: Bytes,
+    called_at: u64,
+    /// So many deaths of machines cannot lose it: one, or none if a host was a quorum alone.
+    survives: usize,
 }
 
 #[derive(Default)]
@@ -103,7 +111,13 @@ impl Keys {
             if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value }, Ret::Value(_)) =
                 (&record.op, record.ret)
             {
-                self.histories[record.key].decided.push((value.clone(), record.at));
+                let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
+                let survives = usize::from(!views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id))));
+                self.histories[record.key].decided.push(Decided {
+                    word: value.clone(),
+                    called_at: record.at,
+                    survives,
+                });
                 keys.insert(record.key);
             }
         }
@@ -131,7 +145,8 @@ impl Check<'_> {
     }
 
     fn decided_stays(&mut self, place: usize, state: Option<&State>) {
-        let kept = self.history.decided.iter().filter(|(_, at)| self.deaths_since(*at) < 2).map(|(word, _)| word);
+        let kept =
+            self.history.decided.iter().filter(|it| self.deaths_since(it.called_at) <= it.survives).map(|it| &it.word);
         let has_all = match state.map(|state| &state.body) {
             Some(Body::Bytes(text)) => {
                 let words: BTreeSet<&[u8]> = text.split_inclusive(|byte| *byte == b',').collect();
