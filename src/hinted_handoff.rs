@@ -198,6 +198,9 @@ impl HintedHandoff {
         if sent.state.diverged.is_some() && !applied {
             // The owner rejected the write. Increments on top of it are now sent as a plain share.
             self.store.mark_dirty(answer.key.as_key());
+        } else if !applied && self.store.is_pending(answer.key.as_key()) {
+            // An owner without the lease may answer with a state that ranks below this host's, and so ends nothing.
+            self.park(answer.key, LONG_PAUSE);
         }
     }
 

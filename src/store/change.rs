@@ -140,12 +140,9 @@ impl Locked<'_> {
             return Ok((counted, at.filter(|_| live)));
         }
         item.flags |= Meta::OWN | Meta::DIRTY;
-        match change.role {
-            WriteRole::Degraded => item.flags |= Meta::PENDING,
-            WriteRole::Owner { .. } if self.inner.is_lease_status_lost() => item.flags |= Meta::PENDING,
-            // The owner's own increments need no hinted handoff.
-            WriteRole::Owner { .. } if item.diverged.is_none() => item.flags &= !Meta::PENDING,
-            WriteRole::Owner { .. } => {}
+        // A pending share stays pending, because the slot may have moved since this thread chose its role.
+        if change.role == WriteRole::Degraded || self.inner.is_lease_status_lost() {
+            item.flags |= Meta::PENDING;
         }
         let content = if live { Content::Keep } else { Content::Shares };
         let reference = self.put_item(change, at, &item, content)?;

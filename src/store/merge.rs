@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 
 use super::item::{Content, Item, Kind, is_end_marker};
 use super::layout::{Meta, shard_of};
+use super::session::is_version;
 use super::shard::Locked;
 use super::sweep::Room;
 use super::{Applied, Fail, Joined, Store};
@@ -194,6 +195,17 @@ impl Locked<'_> {
         if local.diverged.is_some() && state.diverged.is_none() && state.stamp == local.stamp {
             return self.merge_with_base(local, state, theirs);
         }
+        // A new owner pulls the diverged writes of all hosts. It could not replay or adopt one without its bytes.
+        let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !is_version(state.incarnation);
+        let is_rival = state.diverged.is_some() && state.stamp == local.stamp && !same;
+        if lacks_bytes
+            && is_rival
+            && !sender_owns
+            && local.diverged.is_some_and(|write| write.sets)
+            && !matches!(local.kind, Kind::Placeholder(_))
+        {
+            return Verdict::Stale;
+        }
         let order = (state.term, state.stamp, at(state.diverged)).cmp(&(local.term, local.stamp, at(local.diverged)));
         let newer = order.is_gt() || order.is_eq() && sender_owns && !same;
         let clean = local.diverged.is_none() && state.diverged.is_none();
@@ -218,7 +230,15 @@ impl Locked<'_> {
             return Verdict::Write(item, content, lost);
         }
         let mut item = Item { expires_at: earlier.unwrap_or(local.expires_at), ..local.clone() };
-        if !self.join_into(&mut item, theirs) && earlier.is_none() {
+        // A diverged write drops the own share. If that write yields, this host may go on from an older amount.
+        let differs = |share: &Share| {
+            let is_own = share.origin == origin && share.incarnation == local.incarnation;
+            is_own && !is_end_marker(share) && !share.is_compaction() && share.amount != local.own
+        };
+        if sender_owns && local.flags & (Meta::OWN | Meta::PENDING) == Meta::OWN && theirs.iter().any(differs) {
+            item.flags |= Meta::PENDING | Meta::DIRTY;
+        }
+        if !self.join_into(&mut item, theirs) && earlier.is_none() && item.flags == local.flags {
             return Verdict::Stale;
         }
         if !sender_owns {

@@ -117,6 +117,11 @@ impl Locked<'_> {
             self.unpin();
             return Ok(());
         };
+        if diverged.at > sent.at && item.stamp >= state.stamp {
+            // The reply is late: a later diverged write has this state or a newer one as its base.
+            self.unpin();
+            return Ok(());
+        }
         if applied && diverged.at > sent.at {
             // A later diverged write exists. The owner's new state becomes its base.
             (item.term, item.stamp) = (state.term, state.stamp);

@@ -552,3 +552,33 @@ fn an_owner_goes_back_to_an_older_copy_of_what_nobody_has_the_bytes_of() {
     assert!(!owner.store.give_up(&held, Some(&replica.whole()), term), "it has changed since");
     owner.store.verify().unwrap();
 }
+
+#[test]
+fn a_pulled_diverged_placeholder_replaces_no_diverged_set() {
+    let (owner, writer, other) = (Host::new(), Host::new(), Host::new());
+    owner.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
+    writer.take(&owner.whole());
+    other.take(&owner.placeholder());
+    writer.store.set(KEY, &long(b'b'), None, WriteRole::Degraded).unwrap();
+    other.hand.fetch_add(1_000, Ordering::Relaxed);
+    other.store.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
+    assert_eq!(writer.store.apply_copy(&other.whole(), false), Applied::Stale);
+    assert_eq!(writer.read(KEY), Read::Bytes(long(b'b')));
+}
+
+#[test]
+fn a_late_answer_to_a_replay_brings_no_deleted_value_back() {
+    let (owner, writer) = (Host::new(), Host::new());
+    writer.store.set(KEY, b"first", None, WriteRole::Degraded).unwrap();
+    let sent = writer.whole().state.diverged.unwrap();
+    owner.store.replay(&writer.whole(), 1 << 32);
+    let answer = owner.whole();
+    owner.store.del(KEY, OWNER).unwrap();
+    writer.take(&owner.whole());
+    writer.store.set(KEY, b"second", None, WriteRole::Degraded).unwrap();
+    let before = writer.whole();
+    for applied in [true, false] {
+        writer.store.settle_replay(&answer, sent, applied);
+        assert_eq!(writer.whole(), before);
+    }
+}

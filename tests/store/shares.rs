@@ -743,3 +743,33 @@ fn a_share_that_was_on_its_way_when_the_key_was_deleted_begins_nothing_again() {
     assert!(matches!(hand_off(&b, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), b.value()), (Some(7), Some(7)));
 }
+
+#[test]
+fn a_late_increment_as_the_owner_leaves_the_share_pending() {
+    let (a, b) = (Host::new(1_000), Host::new(1_000));
+    a.store.incr(KEY, 10, None, owner(2)).unwrap();
+    replicate(&a, &b);
+    b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
+    // A thread chose this role before the slot moved.
+    b.store.incr(KEY, 1, None, owner(1)).unwrap();
+    assert!(b.store.is_pending(KEY));
+}
+
+#[test]
+fn a_host_hands_off_its_share_if_the_owner_has_another_amount_for_it() {
+    let (a, b) = (Host::new(1_000), Host::new(1_000));
+    a.store.incr(KEY, 10, None, owner(1)).unwrap();
+    replicate(&a, &b);
+    b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    hand_off(&b, &a, 1);
+    let older = a.copy().unwrap();
+    b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    hand_off(&b, &a, 1);
+    // The host loses its share, and gets an older amount back.
+    assert!(b.store.drop_copy(KEY));
+    b.store.apply_copy(&older, true);
+    replicate(&a, &b);
+    assert!(b.store.is_pending(KEY));
+    hand_off(&b, &a, 1);
+    assert_eq!((a.value(), b.store.is_pending(KEY)), (b.value(), false));
+}
