@@ -113,7 +113,7 @@ module)
     ;;
 simulation)
     # Uses cargo test to avoid nextest's time limits.
-    cargo test "${options[@]}" --lib node::simulation::whatever -- --nocapture
+    cargo test "${options[@]}" ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots} --lib node::simulation::whatever -- --nocapture
     exit
     ;;
 chaos)

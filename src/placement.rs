@@ -13,7 +13,7 @@ use memchr::memchr;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of slots.
-pub const SLOTS: usize = 16_384;
+pub const SLOTS: usize = if cfg!(all(test, feature = "few-slots")) { 128 } else { 16_384 };
 
 /// The slot of a key's name (namespace excluded). A name with a non-empty `{tag}`, the first `{` and the first `}`
 /// after it, is placed by the bytes between them.

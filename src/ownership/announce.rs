@@ -61,7 +61,7 @@ impl Ownership {
 
     /// Announces all slots of this node to `node_id`, which may have missed announcements while it was disconnected.
     pub fn link_up(self: &Arc<Self>, node_id: &str) {
-        for (term, slots) in self.owned_by_term() {
+        for (term, slots) in self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot))) {
             self.announce(node_id, &ranges_of(&slots), term);
         }
     }
@@ -79,10 +79,6 @@ impl Ownership {
         self.link_up(node_id);
     }
 
-    fn owned_by_term(&self) -> BTreeMap<u64, Vec<u16>> {
-        self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot)))
-    }
-
     fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<u64, Vec<u16>> {
         let table = self.peers.table();
         let mut by_term: BTreeMap<u64, Vec<u16>> = BTreeMap::new();
@@ -96,7 +92,7 @@ impl Ownership {
             return;
         }
         let mut inner = self.inner.lock();
-        inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.peers.table().owns(*slot)));
+        inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.peers.table().holds(*slot)));
         inner.stale = true;
     }
 
@@ -130,10 +126,12 @@ impl Ownership {
     async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
+        // A frozen slot counts too: it stays with this node if its handover fails.
+        let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
         for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
-            for (term, slots) in self.owned_by_term() {
+            for (term, slots) in &held {
                 let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-                let request = Request::Announce { slots: ranges_of(&slots), term };
+                let request = Request::Announce { slots: ranges_of(slots), term: *term };
                 asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
             }
         }
@@ -156,7 +154,7 @@ impl Ownership {
     async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
         let by_term = {
             let mut inner = self.inner.lock();
-            inner.provisional.retain(|slot| self.peers.table().owns(*slot));
+            inner.provisional.retain(|slot| self.peers.table().holds(*slot));
             self.by_term(inner.provisional.iter().copied())
         };
         if !view.quorum && !by_term.is_empty() {
@@ -243,7 +241,7 @@ impl Ownership {
         let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
         let outranked = self.peers.outranked_slots();
         for slot in ranges.iter().flat_map(slots_of) {
-            let (mine, before) = (self.holds(slot), table.owner(slot));
+            let (mine, before) = (table.holds(slot), table.owner(slot));
             if mine && Self::should_own(&self.inner.lock(), slot) {
                 // Both nodes own it after a partition. This node is the intended owner, so it claims a higher term.
                 self.inner.lock().contested.insert(slot);

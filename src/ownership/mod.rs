@@ -196,12 +196,7 @@ impl Ownership {
 
     /// Whether this node owns any slot, or is handing one over.
     pub fn holds_any(&self) -> bool {
-        (0..SLOTS as u16).any(|slot| self.holds(slot))
-    }
-
-    /// Whether this node owns `slot` or is handing it over. Only this node freezes slots in its table.
-    fn holds(&self, slot: u16) -> bool {
-        self.peers.table().owns(slot) || self.peers.table().owner(slot) == Owner::Frozen
+        (0..SLOTS as u16).any(|slot| self.peers.table().holds(slot))
     }
 
     /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.
@@ -360,7 +355,7 @@ impl Ownership {
     async fn adopt_keys(&self, slots: &[u16], term: u64, sure: bool) {
         self.visit(slots, |copy| {
             // A slot may have been handed over meanwhile. Its shares and diverged writes then need the new owner.
-            if self.holds(crate::placement::slot(copy.key.as_key().name)) {
+            if self.peers.table().holds(crate::placement::slot(copy.key.as_key().name)) {
                 // This also marks the key for replication.
                 self.store.adopt_as_owner(copy.key.as_key(), term, sure);
             }
@@ -374,7 +369,7 @@ impl Ownership {
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
         inner.contested.extend(self.peers.outranked_slots());
-        inner.contested.retain(|slot| self.peers.table().owns(*slot));
+        inner.contested.retain(|slot| self.peers.table().holds(*slot));
         let may_hold_lease = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_OVER_MS);
         let may_hold_lease: Vec<u16> = may_hold_lease.filter_map(|(node_id, _)| table.index_of(node_id)).collect();
         let mut slots = Vec::new();

@@ -376,7 +376,7 @@ impl Replicator {
             if whole && self.take_session(&copy) {
                 continue;
             }
-            if !(holds_lease && whole && self.owns(slot)) || copy.state.term > table.term(slot) {
+            if !(holds_lease && whole && table.holds(slot)) || copy.state.term > table.term(slot) {
                 continue;
             }
             // These calls mark the key as changed, so that it is replicated to all peers.

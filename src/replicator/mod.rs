@@ -30,7 +30,6 @@ use crate::log_throttle::LogThrottle;
 use crate::peers::Peers;
 use crate::placement;
 use crate::record::{Body, KeyState};
-use crate::segment::table::Owner;
 use crate::store::{Applied, Drained, Joined, Store};
 use crate::wire::message::{Batch, Request, Response, SlotRange, Wants};
 use receivers::Receiver;
@@ -261,7 +260,7 @@ impl Replicator {
             let mut own = Vec::with_capacity(copies.len());
             for item in copies {
                 let slot = placement::slot(item.copy.key.as_key().name);
-                if !self.owns(slot) {
+                if !self.peers.table().holds(slot) {
                     step.foreign.push(item.copy);
                     continue;
                 }
@@ -308,12 +307,6 @@ impl Replicator {
 
     fn holds_lease(&self) -> bool {
         self.peers.table().holds_lease(self.store.clock().now_ms())
-    }
-
-    fn owns(&self, slot: u16) -> bool {
-        let table = self.peers.table();
-        // Only this node freezes slots of this table, and only its own.
-        table.owns(slot) || table.owner(slot) == Owner::Frozen
     }
 
     /// Applies a batch from `peer` and acknowledges it. Starts a pull if there is a gap.
@@ -372,7 +365,7 @@ impl Replicator {
     fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Stored {
         let slot = placement::slot(copy.key.as_key().name);
         self.peers.note_copy_term(slot, copy.state.term);
-        if sender_owns && self.owns(slot) {
+        if sender_owns && self.peers.table().holds(slot) {
             let term = self.peers.table().term(slot);
             if copy.state.term <= term {
                 // The sender does not know yet that this host owns the slot. Merge only its shares.

@@ -69,7 +69,7 @@ impl Replicator {
             (inner.scope.clone(), inner.without_room(), whole)
         };
         // The peer would mistake the keys of a slot that has moved for keys that have ended.
-        if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.owns(slot)) {
+        if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.peers.table().holds(slot)) {
             return Response::Error("slots are changing their owner".into());
         }
         let me = self.peers.view().me().info.node_id.clone();
@@ -84,7 +84,8 @@ impl Replicator {
         };
         let (copies, next) = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
             let slot = placement::slot(key.name);
-            let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot)) && (!owned || self.owns(slot));
+            let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot))
+                && (!owned || self.peers.table().holds(slot));
             asked.then(|| whole_max(key, slot))
         });
         if next.is_none() {
@@ -185,7 +186,7 @@ impl Replicator {
             });
             due
         };
-        for held in due.iter().filter(|held| !self.owns(placement::slot(held.key.as_key().name))) {
+        for held in due.iter().filter(|held| !self.peers.table().holds(placement::slot(held.key.as_key().name))) {
             self.store.drop_bytes(held);
         }
     }

@@ -320,7 +320,9 @@ impl Replicator {
             let (values, next) = self.store.values(from, after.small_value_max());
             for held in values.iter().filter(|held| held.whole) {
                 let slot = placement::slot(held.key.as_key().name);
-                if self.owns(slot) && before.replicas(slot, &me, &nobody) != after.replicas(slot, &me, &nobody) {
+                if self.peers.table().holds(slot)
+                    && before.replicas(slot, &me, &nobody) != after.replicas(slot, &me, &nobody)
+                {
                     self.store.mark_dirty(held.key.as_key());
                 }
             }

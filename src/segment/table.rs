@@ -9,7 +9,10 @@ use super::published::{Bytes, Text};
 use crate::config::secret::{KEY_LEN, Keyring, SECRETS_MAX, SecretKey};
 
 /// Number of placement slots.
-pub const SLOTS: usize = 16_384;
+pub const SLOTS: usize = if cfg!(all(test, feature = "few-slots")) { 128 } else { SLOT_CELLS };
+
+/// The layout has room for this many slots.
+const SLOT_CELLS: usize = 16_384;
 
 /// Most members that a table holds.
 pub const MEMBERS_MAX: usize = 256;
@@ -165,8 +168,8 @@ pub struct Table {
     keyring: Bytes<{ SECRETS_MAX * KEY_LEN }>,
     /// The members.
     pub members: [MemberCell; MEMBERS_MAX],
-    owners: [AtomicU16; SLOTS],
-    terms: [AtomicU64; SLOTS],
+    owners: [AtomicU16; SLOT_CELLS],
+    terms: [AtomicU64; SLOT_CELLS],
 }
 
 impl MemberCell {
@@ -413,6 +416,12 @@ impl Table {
     #[inline]
     pub fn owns(&self, slot: u16) -> bool {
         self.is_self(self.owner(slot))
+    }
+
+    /// Whether this host's node owns `slot` or is handing it over. A node freezes only its own slots.
+    pub fn holds(&self, slot: u16) -> bool {
+        let owner = self.owner(slot);
+        self.is_self(owner) || owner == Owner::Frozen
     }
 
     /// A cell for a member that has none: one never used, else one of a node that is gone and that no slot names.
