@@ -156,7 +156,10 @@ impl Router {
     /// request that has lost its lock does not overwrite a newer session.
     async fn holder_is_gone(&self, holder: Holder, lock: &WatchedLock) -> bool {
         let view = self.peers.view();
-        let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else { return false };
+        let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else {
+            // A waiter needs the lease to replace this lock itself, and a host that was paused may lack it for seconds.
+            return view.quorum && lock.key.as_key().is_session_lock();
+        };
         if member.is_me {
             return self.is_orphan(&lock.key, &lock.value);
         }
