@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use super::host::Host;
+use super::launcher::NodeLauncher;
 use crate::metrics::Gauges;
 use crate::placement;
 use crate::record::Key;
-use crate::segment::table::{Owner, SLOTS};
+use crate::segment::table::{NodeState, Owner, SLOTS};
 
 /// A member, as this host's table has it.
 pub struct MemberInfo {
@@ -118,9 +119,14 @@ impl Host {
                 client: cell.client.load(Ordering::Acquire) != 0,
             })
             .collect();
-
+        // A deployment waits for `ready` after a reload. The old node may not have noticed the reload yet.
+        let is_replaced = open.launcher.as_ref().is_some_and(NodeLauncher::replaces_node);
+        let state = match table.state() {
+            NodeState::Ready if is_replaced => NodeState::Leaving,
+            state => state,
+        };
         Info {
-            state: table.state().name(),
+            state: state.name(),
             reason: table.current_reason(open.store.clock().now_ms()),
             node_id: self.node_id(),
             node_pid: table.node_pid.load(Ordering::Acquire),

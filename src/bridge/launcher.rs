@@ -98,6 +98,12 @@ impl NodeLauncher {
         }
     }
 
+    /// Whether the latest node is from before a reload to this process's settings or module.
+    pub(super) fn replaces_node(&self) -> bool {
+        self.segment.table().wanted_config_hash.load(Ordering::Acquire) == self.config_hash
+            && self.segment.annex().started_for_hash.load(Ordering::Acquire) != self.config_hash
+    }
+
     /// Another segment's node holds the host socket, and has refused this process because of `why`.
     pub(super) fn be_guest(&self, why: &str) {
         if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() {

@@ -74,6 +74,12 @@ impl Election {
         self.changes.clear();
     }
 
+    /// Goes on from the vote of an earlier node.
+    pub fn resume(&mut self, vote: Vote) {
+        self.changes = vote.promised.iter().chain(&vote.accepted).map(|ballot| ballot.node_id.clone()).collect();
+        self.vote = vote;
+    }
+
     /// The voters, and the nodes that a ballot may have added.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.vote.voters.union(&self.changes)

@@ -68,7 +68,7 @@ pub struct GossipPeer {
     /// Whether the failure detector considers it alive.
     pub live: bool,
     /// The small numbers it publishes, by name.
-    pub numbers: BTreeMap<String, u64>,
+    pub numbers: Arc<BTreeMap<String, u64>>,
     /// Its voter set; `None`: its release has none.
     pub vote: Option<Arc<Vote>>,
 }

@@ -52,7 +52,7 @@ pub struct View {
     /// See [`View::misses_anyone`].
     anyone_away: bool,
     /// This node has seen another member alive since its start, or has no seed to join. For a member, a ready client
-    /// counts too.
+    /// counts too, unless it knows several voters.
     pub joined: bool,
     /// This node has joined, is not refused, and has a quorum of the voters in its view. The lease requires this.
     pub quorum: bool,
@@ -147,6 +147,9 @@ pub struct Membership {
     me: NodeInfo,
     phase: Phase,
     joined: bool,
+    /// A peer has named several voters. They may be alive behind a partition, so this node must not found a cluster
+    /// with a client. This stays set, because the client forgets them.
+    heard_of_voters: bool,
     known: BTreeMap<String, KnownNode>,
     namesakes: BTreeMap<SocketAddr, Namesake>,
     view: Option<Arc<View>>,
@@ -165,6 +168,7 @@ impl Membership {
             me,
             phase: Phase::Joining,
             joined: !seeds_others,
+            heard_of_voters: false,
             known: BTreeMap::new(),
             namesakes: BTreeMap::new(),
             view: None,
@@ -193,12 +197,14 @@ impl Membership {
         for known in self.known.values_mut() {
             known.peer.live = false;
         }
+        let mut votes = gossip_state.peers.iter().filter(|peer| peer.live).filter_map(|peer| peer.vote.as_ref());
+        self.heard_of_voters |= votes.any(|vote| vote.voters.len() > 1);
         let founding = self.is_founding(&by_id);
         for (node_id, peers) in by_id {
             let Some(chosen) = choose(self.known.get(node_id), &peers) else { continue };
             // Many scripts can start together, so a client that has not joined is no evidence of a cluster.
-            let knows_more = !chosen.info.client || chosen.phase == Phase::Ready && !self.me.client;
-            self.joined |= chosen.live && knows_more;
+            let may_found = chosen.phase == Phase::Ready && !self.me.client && !self.heard_of_voters;
+            self.joined |= chosen.live && (!chosen.info.client || may_found);
             let known = self.known.entry(node_id.to_owned()).or_insert_with(|| KnownNode {
                 peer: chosen.clone(),
                 liveness: Liveness::Live,

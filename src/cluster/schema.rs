@@ -59,7 +59,7 @@ pub fn parse_peer<'a>(
         },
         phase: phase?,
         live,
-        numbers,
+        numbers: numbers.into(),
         vote,
     })
 }

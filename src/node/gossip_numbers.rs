@@ -57,13 +57,18 @@ impl PublishedNumbers {
         }
     }
 
-    /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from the vote.
-    pub(super) fn publish_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
+    /// Keeps and publishes this node's vote if it has changed. The caller must first apply the view that follows from it.
+    pub(super) fn publish_vote(&mut self, node: &Node, gossip: &dyn GossipHandle, vote: Vote) {
         if vote == self.vote {
             return;
         }
         if vote.number != 0 && vote.rank() != self.vote.rank() {
             tracing::info!(number = vote.number, voters = ?vote.voters, "new voter set");
+        }
+        if !*node.leaving.borrow() {
+            let (kept, text) = (&node.segment.annex().vote, vote.to_string());
+            let is_agreed = vote.number != 0 && !node.peers.view().me().info.client;
+            kept.set(if is_agreed && kept.fitted(&text) == text { &text } else { "" });
         }
         gossip.set_vote(vote.clone());
         self.vote = vote;

@@ -63,6 +63,10 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     let mut lost_quorum = false;
     table.set_state(NodeState::Leaving, "");
     node.leaving.send_replace(true);
+    if node.peers.view().quorum {
+        // The others remove this voter. The next node may have settings for another cluster.
+        node.segment.annex().vote.set("");
+    }
     node.membership.lock().set_phase(Phase::Leaving);
     gossip.set_phase(Phase::Leaving).await;
     loop {

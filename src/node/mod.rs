@@ -214,6 +214,7 @@ fn forget_predecessor(segment: &Segment) {
     table.set_lease_status_held(false);
     table.set_complete(false, table.copies_dropped());
     segment.annex().snapshot.writing.store(0, Ordering::Release);
+    segment.annex().started_for_hash.store(table.wanted_config_hash.load(Ordering::Acquire), Ordering::Release);
     // A node that was killed took the answers to these with it.
     let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
     segment.metrics().lose(Lost::Unresolved, unresolved);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::diagnosis::Fault;
 use super::wake::WaitsFor;
 use crate::caller::can_be_abandoned;
-use crate::cluster::{Membership, NodeInfo, View};
+use crate::cluster::{Membership, NodeInfo, View, Vote};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
 use crate::hinted_handoff::HintedHandoff;
@@ -64,7 +64,9 @@ impl Node {
         seeds_others: bool,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
         let segment = store.segment().clone();
+        let kept = Vote::parse(&segment.annex().vote.get()).filter(|_| !me.client);
         let mut membership = Membership::new(me, seeds_others);
+        membership.resume(kept.unwrap_or_default());
         membership.set_failover(config.two_host_failover);
         let view = membership.view(store.clock().now_ms());
         let (events, news) = mpsc::unbounded_channel();

@@ -315,7 +315,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             before = view.clone();
             node.peers.changed.notify_waiters();
         }
-        published.publish_vote(gossip.as_ref(), vote);
+        published.publish_vote(&node, gossip.as_ref(), vote);
         if *node.leaving.borrow() {
             // A leaving node renews its lease until its slots have moved, but it does not acquire one.
             if !node.closing.load(Ordering::Relaxed) && view.quorum && node.segment.table().holds_lease(now) {

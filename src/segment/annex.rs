@@ -52,6 +52,10 @@ pub struct Annex {
     pub samples: Samples,
     /// Wakes the threads that wait for a change.
     pub waits: Waits,
+    /// The table's `wanted_config_hash` at the start of the latest node.
+    pub started_for_hash: AtomicU64,
+    /// The vote of the segment's member, for the next node. Empty: there is none, or it does not fit.
+    pub vote: Text<2_800>,
 }
 
 /// Whether a server still uses the segment.

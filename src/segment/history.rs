@@ -57,7 +57,7 @@ pub struct History {
     /// The origins of this host's earlier segments whose shares may be undelivered, newest first; 0: none.
     predecessors: [AtomicU64; 8],
     wake: AtomicU64,
-    voters: Text<12_288>,
+    voters: Text<10_240>,
 }
 
 impl History {

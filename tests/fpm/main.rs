@@ -35,5 +35,6 @@ mod starts_nothing;
 mod stuck_workers;
 mod support;
 mod typed_settings;
+mod upgrade;
 mod users;
 mod waiting;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::shared::{number, poll, seed};
 use crate::support::fpm::Fpm;
 use crate::support::load::{Load, Work};
-use crate::support::{metric_sum, plans, ready, settled, start_all};
+use crate::support::{metric_sum, plans, proc, ready, settled, start_all};
 
 fn work(prefix: &str) -> Work {
     Work { keys: (0..4).map(|number| format!("{prefix}:{number}")).collect(), per_request: 5, seed: seed() }
@@ -66,6 +66,20 @@ fn a_changed_setting_replaces_the_node_and_keeps_the_counters() {
     for host in hosts {
         host.stop(libc::SIGQUIT);
     }
+}
+
+#[test]
+fn a_host_is_not_ready_until_the_node_from_before_the_reload_is_replaced() {
+    let mut host = start_all(&plans(1)).remove(0);
+    let (client, node) = (host.client(0), host.nodes()[0]);
+    proc::signal(node, libc::SIGSTOP);
+    host.plan.ini.insert("timeout_ms".into(), "3000".into());
+    host.reload();
+    assert_eq!(client.info().state, "leaving");
+    proc::signal(node, libc::SIGCONT);
+    ready(std::slice::from_ref(&client), 1);
+    assert_ne!(client.info().node_pid, node);
+    host.stop(libc::SIGQUIT);
 }
 
 #[test]

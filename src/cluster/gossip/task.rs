@@ -202,7 +202,7 @@ mod tests {
             },
             phase: Phase::Ready,
             live,
-            numbers: BTreeMap::new(),
+            numbers: Arc::default(),
             vote: None,
         };
         Seen { peer, task_generation }

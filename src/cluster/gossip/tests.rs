@@ -122,7 +122,7 @@ async fn published_state_reaches_the_peers() {
         .await;
         println!("published after {took:?}");
         let n1 = gossip_state.peers.iter().find(|s| s.info.node_id == "n1").unwrap();
-        assert_eq!(n1.numbers, BTreeMap::from([("position".to_owned(), 42)]));
+        assert_eq!(*n1.numbers, BTreeMap::from([("position".to_owned(), 42)]));
     }
 }
 

@@ -32,7 +32,7 @@ fn node(node_id: &str, port: u16) -> GossipPeer {
         },
         phase: Phase::Ready,
         live: true,
-        numbers: BTreeMap::new(),
+        numbers: Arc::default(),
         vote: None,
     }
 }
@@ -137,6 +137,22 @@ fn a_member_has_joined_once_it_sees_a_ready_client() {
     assert!(!membership.view(0).joined);
     membership.observe(&seen([script(Phase::Ready)]), 1);
     assert!(membership.view(1).joined);
+}
+
+#[test]
+fn a_member_founds_no_cluster_with_a_client_that_has_known_several_voters() {
+    let client = |voters: &str| {
+        let vote = crate::cluster::Vote::new(0, voters.chars().map(String::from).collect());
+        seen([as_client(GossipPeer { vote: Some(vote.into()), ..node("x", 3) })])
+    };
+    for (voters, joined) in [("", true), ("a", true), ("b", true), ("bc", false), ("acd", false)] {
+        let mut membership = Membership::new(me("b"), true);
+        membership.observe(&client(voters), 0);
+        membership.observe(&client("b"), 1);
+        assert_eq!(membership.view(1).joined, joined, "voters {voters}");
+        membership.observe(&seen([node("c", 4)]), 2);
+        assert!(membership.view(2).joined);
+    }
 }
 
 #[test]

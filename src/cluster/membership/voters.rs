@@ -12,6 +12,12 @@ impl Membership {
         self.election.failover = failover;
     }
 
+    /// Goes on from the vote of this segment's previous node. Without it, this node could give a quorum to an earlier
+    /// voter set or to a new cluster, while the other voters have one behind a partition.
+    pub fn resume(&mut self, vote: Vote) {
+        self.election.resume(vote);
+    }
+
     /// Lets this node found a cluster although no seed has answered.
     pub fn start_alone(&mut self) {
         self.joined = true;

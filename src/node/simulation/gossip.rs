@@ -25,7 +25,7 @@ const FORGET_AFTER_MS: u64 = 20_000;
 #[derive(Clone)]
 struct Said {
     phase: Phase,
-    numbers: BTreeMap<String, u64>,
+    numbers: Arc<BTreeMap<String, u64>>,
     vote: Arc<Vote>,
     /// To be told at once.
     urgent: bool,
@@ -49,7 +49,7 @@ impl GossipHandle for SimulatedHandle {
     }
 
     async fn set_number(&self, name: &str, value: u64) {
-        self.said.lock().numbers.insert(name.to_owned(), value);
+        Arc::make_mut(&mut self.said.lock().numbers).insert(name.to_owned(), value);
     }
 
     fn set_vote(&self, vote: Vote) {
@@ -122,7 +122,7 @@ impl Gossips {
     /// A node begins to talk.
     pub fn begin(&mut self, place: HostIndex, life: Life, me: GossipPeer, now: u64) -> Arc<SimulatedHandle> {
         let (publish, gossip_states) = watch::channel(Arc::default());
-        let said = Said { phase: me.phase, numbers: BTreeMap::new(), vote: Arc::default(), urgent: false };
+        let said = Said { phase: me.phase, numbers: Arc::default(), vote: Arc::default(), urgent: false };
         let said = Arc::new(Mutex::new(said));
         self.talkers[place] = Some(Talker {
             life,

@@ -121,7 +121,7 @@ impl Machine {
 
     /// Its coarse clock.
     pub fn set_time(&self, now: u64) {
-        self.hand.store(self.base_ms + now, Ordering::Relaxed);
+        self.hand.store(self.clock_at(now), Ordering::Relaxed);
     }
 
     /// What its clock shows at the simulation's time `now`, also if the host is paused.
@@ -184,7 +184,7 @@ impl Host {
             protocol: PROTOCOL,
         };
         let peer =
-            GossipPeer { info: me.clone(), phase: Phase::Joining, live: true, numbers: BTreeMap::new(), vote: None };
+            GossipPeer { info: me.clone(), phase: Phase::Joining, live: true, numbers: Arc::default(), vote: None };
         let handle = gossips.begin(self.place, life, peer, now);
         let hello = Peer {
             node_id: self.node_id.clone(),
