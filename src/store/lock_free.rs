@@ -196,16 +196,25 @@ impl StoreCore {
     }
 }
 
+/// Where the entry of a key was, and what it held. The default: the key had no entry.
+#[cfg(test)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Revision(u32, u128);
+
 #[cfg(test)]
 impl super::Store {
-    /// A number that changes with every change of the key's entry; 0: it has none.
-    pub(crate) fn revision(&self, key: Key<'_>) -> u128 {
+    /// A value that differs from `known` after every change of the key's entry.
+    pub(crate) fn revision(&self, key: Key<'_>, known: Revision) -> Revision {
+        let at = |reference| {
+            let (value, meta) = self.inner.area.halves(reference);
+            Revision(reference, pair(value, Meta(meta.0 & !Meta::DIRTY)))
+        };
+        if known.0 != 0 && at(known.0) == known {
+            return known;
+        }
         match self.inner.look(key, self.inner.area.hash(key)) {
-            Lookup::Entry(reference, _) => {
-                let (value, meta) = self.inner.area.halves(reference);
-                pair(value, Meta(meta.0 & !Meta::DIRTY)) ^ u128::from(reference) << 32
-            }
-            Lookup::Nothing | Lookup::Unsure => 0,
+            Lookup::Entry(reference, _) => at(reference),
+            Lookup::Nothing | Lookup::Unsure => Revision::default(),
         }
     }
 }

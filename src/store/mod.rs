@@ -51,6 +51,8 @@ pub use crate::record::RequestId;
 pub use compaction::COMPACTION_KEPT_S;
 pub use denied::Ask;
 pub use digest::Digests;
+#[cfg(test)]
+pub(crate) use lock_free::Revision;
 pub use merge::counter_value;
 pub use op::{Op, Outcome};
 pub use placeholders::Held;

@@ -32,6 +32,8 @@ pub struct Verdict {
     pub violations: Vec<String>,
     /// So many of them, the first ones, are broken invariants.
     pub broken: usize,
+    /// Members have founded two clusters. Rules 1, 2, 4, 5 and 6 were not checked from then on.
+    pub founded_twice: bool,
     /// Times that two nodes counted as owners of one key at once.
     pub forks: u64,
     /// Calls.

@@ -56,7 +56,7 @@ pub struct Plan {
     pub begin: u64,
     /// When everything is whole again.
     pub heal: u64,
-    /// In order of time.
+    /// A run sorts them by their time.
     pub faults: Vec<(u64, Fault)>,
     /// When something is wrong with what a host exchanges with others, from and until.
     pub troubles: Vec<(HostIndex, u64, u64)>,
@@ -123,7 +123,6 @@ impl Plan {
         }
         plan.cut_no_founders_apart();
         plan.keep_joiners_out_of_the_moment_of_a_cut();
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 
@@ -143,7 +142,6 @@ impl Plan {
         let (from, to) = (begin, plan.heal - random.between(0, 500));
         plan.cut_between(|a, b| a != leaver && b != leaver, (true, true), from, to);
         plan.faults.push((begin + random.between(500, 1_500), Fault::Leave(leaver)));
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 
@@ -159,7 +157,6 @@ impl Plan {
         let from = leaves + random.between(1_000, 1_300);
         plan.cut_between(|a, b| a == away || b == away, (true, true), from, plan.heal - random.between(0, 300));
         plan.faults.push((leaves, Fault::Leave(leaver)));
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 
@@ -177,7 +174,6 @@ impl Plan {
         for place in hosts..plan.places {
             plan.faults.push((random.between(begin - 500, plan.heal), Fault::Start(place)));
         }
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 
@@ -193,15 +189,12 @@ impl Plan {
         plan.cut_between(|a, b| a == cut_off || b == cut_off, (true, false), begin, until - random.between(0, 1_000));
         plan.faults.push((at, Fault::StopHost { place: stopped, until }));
         plan.troubles.push((stopped, at, until));
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 
     /// Five hosts start, and a test plays the faults.
     pub fn of_five_hosts(random: &mut Random) -> Self {
-        let mut plan = Self::between(5, FOUNDED_MS, 60_000, random);
-        plan.faults.sort_by_key(|(at, _)| *at);
-        plan
+        Self::between(5, FOUNDED_MS, 60_000, random)
     }
 
     /// One of three hosts dies, and stays dead for 10 s.
@@ -209,7 +202,6 @@ impl Plan {
         let begin = FOUNDED_MS + random.between(700, 1_000);
         let mut plan = Self::between(3, begin, begin + 10_000, random);
         plan.faults.push((begin, Fault::KillHost(random.below(3))));
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 

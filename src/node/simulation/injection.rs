@@ -53,6 +53,8 @@ pub enum Injection {
     RewindDelete,
     /// A host replaces its counter with an older copy, instead of joining the shares.
     RewindCounter,
+    /// An owner answers a set with the news that its caller owns the slot.
+    RedirectToCaller,
 }
 
 /// The real handler behind the notes and the fault.
@@ -85,7 +87,7 @@ impl FaultyHandler {
     /// As the real one does, and what an owner did is noted.
     pub fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let call = if let Request::Call(call) = &request { Some(call.clone()) } else { None };
-        let request = match self.tamper(request) {
+        let request = match self.tamper(peer, request) {
             Ok(request) => request,
             Err(response) => return Answer::Now(*response),
         };
@@ -111,7 +113,7 @@ impl FaultyHandler {
     }
 
     /// Plays the injected fault, if this request gives an occasion. `Err`: the answer.
-    fn tamper(&self, request: Request) -> Result<Request, Box<Response>> {
+    fn tamper(&self, peer: &Peer, request: Request) -> Result<Request, Box<Response>> {
         let has_shares = |copies: &[KeyState]| copies.iter().all(|copy| copy.state.diverged.is_none());
         match (self.injection, request) {
             (Injection::DropShare, Request::Handoff(copies)) if has_shares(&copies) => {
@@ -132,6 +134,10 @@ impl FaultyHandler {
             }
             (Injection::KeepSlots, Request::Claim { slots, .. }) => {
                 Err(Box::new(Response::Claimed { term: 0, released: slots, owners: Vec::new() }))
+            }
+            (Injection::RedirectToCaller, Request::Call(call)) if matches!(call.op, Op::Set { .. }) => {
+                self.played();
+                Err(Box::new(Response::NotOwner { owner: Some(peer.node_id.clone()), term: 100 << 32 }))
             }
             (Injection::SkipCounters, Request::Replicate(mut batch)) => {
                 batch.copies.retain(|copy| !matches!(copy.state.body, Body::Counter(_)));

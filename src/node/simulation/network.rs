@@ -89,7 +89,7 @@ impl Conn {
 #[derive(Clone, Copy)]
 struct Line {
     cut_since: Option<u64>,
-    delivered_at: u64,
+    replied_at: u64,
     delay_ms: (u64, u64),
 }
 
@@ -120,7 +120,7 @@ impl Network {
     /// Between `places` hosts that are not there yet.
     pub fn new(places: usize, delay_ms: (u64, u64), random: Random) -> Self {
         Self {
-            lines: vec![vec![Line { cut_since: None, delivered_at: 0, delay_ms }; places]; places],
+            lines: vec![vec![Line { cut_since: None, replied_at: 0, delay_ms }; places]; places],
             conns: BTreeMap::new(),
             at: vec![At::Nothing; places],
             last_conn: 0,
@@ -235,9 +235,9 @@ impl Network {
         self.lines[from][to].delay_ms = delay_ms;
     }
 
-    /// When a line last delivered a packet to a node.
-    pub fn delivered_at(&self, from: HostIndex, to: HostIndex) -> u64 {
-        self.lines[from][to].delivered_at
+    /// When a line last delivered the reply to a request.
+    pub fn replied_at(&self, from: HostIndex, to: HostIndex) -> u64 {
+        self.lines[from][to].replied_at
     }
 
     /// What has arrived by `now`, in order, and where. For places that are not `awake` it waits.
@@ -264,7 +264,9 @@ impl Network {
                     }
                     let Some(Waiting { due, seq, packet }) = conn.queues[way as usize].pop_front() else { break };
                     if taken {
-                        self.lines[source][target].delivered_at = now;
+                        if way == Way::Back && matches!(packet, Packet::Bytes(_)) {
+                            self.lines[source][target].replied_at = now;
+                        }
                         out.push((due, seq, target, Arrival { conn: *id, way, packet }));
                     } else if self.at[target] != At::Nothing && !conn.closed {
                         // The machine says that nobody there has this connection.

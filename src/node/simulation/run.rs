@@ -98,7 +98,8 @@ impl Run {
     /// The run of a seed with another plan than usual.
     pub fn with(seed: u64, plan: fn(&mut Random) -> Plan, injection: Injection, traced: bool) -> Self {
         let mut random = Random::new(seed);
-        let plan = plan(&mut random);
+        let mut plan = plan(&mut random);
+        plan.faults.sort_by_key(|(at, _)| *at);
         let seeds: Vec<HostPort> =
             (0..2).map(|place| HostPort { host: "10.0.0.1".to_owned(), port: 7_000 + place }).collect();
         // Small enough that texts and lists are large values, which only some keep.
@@ -174,6 +175,7 @@ impl Run {
     pub fn go(mut self) -> (Self, Verdict) {
         let mut verdict = self.play_and_judge();
         verdict.broken = self.watcher.broken.0.len();
+        verdict.founded_twice = self.watcher.founded_twice();
         verdict.violations.splice(..0, self.watcher.broken.0.values().cloned());
         (self, verdict)
     }
@@ -291,13 +293,12 @@ impl Run {
 
     /// Whether the host at `place` owns `slot` or is handing it over.
     pub fn holds(&self, place: HostIndex, slot: u16) -> bool {
-        let table = self.hosts[place].machine.as_ref().map(|machine| machine.segment.table());
-        table.is_some_and(|table| table.owns(slot) || table.owner(slot) == Owner::Frozen)
+        self.hosts[place].machine.as_ref().is_some_and(|machine| machine.segment.table().holds(slot))
     }
 
-    /// When a packet of `from` last reached the node at `to`.
+    /// When a reply of `from` last reached the node at `to`.
     pub fn heard_at(&self, to: HostIndex, from: HostIndex) -> u64 {
-        self.world.network.lock().delivered_at(from, to)
+        self.world.network.lock().replied_at(from, to)
     }
 
     fn is_awake(&self, place: HostIndex) -> bool {

@@ -30,6 +30,12 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
         if is_isolated(run, before) || is_isolated(run, visit) {
             continue;
         }
+        // A client has no bytes of a large session. It cannot open one while all members are down.
+        let is_down =
+            |place| place == visit.place || run.plan.is_host_troubled(place, visit.at, visit.done.unwrap_or(u64::MAX));
+        if read.is_err() && run.plan.client == Some(visit.place) && (0..run.plan.hosts).all(is_down) {
+            continue;
+        }
         verdict.visits_judged += 1;
         let is_rival = read.ok().flatten().is_some_and(|read| read.writes >= wrote.writes || has_two_lives(visitor));
         let had_trouble = visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));

@@ -4,6 +4,7 @@ use super::super::network::HostIndex;
 use super::super::run::Run;
 use crate::record::State;
 use crate::segment::history::WakeState;
+use crate::store::Revision;
 
 /// An entry as it was last read.
 #[derive(Clone, Debug, Default)]
@@ -12,7 +13,7 @@ pub struct Entry {
     pub pending: bool,
     /// The host had loaded a snapshot, and not joined yet. It may then drop its copies.
     pub is_waking: bool,
-    revision: u128,
+    revision: Revision,
 }
 
 /// An entry that has changed in this step.
@@ -39,7 +40,7 @@ impl Copies {
             let is_waking = machine.segment.annex().history.wake() != WakeState::Awake;
             for (key, (usage, entry)) in run.workload.keys.iter().zip(entries).enumerate() {
                 let name = usage.key.as_key();
-                let revision = machine.store.revision(name);
+                let revision = machine.store.revision(name, entry.revision);
                 if (revision, is_waking) != (entry.revision, entry.is_waking) {
                     let (state, pending) = (machine.store.state(name), machine.store.is_pending(name));
                     let before = std::mem::replace(entry, Entry { state, pending, is_waking, revision });

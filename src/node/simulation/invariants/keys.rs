@@ -26,8 +26,10 @@ struct KeyHistory {
     counted: BTreeMap<(u64, Incarnation), (i64, i64)>,
     /// Its conditional writes that succeeded.
     decided: Vec<Decided>,
-    /// When each incarnation of its bytes was first seen.
-    written: BTreeMap<Incarnation, u64>,
+    /// By incarnation: the origins of the segments that have had its bytes.
+    holders: BTreeMap<Incarnation, BTreeSet<u64>>,
+    /// By incarnation and length: the stamp at which these bytes were written.
+    written: BTreeMap<(Incarnation, Option<u32>), u64>,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -89,7 +91,7 @@ impl Keys {
             let state = copies.entry(owner.place, key).state.as_ref();
             check.decided_stays(owner.place, state);
             if is_sum {
-                let is_handover = moved.iter().any(|it| it.key == key && it.handed_over_by.is_some());
+                let is_handover = moved.iter().any(|it| it.key == key && it.is_handover);
                 check.handover_is_complete(owner.place, state, is_handover);
             }
         }
@@ -163,18 +165,24 @@ impl Check<'_> {
     }
 
     fn bytes_exist(&mut self) {
+        for (origin, state) in self.copies.states(self.key).filter(|(_, state)| matches!(state.body, Body::Bytes(_))) {
+            self.history.holders.entry(state.incarnation).or_default().insert(origin);
+        }
         let states = || self.copies.states(self.key).map(|(_, state)| state);
         let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
         let Some(newest) = newest.filter(|state| state.byte_len().is_some()) else { return };
-        let written = *self.history.written.entry(newest.incarnation).or_insert(self.run.now());
+        let holders = self.history.holders.entry(newest.incarnation).or_default();
         let is_whole = |state: &State| matches!(state.body, Body::Bytes(_)) && state.has_same_bytes(newest);
-        // A takeover raises terms and keeps stamps. So only the stamp shows a later write.
-        let is_later =
-            |state: &State| state.stamp > newest.stamp || state.stamp == newest.stamp && state.awaits_replay();
+        // A takeover raises the term, and a new expiry the stamp. Neither is a write of the bytes.
+        let written = *self.history.written.entry((newest.incarnation, newest.byte_len())).or_insert(newest.stamp);
+        let is_later = |state: &State| {
+            !state.has_same_bytes(newest) && (state.stamp > written || state.stamp == written && state.awaits_replay())
+        };
         let expires = newest.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS);
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback = || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).is_some());
-        let is_excused = expires || self.deaths_since(written) != 0;
+        let is_excused =
+            expires || self.run.kills.iter().any(|kill| kill.machine_too && holders.contains(&kill.origin));
         if !is_excused && !states().any(|state| is_whole(state) || is_later(state)) && !has_fallback() {
             self.fail(Invariant::BytesExist, format!("no host has the bytes of {newest:?}"));
         }
@@ -207,10 +215,10 @@ impl Check<'_> {
         let Some(copy) = self.copies.entry(change.place, self.key).state.as_ref().filter(is_written) else { return };
         // The lower half of a term names the segment that took it.
         let is_owner = |(origin, state): &(u64, &State)| *origin as u32 == copy.term as u32 && state.term == copy.term;
-        if let Some((_, owner)) = self.copies.states(self.key).find(is_owner)
+        if let Some((origin, owner)) = self.copies.states(self.key).find(is_owner)
             && copy.stamp > owner.stamp
-            // A counter that a host began without an owner takes the stamp of the owner's reply.
-            && (copy.byte_len().is_some() || copy.incarnation == owner.incarnation)
+            // A counter that another host began takes the stamp of the owner's reply.
+            && (copy.byte_len().is_some() || copy.incarnation == owner.incarnation && copy.incarnation.origin == origin)
         {
             self.fail(Invariant::NoCopyAhead, format!("n{} has {copy:?}, its owner {owner:?}", change.place));
         }

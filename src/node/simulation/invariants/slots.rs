@@ -18,8 +18,8 @@ pub struct Authority {
 /// The slot of a key has a new authority.
 pub struct Moved {
     pub key: usize,
-    /// The previous one, if it has held its lease until now.
-    pub handed_over_by: Option<Authority>,
+    /// The previous authority has held its lease until now.
+    pub is_handover: bool,
 }
 
 #[derive(Default)]
@@ -66,12 +66,12 @@ impl Slots {
             if self.is_one_cluster(run, owner.origin, last.origin) && owner.term <= last.term {
                 broken.note(run, Invariant::TermsGrow, format!("in slot {slot}, {owner:x?} follows {last:x?}"));
             }
-            moved.push(Moved { key, handed_over_by: has_lease.then_some(last) });
+            moved.push(Moved { key, is_handover: has_lease });
         }
         moved
     }
 
-    /// Compares each renewal of a lease with the packets that the network has delivered.
+    /// Compares each renewal of a lease with the replies that the network has delivered.
     fn lease_has_quorum(&mut self, run: &Run, broken: &mut Broken) {
         for (host, machine, process) in run.running() {
             let until = machine.segment.table().lease_until_ms.load(Ordering::Acquire);

@@ -20,10 +20,13 @@ struct Scene {
 
 impl Scene {
     fn new(seed: u64) -> Self {
-        let mut run = Run::with(seed, Plan::of_five_hosts, Injection::Nothing, false);
+        Self::of(Run::with(seed, Plan::of_five_hosts, Injection::Nothing, false))
+    }
+
+    fn of(mut run: Run) -> Self {
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         (run.world.config.small_value_max, run.world.config.replicas) = (30, 1);
-        run.workload.keys = vec![key_of(seed as usize, Use::Text)];
+        run.workload.keys = vec![key_of(run.seed as usize, Use::Text)];
         let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
         run.pass(2_500);
         Self { run, order }
@@ -128,4 +131,79 @@ fn a_claimant_that_is_cut_off_at_its_takeover_outranks_no_later_write() {
         scene.run.pass(4_000);
         scene.assert_has(2, b"1,2,");
     }
+}
+
+/// Only its own claim makes a node an owner.
+#[test]
+fn a_redirect_that_names_the_caller_gives_it_no_slot() {
+    let mut scene = Scene::of(Run::with(1, Plan::of_five_hosts, Injection::RedirectToCaller, false));
+    scene.set(4, b"written");
+    assert_ne!(scene.run.log().lock().injected, 0);
+    assert!(!scene.run.holds(scene.order[4], scene.run.workload.keys[0].slot));
+    assert!(scene.run.watcher.broken.0.is_empty(), "{:?}", scene.run.watcher.broken);
+}
+
+/// The lines between two groups of hosts, in both directions.
+fn between(one: &[HostIndex], other: &[HostIndex]) -> Vec<(HostIndex, HostIndex)> {
+    one.iter().flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)])).collect()
+}
+
+/// Asserts that only the `majority` holds the lease, and that all hosts are ready after the heal.
+fn assert_one_side_has_the_lease(mut run: Run, majority: &[HostIndex]) {
+    run.pass(8_000);
+    let has_lease = |(host, machine, _): (&Host, &Machine, _)| machine.holds_lease_at(run.now).then_some(host.place);
+    assert_eq!(run.running().filter_map(has_lease).collect::<Vec<_>>(), majority);
+    run.heal();
+    run.pass(AGREE_WITHIN_MS);
+    assert_eq!(run.all_ready(), Ok(()));
+    assert!(run.watcher.broken.0.is_empty(), "{:?}", run.watcher.broken);
+}
+
+/// Needs the voters that a client publishes.
+#[test]
+fn a_host_that_starts_empty_behind_a_partition_founds_no_cluster_with_a_client() {
+    let plan = |random: &mut Random| Plan { client: Some(4), ..Plan::of_five_hosts(random) };
+    let mut run = Scene::of(Run::with(1, plan, Injection::Nothing, false)).run;
+    run.play(Fault::Cut { lines: between(&[0, 2, 3], &[1, 4]), data: true, gossip: true });
+    run.play(Fault::KillHost(1));
+    // The client has noticed the partition by then, so it reports no member as alive.
+    run.pass(2_000);
+    run.play(Fault::Start(1));
+    assert_one_side_has_the_lease(run, &[0, 2, 3]);
+}
+
+/// Three hosts and a partition between two groups of places. A fourth host may start at place 3.
+fn three_hosts_and_a_cut(far: &[HostIndex], near: &[HostIndex]) -> Run {
+    let plan = |random: &mut Random| {
+        let mut plan = Plan { places: 4, ..Plan::of_five_hosts(random) };
+        plan.faults.truncate(3);
+        plan
+    };
+    let mut run = Scene::of(Run::with(1, plan, Injection::Nothing, false)).run;
+    run.play(Fault::Cut { lines: between(far, near), data: true, gossip: true });
+    run.pass(2_000);
+    run
+}
+
+/// Needs the vote in the segment.
+#[test]
+fn a_restarted_node_gives_no_quorum_to_an_earlier_voter_set() {
+    let mut run = three_hosts_and_a_cut(&[2], &[0, 1, 3]);
+    // The new host replaces the missing voter.
+    run.play(Fault::Start(3));
+    run.pass(6_000);
+    run.play(Fault::KillNode(1));
+    run.play(Fault::Cut { lines: between(&[1], &[0, 3]), data: true, gossip: true });
+    run.play(Fault::Mend { lines: between(&[1], &[2]) });
+    run.pass(1_500);
+    run.play(Fault::Start(1));
+    assert_one_side_has_the_lease(run, &[0, 3]);
+}
+
+/// Needs it too.
+#[test]
+fn a_restarted_node_behind_a_partition_founds_no_cluster_with_a_new_host() {
+    let mut run = three_hosts_and_a_cut(&[0, 2], &[1, 3]);
+    [Fault::KillNode(1), Fault::Start(1), Fault::Start(3)].into_iter().for_each(|fault| run.play(fault));
+    assert_one_side_has_the_lease(run, &[0, 2]);
 }
