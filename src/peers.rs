@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -70,8 +70,16 @@ struct PeersState {
     answered: BTreeMap<String, Instant>,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, u64>,
-    /// By table index: the peer's generation and the link to it.
-    links: BTreeMap<u16, (u64, Arc<dyn PeerLink>)>,
+    /// By table index.
+    links: BTreeMap<u16, MemberLink>,
+}
+
+/// The link that was made for one generation of a member.
+struct MemberLink {
+    generation: u64,
+    link: Arc<dyn PeerLink>,
+    /// The origin of the segment that it has reached last; 0: none.
+    reached: Arc<AtomicU64>,
 }
 
 impl Peers {
@@ -143,8 +151,8 @@ impl Peers {
         let mut links = std::mem::take(&mut inner.links);
         for member in view.members.iter().filter(|member| !member.is_me) {
             let Some(index) = indices.get(&member.info.node_id) else { continue };
-            let kept = links.remove(index).filter(|(generation, _)| *generation == member.info.generation);
-            let link = kept.unwrap_or_else(|| (member.info.generation, self.dial(member)));
+            let kept = links.remove(index).filter(|link| link.generation == member.info.generation);
+            let link = kept.unwrap_or_else(|| self.dial(member));
             inner.links.insert(*index, link);
         }
         inner.indices = indices;
@@ -155,17 +163,22 @@ impl Peers {
         self.changed.notify_waiters();
     }
 
-    fn dial(&self, member: &Member) -> Arc<dyn PeerLink> {
+    fn dial(&self, member: &Member) -> MemberLink {
         let (link_events, mut link_news) = mpsc::unbounded_channel();
         let target = LinkTarget { address: member.info.address, expected_node_id: Some(member.info.node_id.clone()) };
-        let link = self.dialer.dial(target, link_events);
+        let reached = Arc::<AtomicU64>::default();
+        let link = MemberLink {
+            generation: member.info.generation,
+            link: self.dialer.dial(target, link_events),
+            reached: reached.clone(),
+        };
         let (node_id, events) = (member.info.node_id.clone(), self.events.clone());
         tokio::spawn(async move {
             let mut refused: Option<(String, Instant)> = None;
             while let Some(news) = link_news.recv().await {
                 let event = news.fault().map_or(PeerEvent::Up, PeerEvent::Down);
                 match news {
-                    LinkEvent::Up { .. } => {}
+                    LinkEvent::Up { peer } => reached.store(peer.origin, Ordering::Relaxed),
                     LinkEvent::Down { reason, was_up, .. } => {
                         tracing::debug!(peer = %node_id, reason = %reason, was_up, "no connection");
                     }
@@ -200,7 +213,7 @@ impl Peers {
     /// The node ids of the connected peers.
     pub fn up(&self) -> Vec<String> {
         let inner = self.inner.lock();
-        let is_up = |index: &u16| inner.links.get(index).is_some_and(|(_, link)| link.is_up());
+        let is_up = |index: &u16| inner.links.get(index).is_some_and(|it| it.link.is_up());
         inner.indices.iter().filter(|(_, index)| is_up(index)).map(|(node_id, _)| node_id.clone()).collect()
     }
 
@@ -208,6 +221,14 @@ impl Peers {
     pub fn is_up(&self, node_id: &str) -> bool {
         let inner = self.inner.lock();
         inner.link(node_id).is_some_and(|link| link.is_up())
+    }
+
+    /// Whether the link to `node_id` has last reached the segment `origin`. A host that restarts answers on the link
+    /// before the view has its new segment.
+    pub fn has_reached(&self, node_id: &str, origin: u64) -> bool {
+        let inner = self.inner.lock();
+        let link = inner.indices.get(node_id).and_then(|index| inner.links.get(index));
+        link.is_some_and(|link| link.reached.load(Ordering::Relaxed) == origin)
     }
 
     /// Whether calls to `node_id` are sent: its link is connected and its circuit breaker is closed.
@@ -224,7 +245,7 @@ impl Peers {
 
     /// Like [`Self::send`], to the member at `index` of the table.
     pub fn send_to(&self, index: u16, request: Request) -> CallResult<InFlight> {
-        let link = self.inner.lock().links.get(&index).map(|(_, link)| link.clone());
+        let link = self.inner.lock().links.get(&index).map(|it| it.link.clone());
         link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
 
@@ -453,7 +474,7 @@ impl PeersState {
     }
 
     fn link(&self, node_id: &str) -> Option<&Arc<dyn PeerLink>> {
-        self.links.get(self.indices.get(node_id)?).map(|(_, link)| link)
+        self.links.get(self.indices.get(node_id)?).map(|it| &it.link)
     }
 }
 

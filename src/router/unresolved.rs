@@ -114,7 +114,9 @@ impl Router {
         let same_segment = cell.origin.load(Ordering::Acquire) == pending.origin;
         let present = cell.presence.load(Ordering::Acquire) == 1;
         if same_segment && present {
-            return Some(self.result_at(&pending.node_id, pending).await?.result);
+            let known = self.result_at(&pending.node_id, pending).await?;
+            // A new segment of that host knows no request of the old one.
+            return self.peers.has_reached(&pending.node_id, pending.origin).then_some(known.result);
         }
         let owner = self.peers.owner_of(placement::slot(call.key.as_key().name))?;
         let known = self.result_at(&owner, pending).await?;
