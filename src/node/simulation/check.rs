@@ -207,7 +207,11 @@ pub fn sums(run: &Run) -> Verdict {
                 };
                 let expected = sum(&|record| matches!(record.ret, Ret::Value(_)));
                 let open = sum(&|record| record.is_open());
-                let may_be_lost = if lossless { 0 } else { sum(&|record| may_be_lost(run, record, &counted)) };
+                let may_be_lost = if lossless {
+                    0
+                } else {
+                    sum(&|record| may_be_lost(run, record, &counted) || !run.plan.has_survivor_since(record.at))
+                };
                 let missing = expected - value;
                 missing_in_all += missing.max(0);
                 may_be_lost_in_all += may_be_lost;

@@ -349,6 +349,15 @@ impl Plan {
         self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
     }
 
+    /// Whether any machine runs from `at` to the end. The faults must be sorted.
+    pub fn has_survivor_since(&self, at: u64) -> bool {
+        (0..self.places).any(|place| {
+            let ends = |fault: &Fault| matches!(fault, Fault::KillHost(it) | Fault::Leave(it) if *it == place);
+            let mut last_life = self.faults.iter().rev().take_while(|(_, fault)| !ends(fault));
+            last_life.any(|(since, fault)| *since <= at && *fault == Fault::Start(place))
+        })
+    }
+
     /// Whether a machine or a node is killed: only then may anything be lost.
     pub fn kills(&self) -> bool {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::KillNode(_) | Fault::KillHost(_)))

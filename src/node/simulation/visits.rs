@@ -31,9 +31,7 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
             continue;
         }
         // A client has no bytes of a large session. It cannot open one while all members are down.
-        let is_down =
-            |place| place == visit.place || run.plan.is_host_troubled(place, visit.at, visit.done.unwrap_or(u64::MAX));
-        if read.is_err() && run.plan.client == Some(visit.place) && (0..run.plan.hosts).all(is_down) {
+        if read.is_err() && run.plan.client == Some(visit.place) && is_alone(run, visit) {
             continue;
         }
         verdict.visits_judged += 1;
@@ -49,8 +47,11 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
 /// When the cluster is whole the session has as many writes as any host that still lives has given it.
 fn end(run: &Run, visitor: &Visitor) -> Option<String> {
     let (last, earlier) = visitor.visits.split_last()?;
-    let is_lost =
-        |visit: &Visit| run.kills.iter().any(|kill| kill.machine_too && kill.at >= visit.at && is_isolated(run, visit));
+    let is_lost = |visit: &Visit| {
+        run.kills
+            .iter()
+            .any(|kill| kill.machine_too && kill.at >= visit.at && (is_isolated(run, visit) || is_alone(run, visit)))
+    };
     let kept = earlier.iter().filter(|visit| visit.done.is_some() && !is_lost(visit)).filter_map(|visit| visit.wrote);
     let most = kept.map(|data| data.writes).max()?;
     let read = last.opened.and_then(|(_, read)| read.ok().flatten());
@@ -68,4 +69,10 @@ fn is_isolated(run: &Run, visit: &Visit) -> bool {
     let Some(done) = visit.done else { return true };
     let leaves = run.plan.faults.iter().any(|(at, fault)| *fault == Fault::Leave(visit.place) && *at <= done);
     leaves || run.plan.is_host_troubled(visit.place, visit.at, done)
+}
+
+/// Whether all other members were in trouble during the request.
+fn is_alone(run: &Run, visit: &Visit) -> bool {
+    let mut others = (0..run.plan.hosts).filter(|place| *place != visit.place && Some(*place) != run.plan.client);
+    others.all(|place| run.plan.is_host_troubled(place, visit.at, visit.done.unwrap_or(u64::MAX)))
 }

@@ -40,6 +40,10 @@ struct Decided {
     called_at: u64,
     /// So many deaths of machines cannot lose it: one, or none if a host was a quorum alone.
     survives: usize,
+    /// The origins of the segments at that time.
+    origins: Vec<u64>,
+    /// Whether every member has had it before the first of these deaths.
+    has_spread: bool,
 }
 
 #[derive(Default)]
@@ -87,6 +91,7 @@ impl Keys {
                 }
             }
             check.bytes_exist();
+            check.note_spread();
             let Some(owner) = slots.now[key].filter(|_| !slots.founded_twice) else { continue };
             let state = copies.entry(owner.place, key).state.as_ref();
             check.decided_stays(owner.place, state);
@@ -119,6 +124,8 @@ impl Keys {
                     word: value.clone(),
                     called_at: record.at,
                     survives,
+                    origins: (0..run.hosts.len()).map(|place| run.origin(place)).collect(),
+                    has_spread: false,
                 });
                 keys.insert(record.key);
             }
@@ -146,19 +153,25 @@ impl Check<'_> {
         }
     }
 
+    fn note_spread(&mut self) {
+        let mut decided = std::mem::take(&mut self.history.decided);
+        for write in decided.iter_mut().filter(|it| !it.has_spread && self.deaths_since(it.called_at) == 0) {
+            let mut members = self.run.hosts.iter().filter(|host| !host.client && host.machine.is_some());
+            write.has_spread =
+                members.all(|host| has_words(self.copies.entry(host.place, self.key).state.as_ref(), [&write.word]));
+        }
+        self.history.decided = decided;
+    }
+
+    /// Whether a host has started empty since a write that another host had missed. The two may be a quorum.
+    fn may_be_outvoted(&self, write: &Decided) -> bool {
+        let is_new = |(place, was): (usize, &u64)| *was != 0 && ![0, *was].contains(&self.run.origin(place));
+        !write.has_spread && write.origins.iter().enumerate().any(is_new)
+    }
+
     fn decided_stays(&mut self, place: usize, state: Option<&State>) {
-        let kept =
-            self.history.decided.iter().filter(|it| self.deaths_since(it.called_at) <= it.survives).map(|it| &it.word);
-        let has_all = match state.map(|state| &state.body) {
-            Some(Body::Bytes(text)) => {
-                let words: BTreeSet<&[u8]> = text.split_inclusive(|byte| *byte == b',').collect();
-                kept.into_iter().all(|word| words.contains(&word[..]))
-            }
-            // Calls wait for the bytes.
-            Some(Body::Placeholder { len }) => kept.map(Bytes::len).sum::<usize>() <= *len as usize,
-            _ => kept.count() == 0,
-        };
-        if !has_all {
+        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives && !self.may_be_outvoted(it);
+        if !has_words(state, self.history.decided.iter().filter(must_stay).map(|it| &it.word)) {
             let decided = &self.history.decided;
             self.fail(Invariant::DecidedStays, format!("the owner n{place} has {state:?} after {decided:?}"));
         }
@@ -259,6 +272,19 @@ impl Check<'_> {
         if let Some(share) = shares(entry.state.as_ref()).find(is_undelivered) {
             self.fail(Invariant::PendingUntilDelivered, format!("only n{} has {share:?}", change.place));
         }
+    }
+}
+
+fn has_words<'a>(state: Option<&State>, wanted: impl IntoIterator<Item = &'a Bytes>) -> bool {
+    let mut wanted = wanted.into_iter();
+    match state.map(|state| &state.body) {
+        Some(Body::Bytes(text)) => {
+            let words: BTreeSet<&[u8]> = text.split_inclusive(|byte| *byte == b',').collect();
+            wanted.all(|word| words.contains(&word[..]))
+        }
+        // Calls wait for the bytes.
+        Some(Body::Placeholder { len }) => wanted.map(Bytes::len).sum::<usize>() <= *len as usize,
+        _ => wanted.next().is_none(),
     }
 }
 

@@ -207,3 +207,28 @@ fn a_restarted_node_behind_a_partition_founds_no_cluster_with_a_new_host() {
     [Fault::KillNode(1), Fault::Start(1), Fault::Start(3)].into_iter().for_each(|fault| run.play(fault));
     assert_one_side_has_the_lease(run, &[0, 2]);
 }
+
+/// Needs the origin that a link has reached. Without gossip, the caller still has the old segment in its view.
+#[test]
+fn an_owner_that_starts_empty_does_not_deny_an_increment_of_its_old_segment() {
+    for seed in 1..=4 {
+        let mut scene = Scene::new(seed);
+        scene.run.workload.keys[0].usage = Use::Count;
+        let (owner, caller) = (scene.order[0], scene.order[4]);
+        scene.cut(|from, to| (from, to) == (0, 4));
+        scene.run.call(caller, 0, Op::Incr { deltas: vec![1], ttl_ms: None });
+        let (.., is_direct) = &mut scene.run.hosts[caller].process.as_mut().expect("a node").inbox[0];
+        *is_direct = seed % 2 == 0;
+        scene.run.pass(100);
+        scene.run.play(Fault::KillHost(owner));
+        // This drops the reply.
+        scene.run.play(Fault::Break(owner, caller));
+        scene.run.play(Fault::Cut { lines: between(&[caller], &scene.order[..4]), data: false, gossip: true });
+        // The other hosts know the request's id. The new segment must not get it from them.
+        scene.run.play(Fault::Cut { lines: between(&[owner], &scene.order[1..4]), data: true, gossip: true });
+        scene.run.play(Fault::Start(owner));
+        scene.run.world.network.lock().mend(owner, caller, scene.run.now);
+        scene.run.pass(3_000);
+        assert!(scene.run.watcher.broken.0.is_empty(), "seed {seed}: {:?}", scene.run.watcher.broken);
+    }
+}
