@@ -53,9 +53,10 @@ fn a_graceful_leave_right_after_a_partition_completes_hinted_handoff() {
         host.stop();
     }
     let isolated = &mut cluster.hosts[2];
-    poll("it is alone", Duration::from_secs(10), || match isolated.info().members {
-        1 => Ok(()),
-        members => Err(format!("{members} members")),
+    // The view changes a moment before the lease ends.
+    poll("it is alone and has no lease", Duration::from_secs(10), || match isolated.info() {
+        info if info.members == 1 && info.reason.contains("less than half") => Ok(()),
+        info => Err(format!("{info:?}")),
     });
     for name in &names {
         assert!(isolated.incr(name, 10).1, "{name} is counted without the others");
