@@ -10,6 +10,7 @@
 //! - A tombstone lists the incarnation.
 //! - An end marker covers it. An owner leaves one when a new incarnation follows one of another origin. A merge accepts
 //!   end markers only from the winning state.
+//! - The owner that wrote the incarnation has written another since, in the same term.
 //!
 //! Values with the same incarnation and length have the same bytes. So a placeholder never replaces its own bytes, and
 //! the bytes complete their placeholder, whichever state is newer.
@@ -62,6 +63,19 @@ fn ended(item: &Item, incarnation: Incarnation) -> bool {
     follows(item.incarnation, incarnation)
         || under_end_marker(&item.shares, incarnation)
         || item.kind == Kind::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
+}
+
+/// Whether an owner has ended the incarnation of `earlier`, because it wrote `later` in the same term. No end marker
+/// says so if the owner had swept the entry in between.
+fn is_superseded(earlier: &Item, later: &Item) -> bool {
+    // An incarnation that no owner has seen is newer than the stamp of its base.
+    let is_owners = earlier.incarnation.stamp <= earlier.stamp && !earlier.diverged.is_some_and(|write| write.sets);
+    is_owners && earlier.term == later.term && earlier.stamp < later.stamp && earlier.incarnation != later.incarnation
+}
+
+/// Whether `item` knows that the incarnation of `state`, which is not its own, has ended.
+fn ends_state(item: &Item, state: &State) -> bool {
+    ended(item, state.incarnation) || is_superseded(&read(state), item)
 }
 
 /// Drops the shares of ended incarnations. Shares of the current incarnation stay.
@@ -219,7 +233,7 @@ impl Locked<'_> {
         }
         // The state is not newer. It can only contribute shares, and only to a counter.
         let is_counter = matches!(state.body, Body::Counter(_));
-        if !is_counter || local.kind != Kind::Counter || !same && ended(local, state.incarnation) {
+        if !is_counter || local.kind != Kind::Counter || !same && ends_state(local, state) {
             return Verdict::Stale;
         }
         if expired && !same {
@@ -356,9 +370,13 @@ impl Locked<'_> {
         let mut dropped = lost;
         let counts = local.is_live(now_ms) && local.kind == Kind::Counter;
         let counted = local.has(Meta::OWN).then_some(inline);
+        let superseded = is_superseded(local, &item);
         for share in local.shares.iter().copied().chain(counted) {
-            let over =
-                follows(item.incarnation, share.incarnation) || under_end_marker(&item.shares, share.incarnation);
+            // The owner has ended only what it knew of.
+            let is_unsent = pending && share.origin == origin && share.incarnation != local.incarnation;
+            let over = follows(item.incarnation, share.incarnation)
+                || under_end_marker(&item.shares, share.incarnation)
+                || superseded && !is_unsent;
             // If the incarnation ended on this host but lives on at the owner, the own share in it still counts.
             let revived = share.origin == origin && share.incarnation == item.incarnation;
             if is_end_marker(&share) || over || !(counts || revived) {
@@ -437,7 +455,7 @@ impl Locked<'_> {
         let expired = local.as_ref().is_some_and(|item| item.has_expired(now_ms));
         let over = local.as_ref().is_some_and(|item| {
             let same = item.incarnation == state.incarnation;
-            if same { expired || item.kind != Kind::Counter } else { ended(item, state.incarnation) }
+            if same { expired || item.kind != Kind::Counter } else { ends_state(item, state) }
         });
         let bytes = local.as_ref().is_some_and(|item| item.kind.len().is_some() && !expired);
         // Counters are never evicted. So if this segment began the incarnation and has no entry, it has ended.

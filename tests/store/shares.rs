@@ -158,6 +158,29 @@ fn a_degraded_share_revives_no_incarnation_that_its_creator_ended() {
     assert_eq!((owns.value(), apart.value()), (None, None));
 }
 
+#[test]
+fn an_old_copy_adds_nothing_to_a_counter_that_began_after_a_sweep() {
+    let [first, owns, missed, follows] = [1_000; 4].map(Host::new);
+    first.store.incr(KEY, 900, None, owner(1)).unwrap();
+    replicate(&first, &owns);
+    owns.store.adopt_as_owner(KEY, 2 << 32, true);
+    replicate(&owns, &missed);
+    let old = missed.copy().unwrap();
+    owns.store.expire(KEY, Some(100), owner(2)).unwrap();
+    owns.hand.fetch_add(700_000, Ordering::Relaxed);
+    while !owns.store.sweep(1_000).round_ended {}
+    assert!(owns.store.state(KEY).is_none());
+    owns.store.incr(KEY, 1, None, owner(2)).unwrap();
+
+    replicate(&owns, &missed);
+    assert_eq!(missed.value(), Some(1), "the old copy was there first");
+    replicate(&owns, &follows);
+    follows.store.apply_copy(&old, true);
+    assert_eq!(follows.value(), Some(1), "the old copy came late");
+    assert!(matches!(owns.store.merge_handoff(&old, 2 << 32), Joined::Ended(Some(_))));
+    assert_eq!(owns.value(), Some(1));
+}
+
 /// What an owner has told one host of, another does not bring back.
 #[test]
 fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
