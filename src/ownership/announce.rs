@@ -122,16 +122,18 @@ impl Ownership {
         lease.held
     }
 
-    /// Announces all slots of this node to every member. Returns whether all agreed.
+    /// Announces all slots of this node to every member. Returns whether all agreed, and none sees a member that this
+    /// node does not see. That one may hold the lease for a slot that this node took over without a quorum.
     async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
         // A frozen slot counts too: it stays with this node if its handover fails.
         let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
         for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
-            for (term, slots) in &held {
+            let announcements =
+                held.iter().map(|(term, slots)| Request::Announce { slots: ranges_of(slots), term: *term });
+            for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
                 let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-                let request = Request::Announce { slots: ranges_of(slots), term: *term };
                 asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
             }
         }
@@ -141,6 +143,9 @@ impl Ownership {
                 Ok(Ok(Response::Announced { contested })) => {
                     confirmed &= contested.is_empty();
                     self.contest(&contested);
+                }
+                Ok(Ok(Response::Claimed { owners, .. })) => {
+                    confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
                 }
                 _ => confirmed = false,
             }

@@ -22,7 +22,7 @@ use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{KeyState, term_after};
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
-use crate::segment::table::{MemberCell, Owner, SLOTS};
+use crate::segment::table::{Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::message::{Request, Response, SlotRange};
 
@@ -297,8 +297,9 @@ impl Ownership {
             |slot: &u16| Self::should_own(&self.inner.lock(), *slot) && !is_back(*slot) && !has_changed(*slot);
         let mut slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
         let known = claims.term.max(self.peers.highest_term(&slots));
-        let is_takeover = orphans && sure && known != 0;
-        let term = term_after(known + if is_takeover { TERMS_UNSEEN << 32 } else { 0 }, self.store.segment().origin());
+        let is_takeover = orphans && sure;
+        let unseen = if is_takeover && known != 0 { TERMS_UNSEEN << 32 } else { 0 };
+        let term = term_after(known + unseen, self.store.segment().origin());
         if is_takeover && !slots.is_empty() && !self.announce_to_quorum(&view, &ranges_of(&slots), term).await {
             return false;
         }
@@ -502,18 +503,28 @@ impl Ownership {
                 _ => None,
             })
             .collect();
-        let now_ms = self.store.clock().now_ms();
-        let inner = self.inner.lock();
-        let may_hold_lease = |node_id: &String| {
-            let lately = || inner.gone.get(node_id).is_some_and(|heard_ms| now_ms < heard_ms + LEASE_MS);
-            self.peers.cell(node_id).is_some_and(MemberCell::is_present) || lately()
-        };
+        let possible = self.possible_lease_holders();
         let node_ids = owners.into_iter().map(|index| table.member(index).node_id.get());
-        node_ids.filter(|node_id| node_id != claimant).partition(may_hold_lease)
+        node_ids.filter(|node_id| node_id != claimant).partition(|node_id| possible.contains(node_id))
+    }
+
+    /// The nodes that may hold the lease by this node's vouching: those in the view, and those that have just left it.
+    fn possible_lease_holders(&self) -> BTreeSet<String> {
+        let (view, now_ms) = (self.peers.view(), self.store.clock().now_ms());
+        let inner = self.inner.lock();
+        let lately = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_MS).map(|(node_id, _)| node_id);
+        view.members.iter().map(|member| &member.info.node_id).chain(lately).cloned().collect()
     }
 
     /// Serves a claim. If `peer` should own the slots, freezes this node's part of them, flushes it and releases it.
+    /// The reply to a claim without slots names every node that may hold the lease.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
+        if ranges.is_empty() {
+            let view = self.peers.view();
+            let is_client = |node_id: &String| view.member(node_id).is_some_and(|member| member.info.client);
+            let owners = self.possible_lease_holders().into_iter().filter(|node_id| !is_client(node_id)).collect();
+            return Response::Claimed { term: 0, released: Vec::new(), owners };
+        }
         let table = self.peers.table();
         let me = self.peers.view().me().info.node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();

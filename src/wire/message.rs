@@ -147,7 +147,8 @@ pub enum Request {
         /// If the receiver has only a placeholder, it returns the value that the placeholder replaced.
         older: bool,
     },
-    /// Asks for the handover of slots that the sender should own.
+    /// Asks for the handover of slots that the sender should own. An empty list asks which members may hold the lease;
+    /// release 0.1.0 names none.
     Claim {
         /// The slots.
         slots: Vec<SlotRange>,

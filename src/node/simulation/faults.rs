@@ -192,9 +192,13 @@ impl Plan {
         plan
     }
 
-    /// Five hosts start, and a test plays the faults.
+    /// The hosts start, and a test plays the faults.
+    pub fn of_hosts(hosts: usize, random: &mut Random) -> Self {
+        Self::between(hosts, FOUNDED_MS, 60_000, random)
+    }
+
     pub fn of_five_hosts(random: &mut Random) -> Self {
-        Self::between(5, FOUNDED_MS, 60_000, random)
+        Self::of_hosts(5, random)
     }
 
     /// One of three hosts dies, and stays dead for 10 s.

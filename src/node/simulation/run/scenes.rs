@@ -23,13 +23,27 @@ impl Scene {
         Self::of(Run::with(seed, Plan::of_five_hosts, Injection::Nothing, false))
     }
 
-    fn of(mut run: Run) -> Self {
+    fn of(run: Run) -> Self {
+        let mut scene = Self::before_founding(run);
+        scene.run.pass(2_500);
+        scene
+    }
+
+    fn before_founding(mut run: Run) -> Self {
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         (run.world.config.small_value_max, run.world.config.replicas) = (30, 1);
         run.workload.keys = vec![key_of(run.seed as usize, Use::Text)];
         let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
-        run.pass(2_500);
         Self { run, order }
+    }
+
+    /// Cuts off the host of `rank` in the step in which it takes the slot.
+    fn cut_off_at_its_claim(&mut self, rank: usize) {
+        while !self.run.holds(self.order[rank], self.run.workload.keys[0].slot) {
+            assert!(self.run.now < 10_000, "no claim");
+            self.run.step();
+        }
+        self.cut(|from, to| from == rank || to == rank);
     }
 
     fn call(&mut self, rank: usize, op: Op) {
@@ -119,17 +133,26 @@ fn a_claimant_that_is_cut_off_at_its_takeover_outranks_no_later_write() {
     for mut scene in (1..=4).map(Scene::new) {
         scene.append(b"1,");
         scene.run.play(Fault::KillHost(scene.order[0]));
-        let slot = scene.run.workload.keys[0].slot;
-        while !scene.run.holds(scene.order[1], slot) {
-            assert!(scene.run.now < 10_000, "no takeover");
-            scene.run.step();
-        }
-        scene.cut(|from, to| from == 1 || to == 1);
+        scene.cut_off_at_its_claim(1);
         scene.run.pass(4_000);
         scene.call(2, Op::Append { value: "2,".into() });
         scene.run.heal();
         scene.run.pass(4_000);
         scene.assert_has(2, b"1,2,");
+    }
+}
+
+/// Needs a quorum that knows the first term of a slot.
+#[test]
+fn a_first_owner_that_is_cut_off_at_its_claim_outranks_no_later_write() {
+    for seed in 1..=8 {
+        let mut scene = Scene::before_founding(Run::with(seed, Plan::of_five_hosts, Injection::Nothing, false));
+        scene.cut_off_at_its_claim(0);
+        scene.run.pass(5_000);
+        scene.call(1, Op::Append { value: "decided".into() });
+        scene.run.heal();
+        scene.run.pass(4_000);
+        scene.assert_has(0, b"decided");
     }
 }
 
@@ -159,6 +182,27 @@ fn assert_one_side_has_the_lease(mut run: Run, majority: &[HostIndex]) {
     assert!(run.watcher.broken.0.is_empty(), "{:?}", run.watcher.broken);
 }
 
+/// Needs the members that the reply to an empty claim names.
+#[test]
+fn a_provisional_owner_takes_no_lease_while_a_member_sees_the_previous_owner() {
+    let Scene { mut run, order } = Scene::new(1);
+    let (owner, bridge, far) = (&[order[0], order[2]], &[order[1]], &order[3..]);
+    // The larger side still hears the gossip of the smaller one, so it takes nothing over.
+    let lines = between(&order[..3], far);
+    let to_far = lines.iter().copied().filter(|(_, to)| far.contains(to)).collect();
+    run.play(Fault::Cut { lines, data: true, gossip: false });
+    run.play(Fault::Cut { lines: to_far, data: true, gossip: true });
+    run.pass(5_000);
+    assert!(run.holds(far[0], run.workload.keys[0].slot), "no provisional takeover");
+    // Only TCP keeps the owner in the view of the bridge. So the smaller side does not hear of it.
+    run.play(Fault::Cut { lines: between(bridge, owner), data: false, gossip: true });
+    run.pass(500);
+    run.play(Fault::Mend { lines: between(bridge, far) });
+    let mut majority = order[..3].to_vec();
+    majority.sort_unstable();
+    assert_one_side_has_the_lease(run, &majority);
+}
+
 /// Needs the voters that a client publishes.
 #[test]
 fn a_host_that_starts_empty_behind_a_partition_founds_no_cluster_with_a_client() {
@@ -174,11 +218,7 @@ fn a_host_that_starts_empty_behind_a_partition_founds_no_cluster_with_a_client()
 
 /// Three hosts and a partition between two groups of places. A fourth host may start at place 3.
 fn three_hosts_and_a_cut(far: &[HostIndex], near: &[HostIndex]) -> Run {
-    let plan = |random: &mut Random| {
-        let mut plan = Plan { places: 4, ..Plan::of_five_hosts(random) };
-        plan.faults.truncate(3);
-        plan
-    };
+    let plan = |random: &mut Random| Plan { places: 4, ..Plan::of_hosts(3, random) };
     let mut run = Scene::of(Run::with(1, plan, Injection::Nothing, false)).run;
     run.play(Fault::Cut { lines: between(far, near), data: true, gossip: true });
     run.pass(2_000);
