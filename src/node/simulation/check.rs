@@ -207,11 +207,7 @@ pub fn sums(run: &Run) -> Verdict {
                 };
                 let expected = sum(&|record| matches!(record.ret, Ret::Value(_)));
                 let open = sum(&|record| record.is_open());
-                let may_be_lost = if lossless {
-                    0
-                } else {
-                    sum(&|record| may_be_lost(run, record, &counted) || !run.plan.has_survivor_since(record.at))
-                };
+                let may_be_lost = if lossless { 0 } else { sum(&|record| may_be_lost(run, record, &counted)) };
                 let missing = expected - value;
                 missing_in_all += missing.max(0);
                 may_be_lost_in_all += may_be_lost;
@@ -274,6 +270,9 @@ fn counted_by_key(run: &Run) -> BTreeMap<usize, Vec<Counted>> {
 
 /// Whether a kill may have taken what this call counted before anybody else had it.
 fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted>>) -> bool {
+    if !run.plan.has_survivor_since(record.at) {
+        return true;
+    }
     run.kills.iter().any(|kill| {
         if record.at > kill.at {
             return false;

@@ -30,6 +30,8 @@ struct KeyHistory {
     holders: BTreeMap<Incarnation, BTreeSet<u64>>,
     /// By incarnation and length: the stamp at which these bytes were written.
     written: BTreeMap<(Incarnation, Option<u32>), u64>,
+    /// The highest stamp of a state that expires during the run.
+    expiring: u64,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -163,9 +165,11 @@ impl Check<'_> {
         self.history.decided = decided;
     }
 
-    /// Whether a host has started empty since a write that another host had missed. The two may be a quorum.
+    /// Whether a member has started empty since a write that another host had missed. The two may be a quorum.
     fn may_be_outvoted(&self, write: &Decided) -> bool {
-        let is_new = |(place, was): (usize, &u64)| *was != 0 && ![0, *was].contains(&self.run.origin(place));
+        let is_new = |(place, was): (usize, &u64)| {
+            *was != 0 && !self.run.hosts[place].client && ![0, *was].contains(&self.run.origin(place))
+        };
         !write.has_spread && write.origins.iter().enumerate().any(is_new)
     }
 
@@ -182,6 +186,8 @@ impl Check<'_> {
             self.history.holders.entry(state.incarnation).or_default().insert(origin);
         }
         let states = || self.copies.states(self.key).map(|(_, state)| state);
+        let expiring = states().filter(|state| state.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS));
+        self.history.expiring = expiring.map(|state| state.stamp).fold(self.history.expiring, u64::max);
         let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
         let Some(newest) = newest.filter(|state| state.byte_len().is_some()) else { return };
         let holders = self.history.holders.entry(newest.incarnation).or_default();
@@ -191,7 +197,7 @@ impl Check<'_> {
         let is_later = |state: &State| {
             !state.has_same_bytes(newest) && (state.stamp > written || state.stamp == written && state.awaits_replay())
         };
-        let expires = newest.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS);
+        let expires = self.history.expiring >= newest.stamp;
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback = || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).is_some());
         let is_excused =
@@ -230,7 +236,8 @@ impl Check<'_> {
         let is_owner = |(origin, state): &(u64, &State)| *origin as u32 == copy.term as u32 && state.term == copy.term;
         if let Some((origin, owner)) = self.copies.states(self.key).find(is_owner)
             && copy.stamp > owner.stamp
-            // A counter that another host began takes the stamp of the owner's reply.
+            // A counter that another host or a diverged set began takes the stamp of the owner's reply.
+            && !owner.diverged.is_some_and(|write| write.sets && copy.byte_len().is_none())
             && (copy.byte_len().is_some() || copy.incarnation == owner.incarnation && copy.incarnation.origin == origin)
         {
             self.fail(Invariant::NoCopyAhead, format!("n{} has {copy:?}, its owner {owner:?}", change.place));
