@@ -226,9 +226,7 @@ impl Peers {
     /// Whether the link to `node_id` has last reached the segment `origin`. A host that restarts answers on the link
     /// before the view has its new segment.
     pub fn has_reached(&self, node_id: &str, origin: u64) -> bool {
-        let inner = self.inner.lock();
-        let link = inner.indices.get(node_id).and_then(|index| inner.links.get(index));
-        link.is_some_and(|link| link.reached.load(Ordering::Relaxed) == origin)
+        self.inner.lock().member_link(node_id).is_some_and(|link| link.reached.load(Ordering::Relaxed) == origin)
     }
 
     /// Whether calls to `node_id` are sent: its link is connected and its circuit breaker is closed.
@@ -473,8 +471,12 @@ impl PeersState {
         self.left.retain(|node_id, origin| !is_there(node_id, *origin));
     }
 
+    fn member_link(&self, node_id: &str) -> Option<&MemberLink> {
+        self.links.get(self.indices.get(node_id)?)
+    }
+
     fn link(&self, node_id: &str) -> Option<&Arc<dyn PeerLink>> {
-        self.links.get(self.indices.get(node_id)?).map(|it| &it.link)
+        self.member_link(node_id).map(|it| &it.link)
     }
 }
 

@@ -141,7 +141,7 @@ impl Locked<'_> {
         }
         item.flags |= Meta::OWN | Meta::DIRTY;
         // A pending share stays pending, because the slot may have moved since this thread chose its role.
-        if change.role == WriteRole::Degraded || self.inner.is_lease_status_lost() {
+        if self.inner.makes_pending(change.role) {
             item.flags |= Meta::PENDING;
         }
         let content = if live { Content::Keep } else { Content::Shares };

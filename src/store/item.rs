@@ -225,6 +225,12 @@ impl StoreCore {
         !self.area.segment().table().is_lease_status_held()
     }
 
+    /// Whether an increment in `role` makes the own share pending.
+    #[inline]
+    pub(super) fn makes_pending(&self, role: super::WriteRole) -> bool {
+        role == super::WriteRole::Degraded || self.options.clustered && self.is_lease_status_lost()
+    }
+
     pub(super) fn lose(&self, amount: u64) {
         if amount != 0 {
             self.area.segment().metrics().lose(Lost::IncarnationEnded, amount);

@@ -85,8 +85,7 @@ impl StoreCore {
         let Lookup::Entry(reference, first) = self.look(key, hash) else { return None };
         let cell = self.area.pair(reference);
         let incarnation = self.area.incarnation(reference);
-        let degraded = role == WriteRole::Degraded || self.options.clustered && self.is_lease_status_lost();
-        let set = self.flags(Meta::OWN | Meta::DIRTY | if degraded { Meta::PENDING } else { 0 });
+        let set = self.flags(Meta::OWN | Meta::DIRTY | if self.makes_pending(role) { Meta::PENDING } else { 0 });
         let (mut value, mut meta) = self.area.halves(reference);
         loop {
             if !meta.has(Meta::LIVE | Meta::COUNTER)

@@ -117,13 +117,14 @@ impl Locked<'_> {
             self.unpin();
             return Ok(());
         };
-        if diverged.at > sent.at && item.stamp >= state.stamp {
+        let is_written_again = diverged.at > sent.at;
+        if is_written_again && item.stamp >= state.stamp {
             // The reply is late: a later diverged write has this state or a newer one as its base.
             self.unpin();
             return Ok(());
         }
-        if applied && diverged.at > sent.at {
-            // A later diverged write exists. The owner's new state becomes its base.
+        if is_written_again && applied {
+            // The owner's new state becomes the base of the later write.
             (item.term, item.stamp) = (state.term, state.stamp);
             self.save(key, hash, Some(reference), &item, Content::Keep, None)?;
             return Ok(());
