@@ -10,7 +10,7 @@
 //! - A tombstone lists the incarnation.
 //! - An end marker covers it. An owner leaves one when a new incarnation follows one of another origin. A merge accepts
 //!   end markers only from the winning state.
-//! - The owner that wrote the incarnation has written another since, in the same term.
+//! - The owner that began it has written another incarnation since, in the same term.
 //!
 //! Values with the same incarnation and length have the same bytes. So a placeholder never replaces its own bytes, and
 //! the bytes complete their placeholder, whichever state is newer.
@@ -65,12 +65,14 @@ fn ended(item: &Item, incarnation: Incarnation) -> bool {
         || item.kind == Kind::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
 }
 
-/// Whether an owner has ended the incarnation of `earlier`, because it wrote `later` in the same term. No end marker
-/// says so if the owner had swept the entry in between.
+/// Whether an owner began the incarnation of `earlier` and has ended it, because it wrote `later` in the same term. No
+/// end marker says so if the owner had swept the entry in between.
 fn is_superseded(earlier: &Item, later: &Item) -> bool {
-    // An incarnation that no owner has seen is newer than the stamp of its base.
-    let is_owners = earlier.incarnation.stamp <= earlier.stamp && !earlier.diverged.is_some_and(|write| write.sets);
-    is_owners && earlier.term == later.term && earlier.stamp < later.stamp && earlier.incarnation != later.incarnation
+    // The lower half of a term names its owner. A degraded incarnation is newer than the stamp of its base.
+    let Item { incarnation, term, stamp, diverged, .. } = *earlier;
+    let is_owners =
+        incarnation.origin as u32 == term as u32 && incarnation.stamp <= stamp && !diverged.is_some_and(|it| it.sets);
+    is_owners && term == later.term && stamp < later.stamp && incarnation != later.incarnation
 }
 
 /// Whether `item` knows that the incarnation of `state`, which is not its own, has ended.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
+use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State, term_after};
 use ephpm_kv::store::{Applied, Joined, Replayed, Ttl, Value, WriteRole};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -160,24 +160,25 @@ fn a_degraded_share_revives_no_incarnation_that_its_creator_ended() {
 
 #[test]
 fn an_old_copy_adds_nothing_to_a_counter_that_began_after_a_sweep() {
-    let [first, owns, missed, follows] = [1_000; 4].map(Host::new);
-    first.store.incr(KEY, 900, None, owner(1)).unwrap();
-    replicate(&first, &owns);
-    owns.store.adopt_as_owner(KEY, 2 << 32, true);
+    let [owns, begins, missed, follows] = [1_000; 4].map(Host::new);
+    let term = term_after(0, owns.origin());
+    owns.store.incr(KEY, 900, None, WriteRole::Owner { term }).unwrap();
     replicate(&owns, &missed);
     let old = missed.copy().unwrap();
-    owns.store.expire(KEY, Some(100), owner(2)).unwrap();
-    owns.hand.fetch_add(700_000, Ordering::Relaxed);
+    // A diverged expiry leaves no tombstone.
+    owns.store.expire(KEY, Some(100), WriteRole::Degraded).unwrap();
+    owns.hand.fetch_add(2_000, Ordering::Relaxed);
     while !owns.store.sweep(1_000).round_ended {}
     assert!(owns.store.state(KEY).is_none());
-    owns.store.incr(KEY, 1, None, owner(2)).unwrap();
+    begins.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    assert!(matches!(owns.store.merge_handoff(&begins.copy().unwrap(), term), Joined::Merged(_)));
 
     replicate(&owns, &missed);
     assert_eq!(missed.value(), Some(1), "the old copy was there first");
     replicate(&owns, &follows);
     follows.store.apply_copy(&old, true);
     assert_eq!(follows.value(), Some(1), "the old copy came late");
-    assert!(matches!(owns.store.merge_handoff(&old, 2 << 32), Joined::Ended(Some(_))));
+    assert!(matches!(owns.store.merge_handoff(&old, term), Joined::Ended(Some(_))));
     assert_eq!(owns.value(), Some(1));
 }
 
