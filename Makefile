@@ -26,7 +26,7 @@ MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
-	fuzz sanitize bench bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
+	fuzz sanitize bench bench-growth bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -96,7 +96,13 @@ soak: setup-test
 
 bench: $(MODULE)
 	@scripts/setup.sh bench
+	@scripts/setup.sh conda && scripts/conda.sh target/conda/redis 'redis-server 8.*' && scripts/conda.sh target/conda/valkey 'valkey-server 9.*' \
+		|| echo 'Redis 8 and Valkey 9 could not be installed from conda-forge: their rows are left out.'
 	@php -n benches/bench.php $(CURDIR)/$(MODULE)
+
+# The costs at the usual size and at ten times that: counters, values, hosts, processes. Needs 3 GiB.
+bench-growth: $(MODULE)
+	@php -n benches/growth.php $(CURDIR)/$(MODULE)
 
 # Ten hosts under a rate limiter's load: processor time of each node, lag, traffic, memory. About two minutes;
 # EPHPM_KV_BENCH_SECONDS=600 for ten, more in benches/limiter.php.

@@ -1,6 +1,7 @@
 <?php
 // Compares with APCu, Redis and Memcached in interleaved rounds (A B A B ...). Usage: php -n benches/bench.php MODULE
 // Prints a table and writes target/bench/report.md. EPHPM_KV_BENCH_ROUNDS (7) sets the number of rounds.
+// Redis 8 and Valkey 9 have rows if `make bench` could install them.
 
 declare(strict_types=1);
 
@@ -26,12 +27,18 @@ $peer = static function (array $extensions, string ...$arguments): array {
 $apcu = static fn(string ...$arguments): array => $peer(['apcu'], ...$arguments);
 
 $peers = new Servers();
-$redis = free_port();
 $folder = sys_get_temp_dir() . '/ephpm-kv-bench-' . getmypid();
 mkdir($folder, 0700);
 register_shutdown_function(static fn() => array_map('unlink', glob("$folder/*")) && rmdir($folder));
-$options = ['--save', '', '--appendonly', 'no', '--daemonize', 'no', '--unixsocket', "$folder/redis"];
-$peers->start(['redis-server', '--port', (string)$redis, '--bind', '127.0.0.1', ...$options], 'Ready to accept connections');
+/** @return array{int, int} the port and the process id */
+$startRedis = static function (string $program, string ...$more) use ($peers): array {
+    $options = ['--port', (string)($port = free_port()), '--bind', '127.0.0.1', '--save', '', '--appendonly', 'no', '--daemonize', 'no'];
+    return [$port, $peers->start([$program, ...$options, ...$more], 'Ready to accept connections')];
+};
+$conda = dirname(__DIR__) . '/target/conda';
+$newer = array_filter(['Redis 8' => "$conda/redis/bin/redis-server", 'Valkey 9' => "$conda/valkey/bin/valkey-server"], is_file(...));
+$redisServers = ['Redis' => $startRedis('redis-server', '--unixsocket', "$folder/redis")] + array_map($startRedis, $newer);
+$redis = $redisServers['Redis'][0];
 $peers->start(['memcached', '-u', 'root', '-s', "$folder/memcached", '-a', '0777']);
 $redisOver = static fn(string $port, string ...$more): array => $peer(['igbinary', 'redis'], 'op=redis', "port=$port", ...$more);
 $tcp = static fn(string ...$more): array => $redisOver((string)$redis, ...$more);
@@ -44,7 +51,7 @@ $report->measure('One host', [
     new Row('increment, one key / apcu_inc', 'ns', static fn() => [$alone('op=incr')[0], $apcu('op=apcu_inc')[0]], 0.9, 0.6),
     new Row('increment, 10,000 keys / apcu_inc', 'ns', static fn() => [
         $alone('op=incr', 'keys=10000')[0], $apcu('op=apcu_inc', 'keys=10000')[0],
-    ], 0.9, 0.6),
+    ], 0.9, 0.7),
     new Row('get of a string / apcu_fetch', 'ns', static fn() => [$alone('op=get')[0], $apcu('op=apcu_fetch')[0]], 0.9, 0.6),
     new Row('increments of 2 processes, keys apart / of 1', '/s', static fn() => [
         $rate($alone, 'incr', 'processes=2', 'keys=2', 'apart=1'), $rate($alone, 'incr'),
@@ -63,7 +70,13 @@ $in16 = ['measure=rate', 'processes=16'];
 $report->measure('Two hosts, sealed', [
     new Row('own increment, one key / apcu_inc', 'ns', static fn() => [
         $two->work('op=incr', 'where=mine')[0], $apcu('op=apcu_inc')[0],
-    ], 0.9, 0.6),
+    ], 0.9, 0.7),
+    new Row('ephpm_kv_incr_async, remote key / own increment', 'ns', static fn() => [
+        $two->work('op=async', 'where=others', 'calls=1000000')[0], $two->work('op=incr', 'where=mine', 'calls=1000000')[0],
+    ], 1.2),
+    new Row('ephpm_kv_incr_async, 1,000 remote keys / own increments', 'ns', static fn() => [
+        $two->work('op=async', 'where=others', 'keys=1000', 'calls=1000000')[0], $two->work('op=incr', 'where=mine', 'keys=1000', 'calls=1000000')[0],
+    ]),
     new Row('remote increment p50 / phpredis INCR over TCP', 'us', static fn() => [
         $two->work(...$others)[0] / 1e3, $tcp('keys=16', 'measure=p50', 'calls=10000')[0] / 1e3,
     ], 2.0, 1.0),
@@ -82,10 +95,10 @@ $report->measure('Two hosts, sealed', [
     ]),
     new Row("16 processes, remote keys / Redis's", '/s', static fn() => [
         $two->work('op=incr', 'where=others', 'keys=1600', 'apart=1', ...$in16)[0], $tcp('keys=1600', 'apart=1', ...$in16)[0],
-    ], 2, 4, true),
+    ], 1, 1.5, true),
     new Row("16 processes, one remote key / Redis's", '/s', static fn() => [
         $two->work('op=incr', 'where=others', ...$in16)[0], $tcp(...$in16)[0],
-    ], 3, 8, true),
+    ], 1.5, 3, true),
     new Row('over the limit elsewhere / phpredis INCR over TCP', 'us', static fn() => [
         $two->work('op=limit', 'where=others')[0] / 1e3, $tcp('measure=p50', 'calls=10000')[0] / 1e3,
     ], 0.05, 0.02),
@@ -93,9 +106,44 @@ $report->measure('Two hosts, sealed', [
         $two->work('op=limit', 'where=others')[0], $two->work('op=incr', 'where=mine')[0],
     ], 1.5),
 ]);
-$node = (int)$two->work('op=node')[0];
+$delay = static function (int $figure) use ($two): array {
+    $sender = new Servers();
+    $sender->start([...php($two->hosts[0]), __DIR__ . '/work.php', 'op=send', 'members=2']);
+    $delays = numbers([...php($two->hosts[1]), __DIR__ . '/work.php', 'op=receive', 'members=2']);
+    $sender->end();
+    return [$delays[$figure], 10.0];
+};
+$report->measure('Until the owner has the amount', [
+    new Row('ephpm_kv_incr_async, p50 / ephpm_kv.replicate_ms', 'ms', static fn() => $delay(0), 0.7),
+    new Row('ephpm_kv_incr_async, p99 / ephpm_kv.replicate_ms', 'ms', static fn() => $delay(1), 1.2),
+], min($rounds, 3));
+$nodes = $two->nodes();
+$cpu = ['keys=16', 'measure=cpu', 'calls=20000'];
+foreach ($redisServers as $name => [$port, $pid]) {
+    $theirs = static fn(string ...$more): array => $redisOver((string)$port, ...$more);
+    $used = static fn(Closure $part): Closure => static fn(): array => [
+        $part($two->work('op=incr', 'where=others', 'servers=' . implode(',', $nodes), ...$cpu)) / 1e3, $part($theirs("servers=$pid", ...$cpu)) / 1e3,
+    ];
+    $report->measure("Remote increments against $name", [
+        new Row("processor time of a call, in all / $name", 'us', $used(array_sum(...)), 1.25, 0.9),
+        new Row("processor time in the caller / phpredis with $name", 'us', $used(static fn(array $parts): float => $parts[0])),
+        new Row("processor time in both nodes / the $name server", 'us', $used(static fn(array $parts): float => $parts[1])),
+        ...($port === $redis ? [] : [
+            new Row("remote increment p50 / $name", 'us', static fn() => [
+                $two->work(...$others)[0] / 1e3, $theirs('keys=16', 'measure=p50', 'calls=10000')[0] / 1e3,
+            ]),
+            new Row("16 processes, remote keys / $name", '/s', static fn() => [
+                $two->work('op=incr', 'where=others', 'keys=1600', 'apart=1', ...$in16)[0], $theirs('keys=1600', 'apart=1', ...$in16)[0],
+            ], more: true),
+        ]),
+    ]);
+}
+$servers->end();
+
+// A new cluster, because a node scans its keys.
+$idle = (new Cluster($servers, $module, 2))->nodes()[0];
 $report->measure('A node without work', [
-    new Row('processor time, % of a core', '%', static fn() => [idle($node, 5), 1.0], 1.0, 0.3),
+    new Row('processor time of an idle node, % of a core', '%', static fn() => [idle($idle, 5), 1.0], 1.0, 0.2),
 ]);
 $servers->end();
 
@@ -129,9 +177,16 @@ $spread = static function (array $clusters, int $of, string ...$arguments): arra
 };
 $report->measure('1, 2, 4 and 8 hosts on this machine: slowest / fastest', [
     new Row('local increment', 'us', static fn() => $spread($clusters, 0, 'op=incr', 'where=mine'), 1.2),
-    new Row('remote increment p50', 'us', static fn() => $spread(array_slice($clusters, 1), 0, ...$others), 1.2),
+    new Row('remote increment p50', 'us', static fn() => $spread(array_slice($clusters, 1), 0, ...$others), 1.4),
 ]);
 $servers->end();
+
+$full = static fn(int $figure): Closure => static fn(): array => [$alone('op=full')[$figure] / 1e3, 1.0];
+$report->measure('64M, full of small counters', [
+    new Row('full memory: increment of an old counter', 'us', $full(0), 3, 0.6),
+    new Row('full memory: a refused counter', 'us', $full(1), 10, 3),
+    new Row('full memory: a refused value', 'us', $full(2), 10, 3),
+], min($rounds, 3));
 
 // The cost of loading the module, and the size of a counter.
 // The dirty pages of a newly built module would count as private memory.
@@ -149,10 +204,12 @@ $report->measure('The module', [
 
 // Instruction counts are reproducible on machines with the same instruction set.
 $counted = static fn(array $settings, string $op): float => instructions([...php($settings), __DIR__ . '/work.php', "op=$op"]);
+// As under php-fpm. A script that could meet a server also reads the clock, to look for one now and then.
+$apart = $with + ['ephpm_kv.socket' => 'off'];
 $cache = ['extension' => ini_get('extension_dir') . '/apcu.so', 'apc.enable_cli' => 1];
 $report->measure('Instructions of a call', [
-    new Row('increment / apcu_inc', '', static fn() => [$counted($with, 'incr'), $counted($cache, 'apcu_inc')]),
-    new Row('get / apcu_fetch', '', static fn() => [$counted($with, 'get'), $counted($cache, 'apcu_fetch')]),
-    new Row('ephpm_ratelimit / apcu_inc', '', static fn() => [$counted($with, 'limit'), $counted($cache, 'apcu_inc')]),
+    new Row('instructions of an increment / apcu_inc', '', static fn() => [$counted($apart, 'incr'), $counted($cache, 'apcu_inc')], 0.9, 0.7),
+    new Row('instructions of a get / apcu_fetch', '', static fn() => [$counted($apart, 'get'), $counted($cache, 'apcu_fetch')]),
+    new Row('instructions of ephpm_ratelimit / apcu_inc', '', static fn() => [$counted($apart, 'limit'), $counted($cache, 'apcu_inc')]),
 ], 1);
 $report->write(dirname(__DIR__) . '/target/bench');

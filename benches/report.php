@@ -16,9 +16,13 @@ final class Report
         printf(self::COLUMNS, '', 'ours', 'theirs', '', 'ratio', '', 'bar', 'goal', 'met');
     }
 
-    /** Measures rows in interleaved rounds and prints them. */
+    /** Measures rows in interleaved rounds and prints them. EPHPM_KV_BENCH_ONLY, a regular expression, picks rows. */
     public function measure(string $title, array $rows, ?int $rounds = null): void
     {
+        $rows = array_filter($rows, static fn(Row $row): bool => preg_match('~' . getenv('EPHPM_KV_BENCH_ONLY') . '~', $row->what) === 1);
+        if ($rows === []) {
+            return;
+        }
         for ($round = 0; $round < ($rounds ?? $this->rounds); $round++) {
             foreach ($rows as $row) {
                 $row->round();
@@ -93,13 +97,9 @@ function wall(array $command): float
 /** CPU usage of a process over the given seconds, in % of a core. */
 function idle(int $pid, int $seconds): float
 {
-    $ticks = static function () use ($pid): int {
-        $fields = explode(' ', substr(strrchr(file_get_contents("/proc/$pid/stat"), ')'), 2));
-        return (int)$fields[11] + (int)$fields[12];
-    };
-    [$before, $start] = [$ticks(), hrtime(true)];
+    [$before, $start] = [processor_time($pid), hrtime(true)];
     sleep($seconds);
-    return ($ticks() - $before) / (hrtime(true) - $start) * 1e9;
+    return (processor_time($pid) - $before) / (hrtime(true) - $start) * 100;
 }
 
 /** Increments per second that redis-benchmark measures. */

@@ -72,6 +72,13 @@ final class Cluster
         }
     }
 
+    /** @return list<int> the process ids of the nodes */
+    public function nodes(): array
+    {
+        $node = fn(array $host): int => (int)numbers([...php($host), __DIR__ . '/work.php', "members=$this->count", 'op=node'])[0];
+        return array_map($node, $this->hosts);
+    }
+
     /** Figures of one measurement in a process of the first host. */
     public function work(string ...$arguments): array
     {

@@ -33,6 +33,12 @@ function numbers(array $command): array
     return array_map('floatval', explode(' ', trim($output)));
 }
 
+/** The processor time that the threads of a process have used, in nanoseconds. */
+function processor_time(int $pid): int
+{
+    return array_sum(array_map(static fn(string $file): int => (int)file_get_contents($file), glob("/proc/$pid/task/*/schedstat")));
+}
+
 /** Server processes that run until the script stops them or exits. */
 final class Servers
 {
@@ -44,19 +50,15 @@ final class Servers
         register_shutdown_function($this->end(...));
     }
 
-    /** Starts a server. With `$until`, waits until the server prints that text. */
-    public function start(array $command, string $until = ''): void
+    /** Starts a server and returns its process id. With `$until`, waits until the server prints that text. */
+    public function start(array $command, string $until = ''): int
     {
         $process = proc_open($command, [['pipe', 'r'], ['pipe', 'w'], STDERR], $pipes);
         $this->started[] = [$process, $pipes];
-        while ($until !== '' && ($line = fgets($pipes[1])) !== false) {
-            if (str_contains($line, $until)) {
-                return;
-            }
+        for ($line = ''; !str_contains($line, $until);) {
+            $line = fgets($pipes[1]) ?: throw new RuntimeException(implode(' ', $command) . ' did not start');
         }
-        if ($until !== '') {
-            throw new RuntimeException(implode(' ', $command) . ' did not start');
-        }
+        return proc_get_status($process)['pid'];
     }
 
     /** Stops all servers: closes their standard input, then signals the remaining ones. */

@@ -1,22 +1,29 @@
 <?php
 // One measurement in a process of its own. Arguments are NAME=VALUE:
 //   op         the operation, see below; "serve": runs a host until standard input closes; "node": its node's process;
-//              "bytes": memory of a counter; "memory": private memory of this process, in KiB
+//              "bytes": memory of a counter; "memory": private memory of this process, in KiB;
+//              "full": fills memory with counters, then nanoseconds for an old one, a refused one and a refused value
+//              "send": keeps a remote counter at the current time; "receive": at its owner, the median and p99 delay in ms
 //   measure    mean: nanoseconds per call; p50: the same, and the 99th percentile; rate: calls per second of all processes;
-//              once: nothing, only calls
+//              once: nothing, only calls; cpu: nanoseconds of processor time per call, of this process and of `servers`
 //   keys       number of distinct keys (1)
 //   where      owner of the keys: any (default), mine, others
 //   members    of the cluster; waits until they are ready
 //   processes  that call at once, for `rate` (1); apart=1: each with keys of its own
 //   calls      how many (100000); for `rate` as many as fit into half a second
+//   servers    process ids, with commas
+//   bytes      of a value (25)
 //   port       of a peer's server, or path of its socket
 // Prints one line of numbers.
 
 declare(strict_types=1);
 
+require __DIR__ . '/support.php';
+
 pcntl_alarm(300);
 parse_str(implode('&', array_slice($argv, 1)), $given);
 $given += ['measure' => 'mean', 'keys' => 1, 'where' => 'any', 'members' => 1, 'processes' => 1, 'apart' => 0, 'calls' => 100_000, 'port' => ''];
+$given += ['servers' => '', 'bytes' => 25];
 
 /** The minimum number of names in a loop, which keeps the loop's overhead small. */
 const TURN = 1_000;
@@ -67,7 +74,7 @@ function peer(string $class, string $address): object
 }
 
 // Each function makes one call per name.
-$port = $given['port'];
+[$port, $value] = [$given['port'], str_repeat('v', (int)$given['bytes'])];
 $operations = [
     'nothing' => static function (array $names): void {
         foreach ($names as $name) {
@@ -76,6 +83,16 @@ $operations = [
     'incr' => static function (array $names): void {
         foreach ($names as $name) {
             ephpm_kv_incr($name);
+        }
+    },
+    'async' => static function (array $names): void {
+        foreach ($names as $name) {
+            ephpm_kv_incr_async($name);
+        }
+    },
+    'set' => static function (array $names) use ($value): void {
+        foreach ($names as $name) {
+            ephpm_kv_set($name, $value);
         }
     },
     'get' => static function (array $names): void {
@@ -112,6 +129,13 @@ $operations = [
     },
 ];
 
+/** Wall time of a call, in nanoseconds. */
+$took = static function (callable $call, array $names): int {
+    $start = hrtime(true);
+    $call($names);
+    return hrtime(true) - $start;
+};
+
 $op = $given['op'];
 if ($op === 'memory') {
     preg_match('/^Private_Dirty:\s+(\d+)/m', file_get_contents('/proc/self/smaps_rollup'), $found);
@@ -127,13 +151,39 @@ if ($op === 'bytes') {
     }
     exit((ephpm_kv_info()['memory_used'] - $before) / $i . "\n");
 }
-$ours = in_array($op, ['serve', 'incr', 'get', 'limit'], true);
-$clustered = $ours && ini_get('ephpm_kv.bind') !== '' || $op === 'node';
+if ($op === 'full') {
+    error_reporting(0);
+    $name = static fn(int $number): string => "c$number";
+    for ($count = 0, $refused = 0; $refused < 5_000; $count++) {
+        $refused = ephpm_kv_incr($name($count)) === false ? $refused + 1 : 0;
+    }
+    $some = static fn(int $from, int $to): array => array_map(static fn(): string => $name(mt_rand($from, $to)), range(1, 20_000));
+    echo $took($operations['incr'], $some(0, intdiv($count * 9, 10))) / 20_000, ' ';
+    echo $took($operations['incr'], $some($count, 9 * $count)) / 20_000, ' ';
+    exit($took($operations['set'], $some($count, 9 * $count)) / 20_000 . "\n");
+}
+$ours = in_array($op, ['serve', 'incr', 'async', 'set', 'get', 'limit'], true);
+$clustered = $ours && ini_get('ephpm_kv.bind') !== '' || in_array($op, ['node', 'send', 'receive'], true);
 if ($clustered) {
     ready((int)$given['members']);
 }
 if ($op === 'node') {
     exit(ephpm_kv_info()['node_pid'] . "\n");
+}
+if ($op === 'send') {
+    for ([$name] = names(1, 'others', 'delay'), ephpm_kv_del($name), $last = 0; true; usleep(mt_rand(20_000, 30_000))) {
+        $now = hrtime(true);
+        ephpm_kv_incr_async($name, $now - $last);
+        $last = $now;
+    }
+}
+if ($op === 'receive') {
+    for ([$name] = names(1, 'mine', 'delay'), $delays = [], $last = ephpm_kv_get($name); count($delays) < 100; usleep(100)) {
+        if (($sent = ephpm_kv_get($name)) !== $last && ($last = $sent) !== null) {
+            $delays[] = (hrtime(true) - $sent) / 1e6;
+        }
+    }
+    exit(median($delays) . ' ' . quantile($delays, 0.99) . "\n");
 }
 if ($op === 'serve') {
     echo "ready\n";
@@ -145,7 +195,7 @@ $call = $operations[$op];
 $names = names((int)$given['keys'], $given['where'], dechex(getmypid()));
 $turn = array_merge(...array_fill(0, intdiv(TURN - 1, count($names)) + 1, $names));
 foreach ($op === 'get' || $op === 'apcu_fetch' ? $names : [] as $name) {
-    $op === 'get' ? ephpm_kv_set($name, 'a string of 24 characters') : apcu_store($name, 'a string of 24 characters');
+    $op === 'get' ? ephpm_kv_set($name, $value) : apcu_store($name, $value);
 }
 if ($op === 'limit') {
     // Repeats until the owner denies a hit.
@@ -154,13 +204,6 @@ if ($op === 'limit') {
         }
     }
 }
-
-/** Wall time of a call, in nanoseconds. */
-$took = static function (callable $call, array $names): int {
-    $start = hrtime(true);
-    $call($names);
-    return hrtime(true) - $start;
-};
 
 switch ($given['measure']) {
     case 'once':
@@ -178,6 +221,16 @@ switch ($given['measure']) {
         }
         sort($means);
         echo $means[intdiv($rounds, 2)];
+        break;
+    case 'cpu':
+        $call($turn);
+        $servers = array_map(intval(...), explode(',', $given['servers']));
+        $used = static fn(): array => [processor_time(getmypid()), array_sum(array_map(processor_time(...), $servers))];
+        $before = $used();
+        for ($i = 0; $i < $given['calls']; $i += count($turn)) {
+            $call($turn);
+        }
+        echo implode(' ', array_map(static fn(int $after, int $before): float => ($after - $before) / $i, $used(), $before));
         break;
     case 'p50':
         $call(array_slice($turn, 0, 500));
