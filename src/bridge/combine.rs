@@ -92,15 +92,19 @@ impl Open {
         until: Instant,
     ) -> CallResult<Reply> {
         let calls = self.segment.calls();
+        let caller = calls.enter(connection.cell).ok_or(NotApplied(Cause::QueueFull))?;
+        connection.cell = caller.cell();
+        if calls.asking() as usize <= processors() {
+            return self.ask_alone(connection, call, sent, until);
+        }
         let mut request = BytesMut::new();
         encode_request(0, &Request::Call(call.clone()), &mut request);
-        let caller = calls.enter(connection.cell).filter(|_| request.len() <= REQUEST_MAX);
-        let Some(caller) = caller else { return Err(NotApplied(Cause::QueueFull)) };
-        connection.cell = caller.cell();
+        if request.len() > REQUEST_MAX {
+            return Err(NotApplied(Cause::TooLarge));
+        }
         let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
-        let many = calls.asking() as usize > processors();
-        let mut spinner = Spinner { spinning: many && calls.may_spin(now_ms), yields: 0, late: false, now: begun };
-        connection.blocking.begin(many.then_some(spinner.spinning));
+        let mut spinner = Spinner { spinning: calls.may_spin(now_ms), yields: 0, late: false, now: begun };
+        connection.blocking.set_spinning(spinner.spinning);
         let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.of.1, now_ms + left_ms, &request);
         spinner.gather(calls, &caller);
@@ -110,11 +114,7 @@ impl Open {
             CellState::Waiting if !in_time => caller.give_up(),
             CellState::Waiting => {
                 self.combine(connection, &caller, until);
-                let progress = spinner.wait(&caller, until);
-                if progress == CellState::Answered && !many {
-                    connection.blocking.learn(begun.elapsed());
-                }
-                progress
+                spinner.wait(&caller, until)
             }
             _ => spinner.wait(&caller, until),
         };
@@ -129,6 +129,33 @@ impl Open {
                 let (stream, id) = caller.name();
                 *sent = Some(RequestId { stream, id });
                 Err(Unknown(Cause::TimedOut))
+            }
+        }
+    }
+
+    /// Like [`Self::ask_together`], while each asking thread has a processor. No request then waits to be taken along.
+    fn ask_alone(
+        &self,
+        connection: &mut OwnerConnection,
+        call: &Call,
+        sent: &mut Option<RequestId>,
+        until: Instant,
+    ) -> CallResult<Reply> {
+        let blocking = &mut connection.blocking;
+        let request = RequestId { stream: blocking.stream(), id: blocking.id_last() + 1 };
+        match blocking.call(&Request::Call(call.clone()), until) {
+            Ok(Response::Reply(reply)) => {
+                if !reply.degraded {
+                    self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+                }
+                Ok(reply)
+            }
+            Ok(_) => Err(NotApplied(Cause::Rejected)),
+            Err(no_reply) => {
+                *sent = matches!(no_reply, Unknown(_)).then_some(request);
+                // The owner remembers the result only if no more requests follow.
+                blocking.give_up();
+                Err(no_reply)
             }
         }
     }

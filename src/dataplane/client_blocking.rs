@@ -1,7 +1,10 @@
 //! A blocking connection from a PHP process without an async runtime to a node of this host or another.
 //!
-//! It waits with `ppoll`, whose timer is exact; the kernel rounds a socket timeout up to its tick. A connection belongs
-//! to one thread of one process. A forked child drops it, which closes only the child's descriptor, and opens its own.
+//! A call is two system calls: a send and a blocking receive. The kernel rounds a socket's timeout up to its tick, so a
+//! late answer is awaited with `ppoll`, whose timer is exact.
+//!
+//! A connection belongs to one thread of one process. A forked child drops it, which closes only the child's
+//! descriptor, and opens its own.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -67,6 +70,10 @@ const YIELDS_MAX: u32 = 100;
 /// If spinning takes this long, other processes are CPU-bound, and the caller sleeps instead.
 const SPINNING_MAX: Duration = Duration::from_millis(1);
 
+/// The timeout of a blocking receive. With the longest tick, it ends within [`BLOCKS_AT_MOST`].
+const RECEIVE_TIMEOUT: Duration = Duration::from_millis(10);
+const BLOCKS_AT_MOST: Duration = Duration::from_millis(30);
+
 /// A connection to a node.
 pub struct Blocking {
     socket: OwnedFd,
@@ -80,6 +87,8 @@ pub struct Blocking {
     /// Whether the current call spins.
     spinning: bool,
     spin_policy: SpinPolicy,
+    /// How long the last answered [`Blocking::call`] took.
+    latency: Duration,
     read: BytesMut,
     write: BytesMut,
     scratch: Box<[u8]>,
@@ -123,7 +132,7 @@ impl Blocking {
         let address = address.to_rustix()?;
         let flags = SocketFlags::CLOEXEC;
         let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
-        let mut blocking = Self::over(socket.map_err(io::Error::from)?, frame_max);
+        let mut blocking = Self::over(socket.map_err(io::Error::from)?, frame_max)?;
         blocking.open(&address, deadline)?;
         blocking.check_process(node_pid)?;
         blocking.shake_hands(hello, true, deadline)?;
@@ -140,7 +149,7 @@ impl Blocking {
         let deadline = Instant::now() + timeout;
         let stream = TcpStream::connect_timeout(&remote.address, timeout.max(Duration::from_micros(1)))?;
         tune(&stream)?;
-        let mut blocking = Self { remote: Some(Box::default()), ..Self::over(stream.into(), frame_max) };
+        let mut blocking = Self { remote: Some(Box::default()), ..Self::over(stream.into(), frame_max)? };
         if let Some(key) = &remote.key {
             let cipher = blocking.seal(key, deadline)?;
             blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
@@ -154,8 +163,9 @@ impl Blocking {
         Ok((blocking, answer))
     }
 
-    fn over(socket: OwnedFd, frame_max: usize) -> Self {
-        Self {
+    fn over(socket: OwnedFd, frame_max: usize) -> io::Result<Self> {
+        sockopt::set_socket_timeout(&socket, Timeout::Recv, Some(RECEIVE_TIMEOUT))?;
+        Ok(Self {
             socket,
             stream: stream_of_process(),
             id_last: 0,
@@ -165,11 +175,12 @@ impl Blocking {
             probed: Instant::now(),
             spinning: false,
             spin_policy: SpinPolicy::default(),
+            latency: Duration::ZERO,
             read: BytesMut::new(),
             write: BytesMut::new(),
             scratch: vec![0; 16 << 10].into(),
             remote: None,
-        }
+        })
     }
 
     fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectError> {
@@ -211,20 +222,21 @@ impl Blocking {
     /// are skipped. A signal does not end the wait.
     pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
         let (mut answer, begun) = (None, Instant::now());
-        self.begin(None);
+        self.spinning = self.spin_policy.next_spins();
         self.call_all([request], deadline, |_, response| answer = Some(response))?;
-        self.learn(begun.elapsed());
+        self.latency = begun.elapsed();
+        self.spin_policy.learn(self.spinning, self.latency);
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
-    /// Sets whether the next call spins. `None` leaves the choice to the connection's spin policy.
-    pub fn begin(&mut self, spinning: Option<bool>) {
-        self.spinning = spinning.unwrap_or_else(|| self.spin_policy.next_spins());
+    /// How long the last answered [`Blocking::call`] took.
+    pub fn latency(&self) -> Duration {
+        self.latency
     }
 
-    /// Reports the latency of an answered call to the spin policy.
-    pub fn learn(&mut self, took: Duration) {
-        self.spin_policy.learn(self.spinning, took);
+    /// Sets whether the next [`Blocking::call_all`] spins.
+    pub fn set_spinning(&mut self, spinning: bool) {
+        self.spinning = spinning;
     }
 
     /// Like [`Blocking::call`], but sends several requests at once, with consecutive ids. `answered` gets each response
@@ -427,9 +439,8 @@ impl Blocking {
         }
     }
 
-    /// Reads without blocking.
-    fn read_now(&mut self) -> Result<usize, Errno> {
-        let (count, _) = rustix::net::recv(&self.socket, &mut self.scratch[..], RecvFlags::DONTWAIT)?;
+    fn read_once(&mut self, flags: RecvFlags) -> Result<usize, Errno> {
+        let (count, _) = rustix::net::recv(&self.socket, &mut self.scratch[..], flags)?;
         Ok(count)
     }
 
@@ -438,7 +449,7 @@ impl Blocking {
         let begun = Instant::now();
         for _ in 0..YIELDS_MAX {
             std::thread::yield_now();
-            match self.read_now() {
+            match self.read_once(RecvFlags::DONTWAIT) {
                 Err(Errno::AGAIN) if begun.elapsed() < SPINNING_MAX => {}
                 other => return other,
             }
@@ -448,17 +459,17 @@ impl Blocking {
 
     /// Waits for bytes and reads them. Error: none came in time, or the connection is lost.
     fn read_more(&mut self, deadline: Instant) -> io::Result<()> {
-        let mut received = Err(Errno::AGAIN);
-        if self.spinning {
-            left(deadline)?;
-            received = self.read_spinning();
-        }
+        let mut received = match left(deadline)? {
+            _ if self.spinning => self.read_spinning(),
+            left if left >= BLOCKS_AT_MOST => self.read_once(RecvFlags::empty()),
+            _ => Err(Errno::AGAIN),
+        };
         if received == Err(Errno::AGAIN) {
             if let Err(error) = self.wait(libc::POLLIN, deadline) {
                 self.lost |= error.kind() != io::ErrorKind::TimedOut;
                 return Err(error);
             }
-            received = self.read_now();
+            received = self.read_once(RecvFlags::DONTWAIT);
         }
         let count = match received {
             Ok(count) => count,
