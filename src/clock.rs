@@ -60,6 +60,7 @@ pub fn show_time(wall_ms: u64) -> impl std::fmt::Display {
     )
 }
 
+#[inline]
 fn read_ms(id: libc::clockid_t) -> u64 {
     let time = read(id);
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000

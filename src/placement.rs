@@ -22,6 +22,7 @@ pub fn slot(name: &[u8]) -> u16 {
     (xxh3_64(tag(name).unwrap_or(name)) % SLOTS as u64) as u16
 }
 
+#[inline]
 fn tag(name: &[u8]) -> Option<&[u8]> {
     let after = &name[memchr(b'{', name)? + 1..];
     let tag = &after[..memchr(b'}', after)?];

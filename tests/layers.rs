@@ -168,6 +168,8 @@ fn only_the_edges_touch_sockets() {
         let edge = ["dataplane", "bridge"].contains(&line.module.as_str())
             || line.file.starts_with("cluster/transport.rs")
             || line.file.starts_with("cluster/transport")
+            // The store rings the bell, so that half of it lies below the data plane.
+            || line.file.starts_with("segment/bell.rs")
             // The system log is a socket, too.
             || line.file.starts_with("node/log.rs");
         let makes = types.iter().any(|name| line.text.contains(&format!("{name}::")));

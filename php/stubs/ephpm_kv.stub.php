@@ -85,6 +85,24 @@ function ephpm_kv_decr(string $key, int $by = 1): int|false {}
 function ephpm_kv_incr_by(string $key, int $by): int|false {}
 
 /**
+ * Adds to a counter without waiting for its owner. For statistics, whose new value the script does not need.
+ *
+ * If another host owns the key, the amount waits on this host for up to `ephpm_kv.replicate_ms`, and then
+ * counts exactly once. {@see ephpm_kv_get()} and {@see ephpm_kv_incr()} may not show it until then.
+ * This host's other writes of the key, and {@see ephpm_kv_get_fresh()}, come after it. If the owner refuses it, the
+ * node logs that, and the amount counts as lost.
+ *
+ * It is an {@see ephpm_kv_incr()} if this host owns the key or has no owner for it, if the key has more than 128 bytes
+ * with its namespace, or if too many keys wait: there is room for 32 for each MiB of `ephpm_kv.memory`, at most 2,048.
+ *
+ * @param string $key 1 to 1,024 bytes
+ * @param int $by what to add, may be negative or 0
+ * @param int|float $ttl seconds for a counter that this call creates; 0: no expiry
+ * @throws ValueError if the key is empty or too long, or the TTL is not in range
+ */
+function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void {}
+
+/**
  * Adds to several counters. All keys and deltas are checked before anything changes; then each counter is counted by
  * itself, so one may be refused while the others are not.
  *

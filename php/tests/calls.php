@@ -20,6 +20,7 @@ $rule = static fn(): array => [
 $calls = [
     'ephpm_kv_incr' => fn() => [$key(), $by()], 'ephpm_kv_decr' => fn() => [$key(), $by()],
     'ephpm_kv_incr_by' => fn() => [$key(), $by()], 'ephpm_kv_incr_ttl' => fn() => [$key(), $by(), $ttl()],
+    'ephpm_kv_incr_async' => fn() => [$key(), $by(), $ttl()],
     'ephpm_kv_incr_multi' => fn() => [[$key() => $by(), $key() => $by(), 5 => $one(1, 1, '1', null)], $one(null, 600, $ttl())],
     'ephpm_kv_get' => fn() => [$key()], 'ephpm_kv_exists' => fn() => [$key()], 'ephpm_kv_del' => fn() => [$key()],
     'ephpm_kv_ttl' => fn() => [$key()], 'ephpm_kv_pttl' => fn() => [$key()], 'ephpm_kv_expire' => fn() => [$key(), $ttl()],

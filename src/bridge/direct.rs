@@ -198,6 +198,7 @@ impl Open {
         if !self.segment.mailbox().leave(&message) {
             self.segment.metrics().lose(Lost::Unresolved, amount(&unanswered.call));
         }
+        self.segment.ring();
     }
 }
 

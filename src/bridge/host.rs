@@ -109,6 +109,7 @@ impl Host {
     }
 
     /// The segment in use; `Err`: why there is none.
+    #[inline(always)]
     pub(super) fn current(&self) -> Result<&Open, &str> {
         let mut open = &self.inner.as_ref().map_err(String::as_str)?.open;
         while let Some(successor) = open.successor.get() {
@@ -118,7 +119,16 @@ impl Host {
     }
 
     /// The segment for a call. The first calls of a host wait here until its node has joined.
+    #[inline(always)]
     pub(super) fn open_host(&self) -> Result<&Open, Refusal> {
+        match self.current() {
+            Ok(open) if open.settled.load(Ordering::Relaxed) && !open.must_follow() => Ok(open),
+            _ => self.open_unsettled(),
+        }
+    }
+
+    #[cold]
+    fn open_unsettled(&self) -> Result<&Open, Refusal> {
         let Ok(open) = self.current() else {
             thread_stats::set_degraded(false);
             return Err(Refusal::Disabled);
@@ -127,7 +137,6 @@ impl Host {
         if open.settled.load(Ordering::Relaxed) { Ok(open) } else { Ok(self.wait_for_join(open)) }
     }
 
-    #[cold]
     fn wait_for_join<'a>(&'a self, mut open: &'a Open) -> &'a Open {
         loop {
             open = self.settle(self.current().unwrap_or(open));

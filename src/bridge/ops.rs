@@ -49,43 +49,15 @@ impl Host {
     }
 
     /// Adds `by`; a counter that is created gets `ttl_ms`. The new value.
-    #[inline]
+    #[inline(always)]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
-        let open = self.open_host()?;
-        let counted = |counted: Result<Counted, Refusal>| {
-            let Counted { value, incarnation, created, .. } = counted?;
-            if created {
-                open.sweep();
-            }
-            remember(incarnation);
-            Ok(value)
-        };
-        if open.clustered {
-            // The fast path of most increments: one read of the slot and one of the clock.
-            let (table, slot) = (open.segment.table(), placement::slot(key.name));
-            if let Some(role) = as_owner(table, slot) {
-                let done = open.store.incr(key, by, ttl_ms, role);
-                let now = open.store.clock().now_ms();
-                let holds_lease = still_holds_lease(table, slot, role, now);
-                open.record(Some(key), OpKind::Incr, holds_lease);
-                if !holds_lease {
-                    open.ensure_node(now);
-                }
-                return counted(done);
-            }
-        }
-        match open.route(key) {
-            Route::Here(role, holds_lease) => {
-                let done = open.store.incr(key, by, ttl_ms, role);
-                open.record(Some(key), OpKind::Incr, holds_lease && open.still_holds_lease(key, role));
-                counted(done)
-            }
-            Route::Node => {
-                let reply = open.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
-                remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
-                reply.outcome.into_int()
-            }
-        }
+        self.open_host()?.incr(key, by, ttl_ms, false)
+    }
+
+    /// Like [`Self::incr`], but does not wait for another host. A refusal there goes to the node's log.
+    #[inline(always)]
+    pub fn incr_async(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        self.open_host()?.incr(key, by, ttl_ms, true).map(drop)
     }
 
     /// Replaces the value.
@@ -246,6 +218,59 @@ impl Host {
 }
 
 impl Open {
+    /// Runs an increment. If it `may_buffer` and does, the result is 0.
+    #[inline(always)]
+    fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, may_buffer: bool) -> Result<i64, Refusal> {
+        let table = self.segment.table();
+        let slot = self.clustered.then(|| placement::slot(key.name));
+        // Most increments are for own keys. They read the slot before, and the slot and the clock after.
+        let owner = match slot {
+            Some(slot) => as_owner(table, slot),
+            None => (!self.is_orphan()).then_some(WriteRole::Owner { term: 0 }),
+        };
+        let Some(role) = owner else {
+            let route = slot.map_or(Route::Node, |slot| self.route_slot(slot));
+            if may_buffer && route == Route::Node && self.store.buffer(key, by, ttl_ms) {
+                self.record(Some(key), OpKind::Incr, true);
+                return Ok(0);
+            }
+            return self.incr_on(route, key, by, ttl_ms);
+        };
+        let value = self.counted(self.store.incr(key, by, ttl_ms, role));
+        let holds_lease = slot.is_none_or(|slot| {
+            let now = self.store.clock().now_ms();
+            let holds_lease = still_holds_lease(table, slot, role, now);
+            if !holds_lease {
+                self.ensure_node(now);
+            }
+            holds_lease
+        });
+        self.record(Some(key), OpKind::Incr, holds_lease);
+        value
+    }
+
+    #[inline(never)]
+    fn incr_on(&self, route: Route, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
+        let Route::Here(role, holds_lease) = route else {
+            let reply = self.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
+            remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
+            return reply.outcome.into_int();
+        };
+        let done = self.store.incr(key, by, ttl_ms, role);
+        self.record(Some(key), OpKind::Incr, holds_lease && self.still_holds_lease(key, role));
+        self.counted(done)
+    }
+
+    #[inline(always)]
+    fn counted(&self, counted: Result<Counted, Refusal>) -> Result<i64, Refusal> {
+        let Counted { value, incarnation, created, .. } = counted?;
+        if created {
+            self.sweep();
+        }
+        remember(incarnation);
+        Ok(value)
+    }
+
     /// Whether this host holds the lease. Without a cluster it always does.
     pub(super) fn holds_lease(&self) -> bool {
         if !self.clustered {
@@ -284,12 +309,17 @@ impl Open {
         if !self.clustered {
             return if self.is_orphan() { Route::Node } else { Route::Here(WriteRole::Owner { term: 0 }, true) };
         }
+        self.route_slot(placement::slot(key.name))
+    }
+
+    #[inline(always)]
+    fn route_slot(&self, slot: u16) -> Route {
         let now = self.store.clock().now_ms();
         let table = self.segment.table();
         if !table.holds_lease(now) {
             self.ensure_node(now);
         }
-        route(table, placement::slot(key.name), now)
+        route(table, slot, now)
     }
 
     /// Whether the slot moved while this thread wrote the key as its owner. Then the thread repeats the write at the
@@ -325,6 +355,9 @@ impl Open {
     ) -> Result<T, Refusal> {
         let Route::Here(role, holds_lease) = self.route(key) else { return asked(self.ask(key, op()), None) };
         self.sweep();
+        if matches!(kind, OpKind::Set | OpKind::Del) {
+            self.store.end_buffered(key);
+        }
         let role = role_of_write(role, holds_lease);
         let done = inline(&self.store, role);
         if done.is_ok() && self.has_moved(key, role) {
@@ -351,7 +384,7 @@ impl Open {
         );
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
         if !holds_lease {
             self.explain(key, false);

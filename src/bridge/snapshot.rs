@@ -17,6 +17,7 @@ use crate::dataplane::is_served;
 use crate::node::{LAST_CALLS, LogSink, host_address};
 use crate::segment::Segment;
 use crate::segment::annex::Usage;
+use crate::segment::damage::guard;
 use crate::segment::descriptors::Notice;
 use crate::snapshot::{self, SnapshotFile, Snapshots, WRITE_TIMEOUT};
 use crate::store::{Store, StoreOptions};
@@ -74,12 +75,12 @@ pub(super) fn save_without_node(snapshots: &Snapshots, log: &LogSink) {
     let segment = snapshots.store.segment();
     let is_due = segment.table().users().next().is_some() && !segment.has_node();
     // A node that has just finished holds the mutex until its process has ended.
-    if is_due
-        && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100)
-        && !snapshots.is_current()
-    {
-        let _here = log.install();
-        snapshots.save(true, &mut || Ok(()));
+    if is_due && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100) {
+        let _ = guard(|| snapshots.store.empty_buffer());
+        if !snapshots.is_current() {
+            let _here = log.install();
+            snapshots.save(true, &mut || Ok(()));
+        }
     }
 }
 
@@ -113,6 +114,7 @@ pub(super) fn move_entries(
         Clock::System,
         StoreOptions { clustered: old.table().has_had_node(), ..new.options() },
     )?;
+    let _ = guard(|| store.empty_buffer());
     let memory = File::from(rustix::fs::memfd_create("ephpm_kv snapshot", rustix::fs::MemfdFlags::CLOEXEC)?);
     let written = snapshot::write(&store, config, true, &memory, &mut || Ok(()));
     old.annex().advance_to(Usage::Closed);

@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// A call that was answered like this.
-#[inline]
+#[inline(always)]
 pub(super) fn record(metrics: &Metrics, op: OpKind, path: Path) {
     STATS.with(|stats| {
         stats.degraded.set(path == Path::Degraded);

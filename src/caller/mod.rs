@@ -61,4 +61,5 @@ pub fn leave_for_node(segment: &Segment, request: &Request) {
     let mut message = bytes::BytesMut::new();
     crate::wire::encode_request(0, request, &mut message);
     segment.mailbox().leave(&message);
+    segment.ring();
 }

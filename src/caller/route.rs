@@ -75,6 +75,7 @@ pub fn as_owner(table: &Table, slot: u16) -> Option<WriteRole> {
 }
 
 /// Whether the slot's owner or term has changed since an operation was routed with `role`.
+#[inline]
 pub fn has_moved(table: &Table, slot: u16, role: WriteRole) -> bool {
     let WriteRole::Owner { term } = role else { return false };
     table.own_term(slot) != Some(term)
@@ -82,6 +83,7 @@ pub fn has_moved(table: &Table, slot: u16, role: WriteRole) -> bool {
 
 /// Whether this host holds the lease, and `slot` has not moved since an operation was routed with `role`. If not,
 /// another owner's state may win over the change, or that owner may have returned values that this host has not seen.
+#[inline]
 pub fn still_holds_lease(table: &Table, slot: u16, role: WriteRole, now_ms: u64) -> bool {
     !has_moved(table, slot, role) && table.holds_lease(now_ms)
 }

@@ -150,7 +150,7 @@ static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.timeout_ms, parse::integer(value, 1..=60_000));
     "gossip_interval_ms", "100", "time between two gossip rounds in milliseconds", "20 to 10000",
         |draft, value| put(&mut draft.config.gossip_interval_ms, parse::integer(value, 20..=10_000));
-    "replicate_ms", "10", "time between two batches of changes to a peer in milliseconds", "1 to 1000",
+    "replicate_ms", "10", "time between two batches of changes to a peer in milliseconds; `ephpm_kv_incr_async()` sends as often", "1 to 1000",
         |draft, value| put(&mut draft.config.replicate_ms, parse::integer(value, 1..=1000));
     "replicas", "2", "copies of large values", "0 to 16",
         |draft, value| put(&mut draft.config.replicas, parse::integer(value, 0..=16).map(|n| n as u32));

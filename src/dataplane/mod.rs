@@ -10,6 +10,7 @@
 
 pub mod age;
 pub mod attach;
+pub mod bell;
 pub mod client_blocking;
 mod connection;
 mod gate;

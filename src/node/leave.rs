@@ -63,6 +63,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     let mut lost_quorum = false;
     table.set_state(NodeState::Leaving, "");
     node.leaving.send_replace(true);
+    node.end_rest();
+    node.store.close_buffer();
     if node.peers.view().quorum {
         // The others remove this voter. The next node may have settings for another cluster.
         node.segment.annex().vote.set("");
@@ -72,7 +74,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     loop {
         // If an owner reports that it did not apply an unanswered call, this host must still count it.
         node.read_mail();
-        let resolved = table.unresolved.load(Ordering::Relaxed) == 0;
+        node.router.send_buffered();
+        let resolved = table.unresolved.load(Ordering::Relaxed) == 0 && node.router.is_buffer_delivered();
         let (foreign, _) = node.replicator.tick();
         node.handoff.take(foreign);
         // The node may notice a partition only during the leave.

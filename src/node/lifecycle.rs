@@ -15,10 +15,11 @@ use super::leave::{find_owners, leave};
 use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
 use super::shutdown::Shutdown;
-use super::{Job, NodeRole, RunsAs, Start, timers};
+use super::{Job, NodeRole, RunsAs, Start, rest, timers};
 use crate::cluster::{self, Gossip, GossipConfig, NodeInfo, names_others};
 use crate::config::secret::SecretKey;
 use crate::config::{Config, HostPort};
+use crate::dataplane::bell::Bell;
 use crate::dataplane::link::TcpDialer;
 use crate::dataplane::{Limits, is_served, server};
 use crate::error::SetupError;
@@ -160,6 +161,9 @@ pub(super) async fn live(start: Start) {
     let mut tasks = timers::start(&node, news, gossip.clone());
     tasks.push(tokio::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
     tasks.push(tokio::spawn(probe_seeds(node.clone(), dialer)));
+    if let Ok(bell) = after_predecessor(&segment, || Bell::bind(&segment)).await {
+        tasks.push(tokio::spawn(rest::listen(node.clone(), bell)));
+    }
     node.config.notices.iter().for_each(|notice| tracing::info!(target: NOTICE, "{notice}"));
     if !others && !address.ip().is_loopback() {
         tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
@@ -220,9 +224,9 @@ pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
 /// Takes new secrets that a reload has left in the segment since `version`, and counts the datagrams that the gossip
 /// has rejected.
 async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
-    let mut refused = 0;
+    let (mut refused, mut tick) = (0, timers::every(SYNC_EVERY));
     loop {
-        tokio::time::sleep(SYNC_EVERY).await;
+        tick.tick().await;
         let so_far = gossip.stats().refused();
         segment.metrics().refuse(Plane::Gossip, so_far - refused);
         refused = so_far;

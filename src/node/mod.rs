@@ -12,6 +12,7 @@ mod leave;
 mod lifecycle;
 mod log;
 mod parts;
+mod rest;
 mod serve;
 mod shutdown;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::diagnosis::Fault;
+use super::rest::Rest;
 use super::wake::WaitsFor;
 use crate::caller::can_be_abandoned;
 use crate::cluster::{Membership, NodeInfo, View, Vote};
@@ -45,6 +46,7 @@ pub(super) struct Node {
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
     /// The node is handing over its slots and shares.
     pub(super) leaving: watch::Sender<bool>,
+    pub(super) rest: Rest,
     /// The node takes no more calls.
     pub(super) closing: AtomicBool,
     /// Why the node does not join yet, after a stop of the whole cluster.
@@ -64,6 +66,7 @@ impl Node {
         seeds_others: bool,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
         let segment = store.segment().clone();
+        segment.set_node_resting(false);
         let kept = Vote::parse(&segment.annex().vote.get()).filter(|_| !me.client);
         let mut membership = Membership::new(me, seeds_others);
         membership.resume(kept.unwrap_or_default());
@@ -94,6 +97,7 @@ impl Node {
             membership: Mutex::new(membership),
             answering: Mutex::default(),
             leaving: watch::channel(false).0,
+            rest: Rest::default(),
             closing: AtomicBool::new(false),
             waits_for: Mutex::default(),
             seed_faults: Mutex::default(),
@@ -116,6 +120,7 @@ impl Node {
 
     /// Takes the call of a PHP thread, see [`Router::submit`].
     pub(super) fn submit(&self, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        self.end_rest();
         if can_be_abandoned(&call) {
             self.read_mail();
         }
@@ -134,6 +139,7 @@ impl Node {
 
     /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
     pub(super) async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
+        self.router.send_buffered();
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view: Arc<View> = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
@@ -163,6 +169,7 @@ impl Node {
 
     /// News of the link to `node_id`.
     pub(super) async fn link_news(self: &Arc<Self>, node_id: String, event: PeerEvent) {
+        self.end_rest();
         match event {
             PeerEvent::Up => {
                 self.replicator.connected(&node_id);

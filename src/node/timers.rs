@@ -45,7 +45,7 @@ const SWEEPS_PER_SECOND: u64 = 10;
 /// Frequent timers use multiples of this period, in milliseconds, so that an idle node wakes once for all of them.
 const TICK_MS: u64 = 20;
 
-/// After this many ticks without a change, replication polls half as often until the next change.
+/// The node may rest after this many ticks of replication without a change or a wake.
 const IDLE_TICKS: u32 = 100;
 
 /// The periods and waiting times that follow from the settings.
@@ -71,7 +71,7 @@ impl Timing {
 }
 
 /// An interval that skips missed ticks. Timers that start together then stay aligned and share their wakeups.
-fn every(period: Duration) -> tokio::time::Interval {
+pub(super) fn every(period: Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     interval
@@ -83,6 +83,7 @@ pub(super) fn start(
     news: mpsc::UnboundedReceiver<(String, PeerEvent)>,
     gossip: Arc<dyn GossipHandle>,
 ) -> Vec<JoinHandle<()>> {
+    node.router.open_buffer();
     vec![
         tokio::spawn(follow_links(node.clone(), news)),
         tokio::spawn(follow_membership(node.clone(), gossip)),
@@ -103,18 +104,27 @@ async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String
     }
 }
 
-/// Replicates changes every `replicate_ms`, and at once when a call waits for a quorum.
+/// Sends buffered increments and replicates changes every `replicate_ms`, and at once when a call waits for a quorum.
 async fn replicate(node: Arc<Node>) {
-    let period = Timing::of(&node.config).replicate;
-    let (mut often, mut seldom, mut idle_ticks) = (every(period), every(2 * period), 0);
+    let (mut tick, mut idle_ticks) = (every(Timing::of(&node.config).replicate), 0);
     loop {
-        let tick = if idle_ticks < IDLE_TICKS { &mut often } else { &mut seldom };
         tokio::select! {
             biased;
-            _ = tick.tick() => {}
+            () = node.next_tick(&mut tick) => {}
             () = node.replicator.commit_requested() => {}
         }
-        idle_ticks = if node.replicator.found_changes() { 0 } else { idle_ticks + 1 };
+        let was_woken = idle_ticks == IDLE_TICKS && !node.segment.is_node_resting();
+        idle_ticks = if node.replicator.found_changes() || was_woken { 0 } else { IDLE_TICKS.min(idle_ticks + 1) };
+        // The rest begins before this pass, so a change is either found by the pass or rings.
+        if idle_ticks == IDLE_TICKS {
+            node.rest_if_calm();
+        }
+        if node.router.send_buffered() {
+            idle_ticks = 0;
+        }
+        if idle_ticks == 0 {
+            node.end_rest();
+        }
         // A joining node has nowhere to send changes. They stay marked in the store.
         if node.segment.table().state() == NodeState::Joining && node.peers.view().me().phase == Phase::Joining {
             continue;
@@ -137,8 +147,8 @@ async fn maintain_slots(node: Arc<Node>) {
     loop {
         tokio::select! {
             biased;
-            _ = tick.tick() => {}
-            () = node.peers.changed.notified() => {}
+            () = node.next_tick(&mut tick) => {}
+            () = node.peers.changed.notified() => node.end_rest(),
         }
         if !*node.leaving.borrow() && node.peers.view().me().phase == Phase::Ready {
             node.ownership.tick().await;
@@ -153,17 +163,18 @@ async fn serve_processes(node: Arc<Node>) {
     while !node.closing.load(Ordering::Relaxed) {
         node.read_mail();
         node.router.release_locks();
-        tick.tick().await;
+        node.next_tick(&mut tick).await;
     }
 }
 
-/// Sweeps the store, cleans up after killed processes, and fetches missing large values.
+/// Sweeps the store, cleans up after killed processes, and fetches missing large values. It never rests.
 async fn housekeep(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
     let steps = Timing::of(&node.config).sweep_interval_s.max(1) * SWEEPS_PER_SECOND;
     let mut round: u64 = 0;
     loop {
         tick.tick().await;
+        node.run_resting_timers();
         round += 1;
         node.router.undo_refused();
         inspect::sample_if_due(&node.store);
@@ -172,6 +183,7 @@ async fn housekeep(node: Arc<Node>) {
         node.store.sweep(SWEEP_STEP_MIN.max((2 * entries / steps) as usize));
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
             rescan(&node);
+            node.store.rescan_buffer();
             node.segment.calls().forget_dead();
             node.ownership.fetch_missing_values();
         }
@@ -197,7 +209,7 @@ async fn ping_members(node: Arc<Node>) {
     // Each member has at most one ping in flight.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
-        tick.tick().await;
+        node.next_tick(&mut tick).await;
         // A change of the voters waits for an answer of every member.
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
@@ -248,7 +260,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     loop {
         tokio::select! {
             biased;
-            _ = tick.tick() => {}
+            () = node.next_tick(&mut tick) => {}
             _ = gossip_states.changed() => {}
         }
         let now = node.now_ms();

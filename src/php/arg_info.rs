@@ -4,7 +4,7 @@ use std::ffi::CStr;
 use std::ptr;
 
 use ext_php_rs::args::ArgInfo;
-use ext_php_rs::ffi::{IS_ARRAY, IS_DOUBLE, IS_FALSE, IS_LONG, IS_NULL, IS_STRING, MAY_BE_BOOL, zend_type};
+use ext_php_rs::ffi::{IS_ARRAY, IS_DOUBLE, IS_FALSE, IS_LONG, IS_NULL, IS_STRING, IS_VOID, MAY_BE_BOOL, zend_type};
 use ext_php_rs::zend::FunctionEntry;
 
 use super::handler::FunctionHandler;
@@ -18,6 +18,7 @@ pub const INT: Mask = 1 << IS_LONG;
 pub const FLOAT: Mask = 1 << IS_DOUBLE;
 pub const STRING: Mask = 1 << IS_STRING;
 pub const ARRAY: Mask = 1 << IS_ARRAY;
+pub const VOID: Mask = 1 << IS_VOID;
 pub const BOOL: Mask = MAY_BE_BOOL;
 
 /// Name, type and default value.

@@ -145,21 +145,36 @@ impl<'a> Args<'a> {
     pub fn key_int_and_ttl(&self) -> Parsed<(&'a [u8], i64, u64)> {
         let (key, int, ttl) = match (self.count, self.bytes(0), self.int(1), self.number(2)) {
             (3, Some(key), Some(int), Some(ttl)) => (key, int, ttl),
-            _ => {
-                let mut key = ptr::null_mut::<zend_string>();
-                let mut int: ffi::Long = 0;
-                let mut ttl = ptr::null_mut::<Zval>();
-                // SAFETY: "S" takes the address of a string pointer, "l" of an integer, "n" of a zval pointer.
-                self.done(unsafe {
-                    let spec = c"Sln".as_ptr();
-                    ffi::zend_parse_parameters(self.given(), spec, &raw mut key, &raw mut int, &raw mut ttl)
-                })?;
-                // SAFETY: parsed, hence a string and a number that the frame keeps alive.
-                unsafe { (bytes_of(key), int, number_of(ttl)) }
-            }
+            _ => self.key_int_and_ttl_slow(c"Sln")?,
         };
         let key = check_key(key)?;
         Ok((key, int, ttl::milliseconds_positive(ttl).map_err(|wrong| value_error(3, wrong))?))
+    }
+
+    /// `string $key, int $by = 1, int|float $ttl = 0`, the TTL in milliseconds, 0 as `None`.
+    #[inline]
+    pub fn key_optional_int_and_ttl(&self) -> Parsed<(&'a [u8], i64, Option<u64>)> {
+        let (key, int, ttl) = match (self.count, self.bytes(0), self.int(1), self.number(2)) {
+            (1, Some(key), ..) => return Ok((check_key(key)?, 1, None)),
+            (2, Some(key), Some(int), _) => return Ok((check_key(key)?, int, None)),
+            (3, Some(key), Some(int), Some(ttl)) => (key, int, ttl),
+            _ => self.key_int_and_ttl_slow(c"S|ln")?,
+        };
+        let key = check_key(key)?;
+        Ok((key, int, ttl::milliseconds_or_none(ttl).map_err(|wrong| value_error(3, wrong))?))
+    }
+
+    #[cold]
+    fn key_int_and_ttl_slow(&self, spec: &CStr) -> Parsed<(&'a [u8], i64, Number)> {
+        let mut key = ptr::null_mut::<zend_string>();
+        let mut int: ffi::Long = 1;
+        let mut ttl = ptr::null_mut::<Zval>();
+        // SAFETY: "S" takes the address of a string pointer, "l" of an integer, "n" of a zval pointer.
+        self.done(unsafe {
+            ffi::zend_parse_parameters(self.given(), spec.as_ptr(), &raw mut key, &raw mut int, &raw mut ttl)
+        })?;
+        // SAFETY: parsed, hence a string and a number (or none given) that the frame keeps alive.
+        Ok(unsafe { (bytes_of(key), int, if ttl.is_null() { Number::Int(0) } else { number_of(ttl) }) })
     }
 
     /// `string $key, int|float $ttl`, the TTL in milliseconds, 0 as `None`.

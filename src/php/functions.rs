@@ -8,7 +8,7 @@ use ext_php_rs::ffi::HashTable;
 use ext_php_rs::types::{ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 
-use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter, STRING};
+use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter, STRING, VOID};
 use super::args::{Parsed, Thrown, in_namespace};
 use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
@@ -61,6 +61,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_expire", expire, [KEY, TTL], BOOL;
     c"ephpm_kv_decr", decr, [KEY, BY_ONE], INT | FALSE;
     c"ephpm_kv_incr_by", incr_by, [KEY, BY], INT | FALSE;
+    c"ephpm_kv_incr_async", incr_async, [KEY, BY_ONE, TTL_NONE], VOID;
     c"ephpm_kv_incr_multi", multi::incr_multi, [DELTAS, TTL_OR_NULL], ARRAY;
     c"ephpm_kv_get", get, [KEY], STRING | NULL;
     c"ephpm_kv_get_fresh", get_fresh, [KEY], STRING | NULL;
@@ -147,6 +148,14 @@ functions! {
     fn incr_ttl(args, result) {
         let (key, by, ttl_ms) = args.key_int_and_ttl()?;
         count(result, key, by, Some(ttl_ms));
+    }
+
+    /// `ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void`
+    fn incr_async(args, _result) {
+        let (key, by, ttl_ms) = args.key_optional_int_and_ttl()?;
+        if let Err(refusal) = host().incr_async(in_namespace(key), by, ttl_ms) {
+            warn(key, refusal);
+        }
     }
 
     /// `ephpm_kv_get(string $key): ?string`
@@ -340,7 +349,8 @@ functions! {
     }
 }
 
-#[inline]
+/// Has the whole of a local increment inlined.
+#[inline(never)]
 fn count(result: &mut Zval, key: &[u8], by: i64, ttl_ms: Option<u64>) {
     match host().incr(in_namespace(key), by, ttl_ms) {
         Ok(value) => result.set_long(value),

@@ -183,6 +183,11 @@ impl Router {
         self.own_lock(key, value).map_or(is_session, is_free)
     }
 
+    /// Whether [`Self::release_locks`] has any lock to watch.
+    pub fn watches_locks(&self) -> bool {
+        !self.locks.taken.lock().is_empty() || !self.locks.orphans.lock().is_empty()
+    }
+
     /// Deletes the locks that no process holds any more, where an owner can be reached.
     pub fn release_locks(self: &Arc<Self>) {
         let now = Instant::now();

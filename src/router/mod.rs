@@ -3,6 +3,7 @@
 //! Only the router decides a call that has reached it. Exactly one thing happens to an increment: the owner applies it,
 //! this host counts it in its share, or it is counted as lost. See `docs/design/calls.md`.
 
+mod buffered;
 mod combine;
 mod confirm;
 mod locks;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -25,6 +27,7 @@ use crate::caller::{
 };
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
+use crate::log_throttle::LogThrottle;
 use crate::metrics::Lost;
 use crate::peers::Peers;
 use crate::placement;
@@ -59,6 +62,9 @@ pub struct Router {
     call_timeout: Duration,
     /// Calls that are being decided.
     open: AtomicU64,
+    /// Amounts of the increment buffer that are on their way.
+    delivering: AtomicU64,
+    refused_log: Mutex<LogThrottle>,
     /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
     /// Recent streams of PHP processes on which a call timed out.
@@ -96,6 +102,8 @@ impl Router {
             own_calls: AtomicU64::new(1),
             call_timeout,
             open: AtomicU64::new(0),
+            delivering: AtomicU64::new(0),
+            refused_log: Mutex::default(),
             gave_up: AtomicBool::new(false),
             silent: Default::default(),
         }
@@ -103,19 +111,21 @@ impl Router {
 
     /// Whether no call is being decided.
     pub fn is_idle(&self) -> bool {
-        self.open.load(Ordering::Relaxed) == 0
+        self.open.load(Ordering::Relaxed) == 0 && self.is_buffer_delivered()
     }
 
-    /// At shutdown, counts all unresolved calls as lost.
+    /// At shutdown, counts all unresolved calls as lost and empties the increment buffer.
     pub fn give_up(&self) {
         self.gave_up.store(true, Ordering::Relaxed);
         let amount = self.peers.table().unresolved.swap(0, Ordering::Relaxed);
         self.store.segment().metrics().lose(Lost::Unresolved, amount);
+        self.store.empty_buffer();
     }
 
     /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
     /// `ticket` is the caller's id for the call, see [`Router::abandon`].
     pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        self.send_buffered_before(&call);
         match Group::of(&call) {
             Some(group) => self.submit_combined(group, call, deadline, done),
             None => {

@@ -70,35 +70,42 @@ impl Router {
         let (router, amount) = (self.clone(), amount(&call));
         self.peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
         tokio::spawn(async move {
-            router.clone().resolve(call, pending, since).await;
+            router.resolve(call, pending, since).await;
             // `give_up` may have reset the sum meanwhile.
             let open = &router.peers.table().unresolved;
             let _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
         });
     }
 
-    async fn resolve(self: Arc<Self>, call: Call, mut pending: Pending, since: Since) {
+    async fn resolve(&self, call: Call, pending: Pending, since: Since) {
+        match self.find_result(&call, pending, since.asked_at).await {
+            Ok(_) => {}
+            Err(NotApplied(_)) => self.count_late(&call, since),
+            Err(Unknown(_)) => self.lose(&call, Lost::Unresolved),
+        }
+    }
+
+    /// Waits for the reply to a call, and then asks for its result. `Ok(None)`: it was applied, and the reply is lost.
+    pub(super) async fn find_result(
+        &self,
+        call: &Call,
+        mut pending: Pending,
+        asked_at: Instant,
+    ) -> CallResult<Option<Reply>> {
         if let Some(reply) = pending.reply.take()
             && let Ok(Ok(Ok(response))) = tokio::time::timeout(REPLY_FOR, reply).await
         {
-            let slot = placement::slot(call.key.as_key().name);
-            if self.handle_response(response, slot, &call).is_err() {
-                self.count_late(&call, since);
-            }
-            return;
+            return self.handle_response(response, placement::slot(call.key.as_key().name), call).map(Some);
         }
         // Keep asking while the called member is remembered: after a partition it returns and knows the result.
-        let ask_for = Duration::from_millis(remember_ms());
-        while since.asked_at.elapsed() < ask_for {
-            match self.ask_result(&call, &pending).await {
-                Some(Ok(())) => return,
-                Some(Err(NotApplied(_))) => return self.count_late(&call, since),
-                Some(Err(Unknown(_))) => break,
-                None if since.asked_at.elapsed() < ASK_OFTEN_FOR => tokio::time::sleep(ASK_EVERY).await,
+        while asked_at.elapsed() < Duration::from_millis(remember_ms()) {
+            match self.ask_result(call, &pending).await {
+                Some(result) => return result.map(|()| None),
+                None if asked_at.elapsed() < ASK_OFTEN_FOR => tokio::time::sleep(ASK_EVERY).await,
                 None => tokio::time::sleep(ASK_LATER_EVERY).await,
             }
         }
-        self.lose(&call, Lost::Unresolved);
+        Err(Unknown(Cause::Forgotten))
     }
 
     /// Asks for the result of a call. `None`: ask again later.

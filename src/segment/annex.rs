@@ -1,7 +1,7 @@
 //! Words in the padding behind the header of layout 7. A release that does not know them leaves them zero, and zero is
 //! valid for each. So both releases can share one segment.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::history::History;
 use super::published::Text;
@@ -56,6 +56,23 @@ pub struct Annex {
     pub started_for_hash: AtomicU64,
     /// The vote of the segment's member, for the next node. Empty: there is none, or it does not fit.
     pub vote: Text<2_800>,
+    /// The state of the increment buffer.
+    pub buffer: BufferStatus,
+    /// 1 while the node rests and no thread has rung.
+    pub(super) node_rests: AtomicU32,
+}
+
+/// The state of the increment buffer. Its cells lie in pages of the store.
+#[repr(C)]
+pub struct BufferStatus {
+    /// The generation of the node that sends from it. A node of release 0.1.0 does not.
+    pub open_for: AtomicU64,
+    /// The id of the last request that added an amount on this host.
+    pub last_id: AtomicU64,
+    /// Its first page plus one; 0: the segment has no buffer.
+    pub page: AtomicU32,
+    /// 0 until its first use. Then whether a cell was opened since the node last read them all.
+    pub activity: AtomicU32,
 }
 
 /// Whether a server still uses the segment.

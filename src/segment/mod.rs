@@ -1,6 +1,7 @@
 //! The host segment: the memory that all PHP processes of one host share.
 
 pub mod annex;
+mod bell;
 pub mod calls;
 pub mod cgroup;
 pub mod damage;

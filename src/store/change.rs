@@ -373,24 +373,32 @@ impl Store {
         })
     }
 
+    #[inline(always)]
     pub(super) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
         Change { key, hash: self.inner.area.hash(key), role, request: None }
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
     /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
-    #[inline]
+    #[inline(always)]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
         let change = self.change(key, role);
         if let Some(counted) = self.inner.try_increment(key, change.hash, role, |value, _| value.checked_add(by)) {
             return Ok(counted);
         }
-        self.incr_locked(&change, by, ttl_ms)
+        self.incr_locked(key, change.hash, by, ttl_ms, role)
     }
 
     #[cold]
-    fn incr_locked(&self, change: &Change<'_>, by: i64, ttl_ms: Option<u64>) -> Result<Counted, Refusal> {
-        self.run(change.hash, |locked| locked.increment_by(change, by, ttl_ms))
+    fn incr_locked(
+        &self,
+        key: Key<'_>,
+        hash: u64,
+        by: i64,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<Counted, Refusal> {
+        self.run(hash, |locked| locked.increment_by(&Change { key, hash, role, request: None }, by, ttl_ms))
     }
 
     /// Adds an unresolved increment to this host's share, like a degraded [`incr`](Self::incr). `answered_at` is this

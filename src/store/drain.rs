@@ -63,6 +63,7 @@ impl StoreCore {
         if summary.load(Ordering::SeqCst) & bit == 0 {
             summary.fetch_or(bit, Ordering::SeqCst);
         }
+        self.area.segment().ring();
     }
 
     /// The first hinted page from `page` on.

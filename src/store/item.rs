@@ -257,7 +257,7 @@ impl StoreCore {
 impl Locked<'_> {
     /// The entry of a key, tombstones included.
     pub fn find(&self, key: Key<'_>, hash: u64) -> Option<u32> {
-        let is_it = |at: &(u32, u64)| (at.1 >> 32) as u32 == tag_of(hash) && self.area.key_is(at.0, key);
+        let is_it = |at: &(u32, u64)| (at.1 >> 32) as u32 == tag_of(hash) && self.area.checked_entry(at.0).key_is(key);
         self.chain(hash).find(is_it).map(|(reference, _)| reference)
     }
 

@@ -135,6 +135,53 @@ pub(super) struct Page {
     pub links: AtomicU64,
 }
 
+/// An entry whose reference has been checked. Its words go on as far as the longest key would.
+#[derive(Clone, Copy)]
+pub(super) struct EntryRef<'a> {
+    pub pair: &'a AtomicU128,
+    pub words: &'a [AtomicU64; (ENTRY_HEAD + KEY_MAX) / 8],
+}
+
+impl EntryRef<'_> {
+    #[inline(always)]
+    pub fn meta(self) -> Meta {
+        Meta(self.words[1].load(Ordering::Acquire))
+    }
+
+    /// Loads the value and the meta separately, so the result may be torn. This costs half as much as loading the pair,
+    /// and is good enough as the expected value of a compare-and-swap.
+    #[inline(always)]
+    pub fn halves(self) -> (i64, Meta) {
+        let meta = self.meta();
+        (self.words[0].load(Ordering::Acquire) as i64, meta)
+    }
+
+    #[inline(always)]
+    pub fn incarnation(self) -> Incarnation {
+        Incarnation { stamp: self.words[3].load(Ordering::Relaxed), origin: self.words[4].load(Ordering::Relaxed) }
+    }
+
+    /// Whether its key is `key`. In a race with a writer the answer may be wrong; the meta's revision shows that.
+    #[inline(always)]
+    pub fn key_is(self, key: Key<'_>) -> bool {
+        let len = key.namespace.len() + key.name.len();
+        let shape = Shape::decode(self.words[7].load(Ordering::Acquire));
+        if shape.key_len as usize != len || shape.namespace_len as usize != key.namespace.len() || len > KEY_MAX {
+            return false;
+        }
+        let word = |index: usize| self.words[ENTRY_HEAD / 8 + index].load(Ordering::Relaxed);
+        // The words that hold a part of the namespace come first. The others are whole words of the name, and its rest.
+        let mixed = key.namespace.len().div_ceil(8);
+        if mixed != 0 && !(0..mixed).all(|index| word(index) == key_word(key, index)) {
+            return false;
+        }
+        let (whole, rest) = key.name.get(mixed * 8 - key.namespace.len()..).unwrap_or_default().as_chunks::<8>();
+        let words = self.words[ENTRY_HEAD / 8 + mixed..].iter().map(|word| word.load(Ordering::Relaxed));
+        words.zip(whole).all(|(word, bytes)| word == u64::from_le_bytes(*bytes))
+            && (rest.is_empty() || word(mixed + whole.len()) == word_of(rest))
+    }
+}
+
 /// The store's part of the segment.
 pub(super) struct Area {
     segment: Arc<Segment>,
@@ -396,12 +443,18 @@ impl Area {
         self.at(reference as usize * 16)
     }
 
-    /// Loads an entry's value and meta separately, so the result may be torn. This costs half as much as loading the
-    /// pair, and is good enough as the expected value of a compare-and-swap.
+    /// The entry at `reference`; `None`: that is not in the arena.
+    #[inline(always)]
+    pub fn entry(&self, reference: u32) -> Option<EntryRef<'_>> {
+        // The spare page after the arena holds the longest entry.
+        let offset = reference as usize * 16;
+        self.in_arena(reference).then(|| EntryRef { pair: self.at(offset), words: self.at(offset) })
+    }
+
+    /// Like [`Self::entry`], for a reference that must be in the arena.
     #[inline]
-    pub fn halves(&self, reference: u32) -> (i64, Meta) {
-        let meta = self.meta(reference);
-        (self.word(reference, 0).load(Ordering::Acquire) as i64, meta)
+    pub fn checked_entry(&self, reference: u32) -> EntryRef<'_> {
+        self.entry(reference).unwrap_or_else(|| self.damaged("a reference out of range"))
     }
 
     /// The meta of an entry.
@@ -469,17 +522,6 @@ impl Area {
         self.expect(fits, "an object is longer than its page");
     }
 
-    /// Whether the entry's key is `key`. In a race with a writer the answer may be wrong; the meta's revision shows
-    /// that.
-    #[inline]
-    pub fn key_is(&self, reference: u32, key: Key<'_>) -> bool {
-        let len = key.namespace.len() + key.name.len();
-        let shape = Shape::decode(self.word(reference, 7).load(Ordering::Acquire));
-        shape.key_len as usize == len
-            && shape.namespace_len as usize == key.namespace.len()
-            && (0..len.div_ceil(8)).all(|i| self.word_of(reference, 8 + i).load(Ordering::Relaxed) == key_word(key, i))
-    }
-
     /// Writes the key of an entry that is not linked yet.
     pub fn write_key(&self, reference: u32, key: Key<'_>) {
         for i in 0..(key.namespace.len() + key.name.len()).div_ceil(8) {
@@ -501,21 +543,24 @@ impl Area {
     }
 
     pub fn incarnation(&self, reference: u32) -> Incarnation {
-        Incarnation {
-            stamp: self.word(reference, 3).load(Ordering::Relaxed),
-            origin: self.word(reference, 4).load(Ordering::Relaxed),
-        }
+        self.checked_entry(reference).incarnation()
     }
 
     /// The keyed hash: shard in the top 6 bits, bucket in the low ones, 32 bits between them in the entry.
-    #[inline]
+    #[inline(always)]
     pub fn hash(&self, key: Key<'_>) -> u64 {
         let mut seed = self.segment.hash_seed();
         if !key.namespace.is_empty() {
-            seed ^= xxhash_rust::xxh3::xxh3_64_with_seed(key.namespace, !seed) | 1;
+            seed = seed_of_namespace(key.namespace, seed);
         }
         xxhash_rust::xxh3::xxh3_64_with_seed(key.name, seed)
     }
+}
+
+/// Not inlined, so that a key without a namespace has short code.
+#[inline(never)]
+fn seed_of_namespace(namespace: &[u8], seed: u64) -> u64 {
+    seed ^ (xxhash_rust::xxh3::xxh3_64_with_seed(namespace, !seed) | 1)
 }
 
 /// The shard of a hash.
@@ -526,7 +571,7 @@ pub(super) fn shard_of(hash: u64) -> usize {
 
 /// The part of the hash that entries hold.
 #[inline]
-pub(super) fn tag_of(hash: u64) -> u32 {
+pub(super) const fn tag_of(hash: u64) -> u32 {
     (hash >> 26) as u32
 }
 

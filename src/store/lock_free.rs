@@ -7,7 +7,7 @@
 use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
 
-use super::layout::{Meta, PIECE_HEAD, Shape, pair, shard_of, tag_of, unpair};
+use super::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, tag_of, unpair};
 use super::{Counted, StoreCore, Ttl, Value, WriteRole};
 use crate::record::Key;
 
@@ -20,9 +20,9 @@ const SHORT: usize = 64;
 /// The buffer for such a value.
 pub(super) type Short = [MaybeUninit<u64>; SHORT];
 
-enum Lookup {
-    /// The entry, and its meta before its key was compared.
-    Entry(u32, Meta),
+enum Lookup<'a> {
+    /// The entry, its reference, and its meta before its key was compared.
+    Entry(EntryRef<'a>, u32, Meta),
     Nothing,
     /// Take the lock.
     Unsure,
@@ -41,8 +41,8 @@ pub(super) fn same_revision(one: Meta, other: Meta) -> bool {
 }
 
 impl StoreCore {
-    #[inline]
-    fn look(&self, key: Key<'_>, hash: u64) -> Lookup {
+    #[inline(always)]
+    fn look(&self, key: Key<'_>, hash: u64) -> Lookup<'_> {
         let area = &self.area;
         if area.segment().is_damaged() {
             return Lookup::Unsure;
@@ -57,14 +57,12 @@ impl StoreCore {
                 let quiet = seq & 1 == 0 && shard.seq.load(Ordering::Relaxed) == seq;
                 return if quiet { Lookup::Nothing } else { Lookup::Unsure };
             }
-            if !area.in_arena(reference) {
-                return Lookup::Unsure;
-            }
-            let word = area.word(reference, 2).load(Ordering::Acquire);
+            let Some(entry) = area.entry(reference) else { return Lookup::Unsure };
+            let word = entry.words[2].load(Ordering::Acquire);
             if (word >> 32) as u32 == tag_of(hash) {
-                let before = area.meta(reference);
-                if area.key_is(reference, key) {
-                    return Lookup::Entry(reference, before);
+                let before = entry.meta();
+                if entry.key_is(key) {
+                    return Lookup::Entry(entry, reference, before);
                 }
             }
             reference = word as u32;
@@ -74,7 +72,7 @@ impl StoreCore {
 
     /// Changes a counter without the lock. `next` maps the value and the remaining milliseconds to the new value, which
     /// may be the same. `None`: the caller must take the lock.
-    #[inline]
+    #[inline(always)]
     pub(super) fn try_increment(
         &self,
         key: Key<'_>,
@@ -82,11 +80,10 @@ impl StoreCore {
         role: WriteRole,
         mut next: impl FnMut(i64, Option<u64>) -> Option<i64>,
     ) -> Option<Counted> {
-        let Lookup::Entry(reference, first) = self.look(key, hash) else { return None };
-        let cell = self.area.pair(reference);
-        let incarnation = self.area.incarnation(reference);
+        let Lookup::Entry(entry, reference, first) = self.look(key, hash) else { return None };
+        let (cell, incarnation) = (entry.pair, entry.incarnation());
         let set = self.flags(Meta::OWN | Meta::DIRTY | if self.makes_pending(role) { Meta::PENDING } else { 0 });
-        let (mut value, mut meta) = self.area.halves(reference);
+        let (mut value, mut meta) = entry.halves();
         loop {
             if !meta.has(Meta::LIVE | Meta::COUNTER)
                 || meta.0 & (Meta::PINNED | Meta::SHARES) != 0
@@ -127,9 +124,9 @@ impl StoreCore {
         match self.look(key, hash) {
             Lookup::Nothing => Quick::Absent,
             Lookup::Unsure => Quick::Unsure,
-            Lookup::Entry(reference, before) => {
+            Lookup::Entry(entry, reference, before) => {
                 fence(Ordering::Acquire);
-                let (value, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
+                let (value, meta) = unpair(entry.pair.load(Ordering::Acquire));
                 if !meta.has(Meta::LIVE) || !same_revision(meta, before) {
                     return Quick::Unsure;
                 }
@@ -205,14 +202,14 @@ impl super::Store {
     /// A value that differs from `known` after every change of the key's entry.
     pub(crate) fn revision(&self, key: Key<'_>, known: Revision) -> Revision {
         let at = |reference| {
-            let (value, meta) = self.inner.area.halves(reference);
+            let (value, meta) = self.inner.area.checked_entry(reference).halves();
             Revision(reference, pair(value, Meta(meta.0 & !Meta::DIRTY)))
         };
         if known.0 != 0 && at(known.0) == known {
             return known;
         }
         match self.inner.look(key, self.inner.area.hash(key)) {
-            Lookup::Entry(reference, _) => at(reference),
+            Lookup::Entry(_, reference, _) => at(reference),
             Lookup::Nothing | Lookup::Unsure => Revision::default(),
         }
     }

@@ -10,6 +10,7 @@
 
 mod applied;
 mod bitfields;
+mod buffer;
 mod change;
 mod compaction;
 mod conditional;
@@ -37,7 +38,7 @@ mod version;
 mod walk;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use parking_lot::Mutex;
 
@@ -48,6 +49,7 @@ use crate::segment::Segment;
 use layout::{Area, SHARDS};
 
 pub use crate::record::RequestId;
+pub use buffer::{Buffered, SentAs};
 pub use compaction::COMPACTION_KEPT_S;
 pub use denied::Ask;
 pub use digest::Digests;
@@ -229,6 +231,8 @@ struct StoreCore {
     replaced: Mutex<replaced::Replaced>,
     /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
     streams_seen: [AtomicU32; 64],
+    /// By shard: until when this process does not search for expired entries, in coarse monotonic milliseconds.
+    no_search_until_ms: [AtomicU64; SHARDS],
 }
 
 /// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call` passes
@@ -258,6 +262,7 @@ impl Store {
             drain: Mutex::new(drain::DrainPass::default()),
             replaced: Mutex::default(),
             streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
+            no_search_until_ms: std::array::from_fn(|_| AtomicU64::new(0)),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -269,11 +274,13 @@ impl Store {
     }
 
     /// The segment.
+    #[inline]
     pub fn segment(&self) -> &Arc<Segment> {
         self.inner.area.segment()
     }
 
     /// The clock.
+    #[inline]
     pub fn clock(&self) -> &Clock {
         &self.inner.clock
     }

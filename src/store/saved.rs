@@ -249,7 +249,8 @@ impl Store {
             let mut sum = (0..SHARDS).map(|index| area.shard(index).seq.load(Ordering::Acquire)).fold(1, mix);
             for page in (0..area.page_count).filter(|page| area.page_state(*page).entries_of().is_some()) {
                 let state = area.page_state(page);
-                let value = |index| area.halves(area.reference(page, state.class as usize, index)).0 as u64;
+                let value =
+                    |index| area.checked_entry(area.reference(page, state.class as usize, index)).halves().0 as u64;
                 sum = (0..state.carved as usize).map(value).fold(sum, mix);
             }
             sum

@@ -64,6 +64,20 @@ impl Locked<'_> {
         Ok(())
     }
 
+    /// Takes `count` consecutive pages that were never used out of the pool, for good. Returns the first.
+    pub fn take_pages(&mut self, count: usize) -> Option<usize> {
+        self.take_global().ok()?;
+        let global = self.area.global();
+        let (free, fresh) = links(global.pool.load(Ordering::Acquire));
+        let fits = fresh as usize + count <= self.area.page_count;
+        if fits {
+            self.put_global(&global.pool, link(free, fresh + count as u32));
+            self.put_global(&global.pages_free, global.pages_free.load(Ordering::Acquire).wrapping_sub(count as u64));
+        }
+        self.commit();
+        fits.then_some(fresh as usize)
+    }
+
     /// Allocates an object of a class that has a page with room.
     pub fn alloc(&mut self, class: usize) -> u32 {
         let area = self.area;

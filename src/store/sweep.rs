@@ -17,6 +17,9 @@ const RECLAIM_PAGES: usize = 512;
 /// Most steps of the CLOCK hand in one pass.
 const STEPS_MAX: usize = 1 << 16;
 
+/// If memory is full of counters and none has expired, a process searches a shard again after this many milliseconds.
+const SEARCH_AGAIN_MS: u64 = 100;
+
 /// How long the sweep keeps an expired counter that has end markers: a little longer than a share can be in transit.
 const END_MARKERS_OUTLIVE_MS: u64 = 1_500;
 
@@ -288,10 +291,24 @@ impl StoreCore {
     /// Makes room for an object of `class` in `shard`, or for `pages` in the pool. Returns whether a retry makes sense.
     /// The caller must hold no lock.
     pub(super) fn reclaim(&self, shard: usize, class: usize, pages: usize, room: Room) -> bool {
-        let area = &self.area;
-        if pages > area.page_count || room == Room::Free {
+        if pages > self.area.page_count || room == Room::Free {
             return false;
         }
+        let has_values = (0..super::SHARDS).any(|index| self.area.shard(index).live_bytes.load(Ordering::Relaxed) != 0);
+        let until_ms = &self.no_search_until_ms[shard];
+        if !has_values && self.clock.now_ms() < until_ms.load(Ordering::Relaxed) {
+            return false;
+        }
+        let has_room = self.search(shard, class, pages, room);
+        if !has_room && !has_values {
+            until_ms.store(self.clock.now_ms() + SEARCH_AGAIN_MS, Ordering::Relaxed);
+        }
+        has_room
+    }
+
+    /// Frees expired entries and evicts values, until there is the room that [`Self::reclaim`] wants.
+    fn search(&self, shard: usize, class: usize, pages: usize, room: Room) -> bool {
+        let area = &self.area;
         let enough = |locked: &Locked<'_>| {
             self.pages_free() >= pages
                 || pages <= 1 && locked.index == shard && locked.shard.classes[class].load(Ordering::Relaxed) != 0

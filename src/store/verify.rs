@@ -49,7 +49,8 @@ impl Store {
         for page in 0..area.page_count {
             let state = area.page_state(page);
             let in_pool = page >= fresh || free.contains(&page);
-            ensure!(in_pool == (state.shard == 0), "page {page} leaked");
+            let is_buffer = self.buffer_pages().contains(&page);
+            ensure!((in_pool || is_buffer) == (state.shard == 0), "page {page} leaked");
             objects += state.used as usize;
         }
         ensure!(objects == seen.len(), "{objects} objects allocated, {} reachable", seen.len());

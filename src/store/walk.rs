@@ -58,7 +58,7 @@ impl Store {
     fn peek_entry<'b>(&self, at: u32, class: usize, now_ms: u64, buffer: &'b mut KeyBuffer) -> Option<Walked<'b>> {
         let area = &self.inner.area;
         let (value, meta, shape) = loop {
-            let (value, meta) = area.halves(at);
+            let (value, meta) = area.checked_entry(at).halves();
             if !meta.has(Meta::LIVE) || meta.expired(|| now_ms) {
                 return None;
             }

@@ -6,6 +6,7 @@
 mod anti_entropy;
 mod bad_network_input;
 mod bad_peer;
+mod buffered_increments;
 mod checker_rejects;
 mod clocks;
 mod combining;
@@ -28,6 +29,7 @@ mod ratelimit;
 mod rejoin_after_isolation;
 mod released;
 mod remote_calls;
+mod rest;
 mod restart_and_takeover;
 mod rolling_upgrade;
 mod sealed;

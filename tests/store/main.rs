@@ -1,5 +1,6 @@
 //! Tests of the store within one process. `store_processes` and `store_steps` fork, so they are separate binaries.
 
+mod buffer;
 mod compaction;
 mod expiry;
 mod figures;

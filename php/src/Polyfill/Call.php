@@ -17,8 +17,9 @@ final class Call
             throw new \ArgumentCountError("$function() expects $expected, $given given");
         }
         foreach ($arguments as $name => $value) {
-            // The TTL of a new counter is like a window: it cannot be 0.
-            $fault = Fault::of($name === 'ttl' && str_contains($function, '_incr_') ? 'window' : $name, $value);
+            // The TTL of these two is like a window: it cannot be 0.
+            $isWindow = $name === 'ttl' && in_array($function, ['ephpm_kv_incr_ttl', 'ephpm_kv_incr_multi'], true);
+            $fault = Fault::of($isWindow ? 'window' : $name, $value);
             if ($fault !== null) {
                 $this->fail($name, $fault);
             }

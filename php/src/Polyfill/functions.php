@@ -48,6 +48,12 @@ function ephpm_kv_incr_by(string $key, int $by): int|false
     return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by));
 }
 
+function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, $ttl));
+}
+
 function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());

@@ -34,6 +34,8 @@ pub struct Verdict {
     pub broken: usize,
     /// Members have founded two clusters. Rules 1, 2, 4, 5 and 6 were not checked from then on.
     pub founded_twice: bool,
+    /// The copies agreed later than [`super::run::AGREE_WITHIN_MS`].
+    pub is_late: bool,
     /// Times that two nodes counted as owners of one key at once.
     pub forks: u64,
     /// Calls.

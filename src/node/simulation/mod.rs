@@ -89,6 +89,7 @@ struct Sums {
     forks: u64,
     forked_runs: u64,
     founded_twice: u64,
+    late: u64,
     visits: u64,
     visits_judged: u64,
 }
@@ -103,6 +104,7 @@ impl Sums {
         self.lost += verdict.lost;
         self.forks += verdict.forks;
         self.forked_runs += u64::from(verdict.forks != 0);
+        self.late += u64::from(verdict.is_late);
         self.founded_twice += u64::from(verdict.founded_twice);
     }
 }
@@ -129,6 +131,7 @@ fn whatever_breaks_the_sums_are_exact() {
         println!("EPHPM_KV_SEED={seed}: {}", verdict.violations.join("\n    "));
     }
     assert!(failed.is_empty(), "{} of {seeds} seeds failed, the first is EPHPM_KV_SEED={}", failed.len(), failed[0].0);
+    assert!(sums.late <= seeds / 200, "the copies of {} runs agreed late", sums.late);
     // In about 3 of 100 runs.
     assert!(sums.forks > 0 || seeds < SEEDS_TO_FORK, "no slot had two owners in any run: the faults are too tame");
 }
@@ -157,6 +160,22 @@ fn hosts_that_restart_from_snapshots_under_faults_count_nothing_twice() {
     all_runs_hold(|seed, traced| {
         let mut run = Run::with(seed, plan, Injection::Nothing, traced);
         run.snapshot_every_ms = Some(1_000);
+        run
+    });
+}
+
+/// A machine's death would excuse too much: the check cannot tell when an amount has left its host.
+#[test]
+fn buffered_increments_are_exact_while_nodes_die() {
+    let plan = |random: &mut random::Random| {
+        let fits = |plan: &Plan| {
+            plan.kills() && !plan.faults.iter().any(|(_, fault)| matches!(fault, faults::Fault::KillHost(_)))
+        };
+        std::iter::repeat_with(|| Plan::new(random)).find(fits).expect("a plan")
+    };
+    all_runs_hold(|seed, traced| {
+        let mut run = Run::with(seed, plan, Injection::Nothing, traced);
+        run.workload.buffers = true;
         run
     });
 }

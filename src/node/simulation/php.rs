@@ -67,6 +67,8 @@ pub struct Workload {
     pub numbers: u64,
     /// Of a thousand calls, how many find their thread stopped between looking and counting.
     pub stopped_permille: u64,
+    /// Half of the increments of sums are those of `ephpm_kv_incr_async()`.
+    pub buffers: bool,
     /// Calls end here.
     pub until: u64,
 }
@@ -158,8 +160,21 @@ impl Thread {
                     self.here(now, record, role, holds_lease, false, host, workload);
                 }
             }
+            Route::Node if self.buffer(record, machine, workload) => {
+                // The caller gets no value, so the checks of values must skip it.
+                let reply = Reply { outcome: Outcome::Values(vec![Ok(0)]), state: None, degraded: true };
+                self.finish(now, record, How::Inline, &reply, workload);
+            }
             Route::Node => self.ask(now, record, host, workload),
         }
+    }
+
+    /// Whether the call has gone into the increment buffer.
+    fn buffer(&mut self, record: usize, machine: &Machine, workload: &Workload) -> bool {
+        let Record { key, op: Op::Incr { deltas, ttl_ms }, .. } = &workload.records[record] else { return false };
+        let KeyUse { key, usage, .. } = &workload.keys[*key];
+        let is_async = workload.buffers && matches!(usage, Use::Count | Use::Long) && self.random.chance(50);
+        is_async && machine.store.buffer(key.as_key(), deltas[0], *ttl_ms)
     }
 
     fn ask(&mut self, now: u64, record: usize, host: &mut Host, workload: &mut Workload) {
@@ -369,5 +384,6 @@ pub fn key_of(number: usize, usage: Use) -> KeyUse {
 
 /// Sum of the increments whose result is still unknown.
 pub fn unresolved(machine: &Machine) -> u64 {
-    machine.segment.table().unresolved.load(Ordering::Relaxed)
+    let buffered: u64 = machine.store.undelivered().iter().map(|(buffered, _)| buffered.amount.unsigned_abs()).sum();
+    buffered + machine.segment.table().unresolved.load(Ordering::Relaxed)
 }

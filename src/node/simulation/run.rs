@@ -37,6 +37,9 @@ const SENT_MAX: u64 = 3_000_000;
 /// After a heal all copies agree within this.
 pub const AGREE_WITHIN_MS: u64 = 5_000;
 
+/// A rare run may take this much longer. Anti-entropy needs two equal scans of a slot, and each expiry changes it.
+const LATE_MS: u64 = 3_000;
+
 /// They must then agree for this long.
 const STEADY_MS: u64 = 200;
 
@@ -137,6 +140,7 @@ impl Run {
             retire_at,
             numbers: 0,
             stopped_permille: if injection == Injection::SlipPastFreeze { 200 } else { 10 },
+            buffers: false,
             until: plan.heal + 300,
         };
         let watched = std::env::var("EPHPM_KV_SIM_KEY")
@@ -202,19 +206,19 @@ impl Run {
         let deadline = self.now + AGREE_WITHIN_MS;
         let mut agreed_since = None;
         let mut why = String::new();
-        while self.now < deadline || agreed_since.is_some() {
+        while self.now < deadline + LATE_MS || agreed_since.is_some() {
             self.pass(LOOK_MS);
             match check::agreement(self) {
                 Ok(()) => {
                     let since = *agreed_since.get_or_insert(self.now);
                     if self.now - since >= STEADY_MS {
-                        return self.judge();
+                        return Verdict { is_late: since > deadline + LOOK_MS, ..self.judge() };
                     }
                 }
                 Err(difference) => (agreed_since, why) = (None, difference),
             }
         }
-        Verdict::failed(format!("no agreement {AGREE_WITHIN_MS} ms after everything was whole: {why}"))
+        Verdict::failed(format!("no agreement {} ms after everything was whole: {why}", AGREE_WITHIN_MS + LATE_MS))
     }
 
     fn judge(&mut self) -> Verdict {

@@ -1,0 +1,167 @@
+//! Sends the amounts of the increment buffer to their owners, each exactly once. See `docs/design/buffer.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{OWNER_POLL, Pending, Router, Target};
+use crate::cluster::membership::remember_ms;
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::Refusal;
+use crate::inspect::redact;
+use crate::metrics::Lost;
+use crate::placement;
+use crate::record::RequestId;
+use crate::store::{Buffered, Op, SentAs, WriteRole};
+use crate::wire::message::{Call, Request};
+
+/// Time between two checks of whether the node that an earlier node has called is in the table.
+const MEMBER_POLL: Duration = Duration::from_millis(100);
+
+/// What an amount waits for.
+enum Waits {
+    /// An owner, or a shard that a paused process holds.
+    Retry,
+    /// The result of a request.
+    Result(Pending),
+    /// The same, for a request of an earlier node.
+    Inherited(SentAs),
+}
+
+impl Router {
+    /// Opens the buffer, and goes on with the amounts that an earlier node has taken.
+    pub fn open_buffer(self: &Arc<Self>) {
+        for (buffered, sent) in self.store.undelivered() {
+            self.follow(buffered, sent.map_or(Waits::Retry, Waits::Inherited));
+        }
+        self.store.rescan_buffer();
+        self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire));
+    }
+
+    /// Sends all amounts that wait. Returns whether there were any.
+    pub fn send_buffered(self: &Arc<Self>) -> bool {
+        let taken = self.store.take_buffered();
+        let is_any = !taken.is_empty();
+        taken.into_iter().for_each(|buffered| self.deliver(buffered));
+        is_any
+    }
+
+    /// Sends the amounts that wait for the key of `call`, so that the owner gets them first.
+    pub(super) fn send_buffered_before(self: &Arc<Self>, call: &Call) {
+        self.store.take_buffered_of(call.key.as_key()).into_iter().for_each(|buffered| self.deliver(buffered));
+        if matches!(call.op, Op::Set { .. } | Op::Del) {
+            self.store.end_buffered(call.key.as_key());
+        }
+    }
+
+    /// Whether every amount that this node has taken is delivered.
+    pub fn is_buffer_delivered(&self) -> bool {
+        self.delivering.load(Ordering::Relaxed) == 0
+    }
+
+    fn deliver(self: &Arc<Self>, buffered: Buffered) {
+        if let Some(waits) = self.dispatch(&buffered, true) {
+            self.follow(buffered, waits);
+        }
+    }
+
+    /// Applies an amount here or sends it. Unless it `may_wait` for an owner, it goes into this host's share instead.
+    /// `None`: it is delivered.
+    fn dispatch(&self, buffered: &Buffered, may_wait: bool) -> Option<Waits> {
+        let role = match self.target(placement::slot(buffered.key.as_key().name)) {
+            Target::Here(term) => WriteRole::Owner { term },
+            Target::NoOwnerYet if may_wait => return Some(Waits::Retry),
+            Target::Peer(index) if may_wait => match self.send(index, buffered) {
+                Some(pending) => return Some(Waits::Result(pending)),
+                None => WriteRole::Degraded,
+            },
+            Target::Peer(_) | Target::NoOwnerYet | Target::Unreachable => WriteRole::Degraded,
+        };
+        self.report(buffered, self.store.apply_buffered(buffered, role))
+    }
+
+    /// The link's task writes the request, on this thread. So the id is in the segment before the request leaves.
+    fn send(&self, index: u16, buffered: &Buffered) -> Option<Pending> {
+        let call = Call { key: buffered.key.clone(), op: buffered.op() };
+        let in_flight = self.peers.send_to(index, Request::Call(call)).ok()?;
+        let cell = self.peers.table().member(index);
+        let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
+        let (stream, id) = (in_flight.stream, in_flight.id);
+        let sent = SentAs { request: RequestId { stream, id }, origin, node: xxh3_64(node_id.as_bytes()) };
+        self.store.note_sent(buffered, Some(sent));
+        Some(Pending { node_id, origin, stream, id, reply: Some(in_flight.reply) })
+    }
+
+    /// Logs a refusal, because no caller sees it. `None`: the amount needs no retry.
+    fn report(&self, buffered: &Buffered, result: Result<(), Refusal>) -> Option<Waits> {
+        let refusal = result.err()?;
+        if refusal != Refusal::Busy && self.refused_log.lock().due() {
+            let key = redact(Some(&self.store), buffered.key.as_key(), &mut 0);
+            tracing::warn!(key = %key.escape_ascii(), %refusal, "dropped an amount of ephpm_kv_incr_async()");
+        }
+        (refusal == Refusal::Busy).then_some(Waits::Retry)
+    }
+
+    fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
+        self.delivering.fetch_add(1, Ordering::Relaxed);
+        let (router, taken_at) = (self.clone(), Instant::now());
+        tokio::spawn(async move {
+            let mut next = Some(waits);
+            while let Some(waits) = next {
+                next = router.advance(&buffered, waits, taken_at).await;
+            }
+            router.delivering.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+
+    /// Waits, and takes the next step. After [`Router::give_up`] the cell is no longer this task's.
+    async fn advance(&self, buffered: &Buffered, waits: Waits, taken_at: Instant) -> Option<Waits> {
+        let is_ours = || (!self.gave_up.load(Ordering::Relaxed)).then_some(());
+        match waits {
+            Waits::Retry => {
+                tokio::time::sleep(OWNER_POLL).await;
+                is_ours()?;
+                let has_expired = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
+                if self.store.has_ended(buffered) || has_expired {
+                    self.store.lose_buffered(buffered, Lost::IncarnationEnded);
+                    return None;
+                }
+                self.dispatch(buffered, taken_at.elapsed() < self.call_timeout)
+            }
+            Waits::Result(pending) => {
+                let call = Call { key: buffered.key.clone(), op: buffered.op() };
+                let result = self.find_result(&call, pending, taken_at).await;
+                is_ours()?;
+                match result {
+                    Ok(Some(reply)) => {
+                        return self.report(buffered, self.store.finish_buffered(buffered, reply.outcome));
+                    }
+                    Ok(None) => self.store.free_buffered(buffered),
+                    Err(Unknown(_)) => self.store.lose_buffered(buffered, Lost::Unresolved),
+                    Err(NotApplied(_)) => {
+                        self.store.note_sent(buffered, None);
+                        return Some(Waits::Retry);
+                    }
+                }
+                None
+            }
+            Waits::Inherited(sent) => {
+                tokio::time::sleep(MEMBER_POLL).await;
+                is_ours()?;
+                let mut node_ids = self.peers.table().members.iter().map(|member| member.node_id.get());
+                let (RequestId { stream, id }, origin) = (sent.request, sent.origin);
+                match node_ids.find(|node_id| xxh3_64(node_id.as_bytes()) == sent.node) {
+                    Some(node_id) => Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None })),
+                    None if taken_at.elapsed() < Duration::from_millis(remember_ms()) => Some(Waits::Inherited(sent)),
+                    None => {
+                        self.store.lose_buffered(buffered, Lost::Unresolved);
+                        None
+                    }
+                }
+            }
+        }
+    }
+}
