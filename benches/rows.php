@@ -56,16 +56,19 @@ final class Cluster
     /** @var list<array> */
     public array $hosts = [];
 
-    public function __construct(Servers $servers, string $module, private int $count, bool $sealed = true)
+    /** @param array<string, string|int> $settings more php.ini entries */
+    public function __construct(Servers $servers, string $module, private int $count, bool $sealed = true, array $settings = [])
     {
-        $ports = array_map(static fn(): int => free_port(), range(1, $count));
+        for ($ports = []; count($ports) < $count;) {
+            $ports = array_unique([...$ports, free_port()]);
+        }
         $id = 'bench' . $ports[0];
         foreach ($ports as $port) {
             $this->hosts[] = [
                 'extension' => $module, 'ephpm_kv.runtime' => 'process', 'ephpm_kv.role' => 'member', 'ephpm_kv.cluster_id' => $id,
                 'ephpm_kv.bind' => "127.0.0.1:$port", 'ephpm_kv.node_id' => "$id-$port", 'ephpm_kv.timeout_ms' => 1000,
                 'ephpm_kv.join' => implode(',', array_map(static fn(int $port): string => "127.0.0.1:$port", $ports)),
-            ] + ($sealed ? ['ephpm_kv.secret' => 'of this benchmark'] : []);
+            ] + $settings + ($sealed ? ['ephpm_kv.secret' => 'of this benchmark'] : []);
         }
         foreach ($this->hosts as $host) {
             $servers->start([...php($host), __DIR__ . '/work.php', 'op=serve', "members=$count"]);

@@ -31,7 +31,7 @@ const TURN = 1_000;
 /** Waits until the host's node is ready with the given number of members. */
 function ready(int $members): void
 {
-    $until = hrtime(true) + 20_000_000_000;
+    $until = hrtime(true) + 60_000_000_000;
     do {
         ephpm_kv_get('warm');
         $info = ephpm_kv_info();
@@ -40,7 +40,7 @@ function ready(int $members): void
         }
         usleep(10_000);
     } while (hrtime(true) < $until);
-    fwrite(STDERR, 'not ready: ' . json_encode($info) . "\n");
+    fwrite(STDERR, "not ready: $info[state], $info[reason]\n");
     exit(1);
 }
 
