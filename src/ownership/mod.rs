@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::membership::View;
+use crate::cluster::membership::{Member, View};
 use crate::dataplane::Peer;
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::{Peers, TAKEOVER_MAX};
@@ -70,7 +70,7 @@ struct OwnershipState {
     eligible: Vec<String>,
     /// This node's index in `eligible`.
     self_index: Option<u16>,
-    /// When nodes left the view, in coarse monotonic milliseconds.
+    /// When members left the view, in coarse monotonic milliseconds.
     gone: BTreeMap<String, u64>,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
@@ -167,7 +167,8 @@ impl Ownership {
     pub fn set_view(&self, before: &View, view: &View) {
         let now_ms = self.store.clock().now_ms();
         let mut inner = self.inner.lock();
-        for member in before.members.iter().filter(|member| view.member(&member.info.node_id).is_none()) {
+        let has_left = |member: &&Member| !member.info.client && view.member(&member.info.node_id).is_none();
+        for member in before.members.iter().filter(has_left) {
             inner.gone.insert(member.info.node_id.clone(), now_ms);
         }
         // Drop the nodes whose lease has run out, so that their slots can be claimed.
