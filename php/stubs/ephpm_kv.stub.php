@@ -87,13 +87,16 @@ function ephpm_kv_incr_by(string $key, int $by): int|false {}
 /**
  * Adds to a counter without waiting for its owner. For statistics, whose new value the script does not need.
  *
- * If another host owns the key, the amount waits on this host for up to `ephpm_kv.replicate_ms`, and then
- * counts exactly once. {@see ephpm_kv_get()} and {@see ephpm_kv_incr()} may not show it until then.
- * This host's other writes of the key, and {@see ephpm_kv_get_fresh()}, come after it. If the owner refuses it, the
- * node logs that, and the amount counts as lost.
+ * If another host owns the key, the amount waits on this host for up to `ephpm_kv.replicate_ms`, and then counts
+ * exactly once. If the owner refuses it, the node logs that, and the amount counts as lost.
+ *
+ * - {@see ephpm_kv_get()} may not show it yet. Another increment may arrive first, and then decides a new counter's TTL.
+ * - This host's later sets and deletes of the key come after it. So do its other writes and
+ *   {@see ephpm_kv_get_fresh()}, except at the moment when the owner fails or this host becomes the owner.
  *
  * It is an {@see ephpm_kv_incr()} if this host owns the key or has no owner for it, if the key has more than 128 bytes
- * with its namespace, or if too many keys wait: there is room for 32 for each MiB of `ephpm_kv.memory`, at most 2,048.
+ * with its namespace, or if the buffer is full. That has 32 cells for each MiB of `ephpm_kv.memory`, at most 2,048,
+ * and a key in use needs two. A host that starts with full memory has no buffer.
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0

@@ -160,7 +160,10 @@ impl Host {
             memory_bytes: stats.bytes_used,
             members: u64::from(table.members_live.load(Ordering::Acquire)),
             shares_pending: table.shares_pending.load(Ordering::Relaxed),
-            unresolved: table.unresolved.load(Ordering::Relaxed),
+            unresolved: table
+                .unresolved
+                .load(Ordering::Relaxed)
+                .saturating_add(open.segment.annex().buffer.unresolved.load(Ordering::Relaxed)),
             replication_lag_ms: table.replication_lag_ms.load(Ordering::Relaxed),
         })
     }

@@ -230,7 +230,7 @@ impl Open {
         };
         let Some(role) = owner else {
             let route = slot.map_or(Route::Node, |slot| self.route_slot(slot));
-            if may_buffer && route == Route::Node && self.store.buffer(key, by, ttl_ms) {
+            if may_buffer && slot.is_some() && route == Route::Node && self.store.buffer(key, by, ttl_ms) {
                 self.record(Some(key), OpKind::Incr, true);
                 return Ok(0);
             }
@@ -355,11 +355,12 @@ impl Open {
     ) -> Result<T, Refusal> {
         let Route::Here(role, holds_lease) = self.route(key) else { return asked(self.ask(key, op()), None) };
         self.sweep();
-        if matches!(kind, OpKind::Set | OpKind::Del) {
-            self.store.end_buffered(key);
-        }
+        let dropped = if matches!(kind, OpKind::Set | OpKind::Del) { self.store.end_buffered(key) } else { 0 };
         let role = role_of_write(role, holds_lease);
         let done = inline(&self.store, role);
+        if done.is_err() && dropped != 0 {
+            self.segment.metrics().lose(Lost::IncarnationEnded, dropped);
+        }
         if done.is_ok() && self.has_moved(key, role) {
             return asked(self.ask(key, op()), Some(done?));
         }

@@ -106,7 +106,7 @@ pub(super) fn move_entries(
     old.table().retire();
     old.descriptors().notify(Notice::Abandoned);
     wait_for_node(old, Duration::from_millis(config.leave_timeout_ms));
-    let _node_mutex = old.node_mutex().lock_timeout(100);
+    let node_mutex = old.node_mutex().lock_timeout(100);
     std::thread::sleep(LAST_CALLS);
 
     let store = Store::try_open(
@@ -114,7 +114,9 @@ pub(super) fn move_entries(
         Clock::System,
         StoreOptions { clustered: old.table().has_had_node(), ..new.options() },
     )?;
-    let _ = guard(|| store.empty_buffer());
+    if node_mutex.is_ok() {
+        let _ = guard(|| store.empty_buffer());
+    }
     let memory = File::from(rustix::fs::memfd_create("ephpm_kv snapshot", rustix::fs::MemfdFlags::CLOEXEC)?);
     let written = snapshot::write(&store, config, true, &memory, &mut || Ok(()));
     old.annex().advance_to(Usage::Closed);

@@ -461,7 +461,11 @@ impl Blocking {
     fn read_more(&mut self, deadline: Instant) -> io::Result<()> {
         let mut received = match left(deadline)? {
             _ if self.spinning => self.read_spinning(),
-            left if left >= BLOCKS_AT_MOST => self.read_once(RecvFlags::empty()),
+            left if left >= BLOCKS_AT_MOST => match self.read_once(RecvFlags::empty()) {
+                // The process may have been paused past its deadline, while the answer arrived.
+                Err(Errno::INTR) => self.read_once(RecvFlags::DONTWAIT),
+                received => received,
+            },
             _ => Err(Errno::AGAIN),
         };
         if received == Err(Errno::AGAIN) {

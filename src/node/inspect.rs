@@ -15,7 +15,7 @@ pub const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Asks the host with this origin. `Voided`: it has not answered. `Error`: its release does not know the query.
 pub(super) async fn pass_on(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
     // The query may delete keys. This host's increments of them must arrive first.
-    node.router.send_buffered();
+    node.router.flush_buffered().await;
     let view = node.peers.view();
     match view.members.iter().find(|member| member.info.origin == origin) {
         Some(member) if member.is_me => answer(node, origin, query).await,

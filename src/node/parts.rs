@@ -139,7 +139,7 @@ impl Node {
 
     /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
     pub(super) async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
-        self.router.send_buffered();
+        self.router.flush_buffered().await;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view: Arc<View> = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();

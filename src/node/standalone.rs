@@ -3,6 +3,8 @@
 use super::Start;
 use super::host_socket::{HostSockets, Lifeline};
 use super::shutdown::Shutdown;
+use crate::clock::Clock;
+use crate::store::{Store, StoreOptions};
 
 /// Sleeps until the server stops.
 pub(super) async fn live(start: Start) {
@@ -11,6 +13,11 @@ pub(super) async fn live(start: Start) {
         Ok(shutdown) => shutdown,
         Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
     };
+    // The host may have been in a cluster before a reload, and its node may have been killed.
+    let options = StoreOptions { clustered: false, value_max: config.value_max };
+    if let Ok(store) = Store::try_open(segment.clone(), Clock::System, options) {
+        store.empty_buffer();
+    }
     let mut sockets = Vec::new();
     for address in local_sockets {
         match HostSockets::listen(&address) {

@@ -1,9 +1,13 @@
 //! Sends the amounts of the increment buffer to their owners, each exactly once. See `docs/design/buffer.md`.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,9 +16,11 @@ use crate::cluster::membership::remember_ms;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::Refusal;
 use crate::inspect::redact;
+use crate::log_throttle::LogThrottle;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::RequestId;
+use crate::record::{Key, RequestId};
+use crate::segment::table::Owner;
 use crate::store::{Buffered, Op, SentAs, WriteRole};
 use crate::wire::message::{Call, Request};
 
@@ -31,6 +37,28 @@ enum Waits {
     Inherited(SentAs),
 }
 
+/// The amounts that this node has taken and not delivered.
+#[derive(Default)]
+pub(super) struct Deliveries {
+    /// By a hash of the key's name, and by cell. A collision only delays a call.
+    open: Mutex<BTreeMap<(u64, u32), Delivery>>,
+    ended: Notify,
+    refused_log: Mutex<LogThrottle>,
+}
+
+struct Delivery {
+    taken_at: Instant,
+    amount: u64,
+    /// The key's owner at that time.
+    owner: Owner,
+}
+
+/// The places in [`Deliveries::open`] that `key` may have; `None`: any key.
+fn places(key: Option<Key<'_>>) -> RangeInclusive<(u64, u32)> {
+    let hash = key.map(|key| xxh3_64(key.name));
+    (hash.unwrap_or(0), 0)..=(hash.unwrap_or(u64::MAX), u32::MAX)
+}
+
 impl Router {
     /// Opens the buffer, and goes on with the amounts that an earlier node has taken.
     pub fn open_buffer(self: &Arc<Self>) {
@@ -38,15 +66,46 @@ impl Router {
             self.follow(buffered, sent.map_or(Waits::Retry, Waits::Inherited));
         }
         self.store.rescan_buffer();
-        self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire));
+        if !self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire)) {
+            tracing::info!("no unused memory for the increment buffer: ephpm_kv_incr_async() waits for owners");
+        }
     }
 
-    /// Sends all amounts that wait. Returns whether there were any.
+    /// Sends the amounts that are due, and publishes those whose result is overdue. Returns whether any is on its way.
     pub fn send_buffered(self: &Arc<Self>) -> bool {
-        let taken = self.store.take_buffered();
-        let is_any = !taken.is_empty();
-        taken.into_iter().for_each(|buffered| self.deliver(buffered));
-        is_any
+        self.store.take_buffered(|key| self.is_due(key)).into_iter().for_each(|buffered| self.deliver(buffered));
+        let open = self.deliveries.open.lock();
+        let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout);
+        let sum = overdue.map(|delivery| delivery.amount).fold(0, u64::saturating_add);
+        self.store.segment().annex().buffer.unresolved.store(sum, Ordering::Relaxed);
+        !open.is_empty()
+    }
+
+    /// An amount keeps growing while its owner has not answered the last one. Otherwise a silent owner would use up
+    /// the key's cells.
+    fn is_due(&self, key: Key<'_>) -> bool {
+        let Target::Peer(index) = self.target(placement::slot(key.name)) else { return true };
+        !self.deliveries.open.lock().range(places(Some(key))).any(|(_, it)| it.owner == Owner::Member(index))
+    }
+
+    /// Sends all amounts and waits for them, before a call that deletes many keys.
+    pub async fn flush_buffered(self: &Arc<Self>) {
+        self.store.take_buffered(|_| true).into_iter().for_each(|buffered| self.deliver(buffered));
+        self.await_buffered(None).await;
+    }
+
+    /// Waits for the amounts of `key` that are on their way, until they are half a call's timeout old. A redirected
+    /// amount would otherwise arrive after a later call.
+    pub(super) async fn await_buffered(&self, key: Option<Key<'_>>) {
+        let begun = Instant::now();
+        loop {
+            let ended = self.deliveries.ended.notified();
+            let taken_at = |(_, delivery): (_, &Delivery)| Some(delivery.taken_at).filter(|at| *at <= begun);
+            let Some(last) = self.deliveries.open.lock().range(places(key)).filter_map(taken_at).max() else { return };
+            if tokio::time::timeout_at(last + self.call_timeout / 2, ended).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Sends the amounts that wait for the key of `call`, so that the owner gets them first.
@@ -59,7 +118,7 @@ impl Router {
 
     /// Whether every amount that this node has taken is delivered.
     pub fn is_buffer_delivered(&self) -> bool {
-        self.delivering.load(Ordering::Relaxed) == 0
+        self.deliveries.open.lock().is_empty()
     }
 
     fn deliver(self: &Arc<Self>, buffered: Buffered) {
@@ -98,7 +157,7 @@ impl Router {
     /// Logs a refusal, because no caller sees it. `None`: the amount needs no retry.
     fn report(&self, buffered: &Buffered, result: Result<(), Refusal>) -> Option<Waits> {
         let refusal = result.err()?;
-        if refusal != Refusal::Busy && self.refused_log.lock().due() {
+        if refusal != Refusal::Busy && self.deliveries.refused_log.lock().due() {
             let key = redact(Some(&self.store), buffered.key.as_key(), &mut 0);
             tracing::warn!(key = %key.escape_ascii(), %refusal, "dropped an amount of ephpm_kv_incr_async()");
         }
@@ -106,14 +165,16 @@ impl Router {
     }
 
     fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
-        self.delivering.fetch_add(1, Ordering::Relaxed);
-        let (router, taken_at) = (self.clone(), Instant::now());
+        let (router, taken_at, name) = (self.clone(), Instant::now(), buffered.key.as_key().name);
+        let (place, owner) = ((xxh3_64(name), buffered.reference), self.peers.table().owner(placement::slot(name)));
+        self.deliveries.open.lock().insert(place, Delivery { taken_at, amount: buffered.amount.unsigned_abs(), owner });
         tokio::spawn(async move {
             let mut next = Some(waits);
             while let Some(waits) = next {
                 next = router.advance(&buffered, waits, taken_at).await;
             }
-            router.delivering.fetch_sub(1, Ordering::Relaxed);
+            router.deliveries.open.lock().remove(&place);
+            router.deliveries.ended.notify_waiters();
         });
     }
 

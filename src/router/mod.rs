@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -27,7 +26,6 @@ use crate::caller::{
 };
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
-use crate::log_throttle::LogThrottle;
 use crate::metrics::Lost;
 use crate::peers::Peers;
 use crate::placement;
@@ -62,9 +60,7 @@ pub struct Router {
     call_timeout: Duration,
     /// Calls that are being decided.
     open: AtomicU64,
-    /// Amounts of the increment buffer that are on their way.
-    delivering: AtomicU64,
-    refused_log: Mutex<LogThrottle>,
+    deliveries: buffered::Deliveries,
     /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
     /// Recent streams of PHP processes on which a call timed out.
@@ -102,8 +98,7 @@ impl Router {
             own_calls: AtomicU64::new(1),
             call_timeout,
             open: AtomicU64::new(0),
-            delivering: AtomicU64::new(0),
-            refused_log: Mutex::default(),
+            deliveries: buffered::Deliveries::default(),
             gave_up: AtomicBool::new(false),
             silent: Default::default(),
         }
@@ -141,6 +136,9 @@ impl Router {
 
     /// Decides a PHP thread's call. Records its lock and its success, in case the thread ends or stops waiting.
     async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
+        if !matches!(call.op, Op::Set { .. } | Op::Del) {
+            self.await_buffered(Some(call.key.as_key())).await;
+        }
         if can_be_abandoned(&call) && self.is_abandoned(ticket) {
             self.release_session_lock(&call);
             return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };

@@ -69,6 +69,8 @@ pub struct BufferStatus {
     pub open_for: AtomicU64,
     /// The id of the last request that added an amount on this host.
     pub last_id: AtomicU64,
+    /// The sum of the amounts whose result is overdue.
+    pub unresolved: AtomicU64,
     /// Its first page plus one; 0: the segment has no buffer.
     pub page: AtomicU32,
     /// 0 until its first use. Then whether a cell was opened since the node last read them all.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
 use super::layout::{ENTRY_HEAD, EntryRef, Meta, SIDE_SHARD, Shape, pair, tag_of};
 use super::{Op, Outcome, RequestId, Store, WriteRole};
-use crate::error::NoReply::NotApplied;
+use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::Refusal;
 use crate::metrics::Lost;
 use crate::record::{Key, KeyBuf, PROCESS_STREAM};
@@ -53,7 +53,8 @@ const NEWS: u32 = 2;
 /// An amount that has been taken from the buffer. Its cell stays in use until [`Store::free_buffered`].
 #[derive(Debug)]
 pub struct Buffered {
-    reference: u32,
+    /// Its cell.
+    pub reference: u32,
     state: u64,
     /// The counter.
     pub key: KeyBuf,
@@ -133,16 +134,17 @@ impl Store {
     }
 
     /// Lets threads use the buffer while the node of `generation` is the segment's. The first call takes pages that
-    /// were never used. If there are too few, the segment has no buffer.
-    pub fn open_buffer(&self, generation: u64) {
+    /// were never used. `false`: there are too few, so the segment has no buffer.
+    pub fn open_buffer(&self, generation: u64) -> bool {
         let status = self.buffer_status();
         if status.page.load(Acquire) == 0 {
             let taken =
                 self.inner.lock(SIDE_SHARD).ok().and_then(|mut locked| locked.take_pages(self.buffer_page_count()));
-            let Some(first) = taken else { return };
+            let Some(first) = taken else { return false };
             status.page.store(first as u32 + 1, Release);
         }
         status.open_for.store(generation, Release);
+        true
     }
 
     /// Makes [`Self::buffer`] refuse.
@@ -202,17 +204,26 @@ impl Store {
         Buffered { reference, state: state & !ENDED, key: KeyBuf::new(Key { namespace, name }), amount, ttl_ms }
     }
 
-    /// Takes `cell` if it is open and `is_wanted`. Later calls for its key open another.
-    fn take_cell(&self, (reference, cell): (u32, EntryRef<'_>), is_wanted: impl Fn() -> bool) -> Option<Buffered> {
-        loop {
-            let (amount, Meta(state)) = cell.halves();
-            if state & PHASE != OPEN || !is_wanted() {
-                return None;
-            }
-            if swap(cell, (amount, state), (amount, state | TAKEN)) {
-                return Some(self.read_cell(reference, amount, state | TAKEN));
-            }
+    /// Takes `cell` if it is open and its key `is_wanted`. Later calls for that key open another.
+    fn take_cell(
+        &self,
+        (reference, cell): (u32, EntryRef<'_>),
+        is_wanted: impl Fn(Key<'_>) -> bool,
+    ) -> Option<Buffered> {
+        let (mut amount, Meta(state)) = cell.halves();
+        if state & PHASE != OPEN {
+            return None;
         }
+        let buffered = self.read_cell(reference, 0, state | TAKEN);
+        if !is_wanted(buffered.key.as_key()) {
+            return None;
+        }
+        while !swap(cell, (amount, state), (amount, state | TAKEN)) {
+            let (now, meta) = cell.halves();
+            // Otherwise a set or a delete has freed the cell.
+            amount = (meta.0 == state).then_some(now)?;
+        }
+        Some(Buffered { amount, ..buffered })
     }
 
     /// Makes the next [`Self::take_buffered`] read all cells. A thread may be killed before it reports its cell.
@@ -220,12 +231,19 @@ impl Store {
         let _ = self.buffer_status().activity.compare_exchange(QUIET, NEWS, SeqCst, Relaxed);
     }
 
-    /// Takes all amounts that wait. Only the holder of the node mutex may take amounts.
-    pub fn take_buffered(&self) -> Vec<Buffered> {
+    /// Takes the amounts of the keys that are `due`. Only the holder of the node mutex may take amounts.
+    pub fn take_buffered(&self, due: impl Fn(Key<'_>) -> bool) -> Vec<Buffered> {
         if self.buffer_status().activity.compare_exchange(NEWS, QUIET, SeqCst, Relaxed).is_err() {
             return Vec::new();
         }
-        self.cells(0..self.cell_count()).filter_map(|cell| self.take_cell(cell, || true)).collect()
+        let is_wanted = |key: Key<'_>| {
+            let is_due = due(key);
+            if !is_due {
+                self.rescan_buffer();
+            }
+            is_due
+        };
+        self.cells(0..self.cell_count()).filter_map(|cell| self.take_cell(cell, is_wanted)).collect()
     }
 
     /// Takes the amounts that wait for `key`.
@@ -234,7 +252,7 @@ impl Store {
             return Vec::new();
         }
         let cells = self.cells_for(self.inner.area.hash(key));
-        cells.filter_map(|cell| self.take_cell(cell, || cell.1.key_is(key))).collect()
+        cells.filter_map(|cell| self.take_cell(cell, |found| found == key)).collect()
     }
 
     /// The amounts that were taken and not delivered, and the request of each that was sent to another host.
@@ -247,14 +265,18 @@ impl Store {
                 continue;
             }
             let [id, stream, origin, node] = [ID, STREAM, ORIGIN, NODE].map(|word| cell.words[word].load(Acquire));
-            let (buffered, is_here) = (self.read_cell(reference, amount, state), origin == self.segment().origin());
-            if id == 0 || is_here && matches!(self.resolve(stream, id), Err(NotApplied(_))) {
-                self.note_sent(&buffered, None);
-                found.push((buffered, None));
-            } else if is_here {
-                self.free_buffered(&buffered);
-            } else {
-                found.push((buffered, Some(SentAs { request: RequestId { stream, id }, origin, node })));
+            let buffered = self.read_cell(reference, amount, state);
+            if id == 0 || origin != self.segment().origin() {
+                found.push((buffered, (id != 0).then_some(SentAs { request: RequestId { stream, id }, origin, node })));
+                continue;
+            }
+            match self.resolve(stream, id) {
+                Ok(()) => self.free_buffered(&buffered),
+                Err(Unknown(_)) => self.lose_buffered(&buffered, Lost::Unresolved),
+                Err(NotApplied(_)) => {
+                    self.note_sent(&buffered, None);
+                    found.push((buffered, None));
+                }
             }
         }
         found
@@ -312,11 +334,13 @@ impl Store {
         self.inner.area.meta(buffered.reference).0 & ENDED != 0
     }
 
-    /// Drops the amounts that wait for `key`, before a set or a delete. Those in flight will not be sent again.
-    pub fn end_buffered(&self, key: Key<'_>) {
+    /// Drops the amounts that wait for `key`, before a set or a delete, and returns their absolute sum. Those in flight
+    /// will not be sent again.
+    pub fn end_buffered(&self, key: Key<'_>) -> u64 {
         if self.buffer_status().activity.load(Acquire) == 0 {
-            return;
+            return 0;
         }
+        let mut dropped = 0_u64;
         for (_, cell) in self.cells_for(self.inner.area.hash(key)) {
             loop {
                 let (amount, Meta(state)) = cell.halves();
@@ -326,10 +350,12 @@ impl Store {
                     _ => break,
                 };
                 if swap(cell, (amount, state), next) {
+                    dropped = dropped.saturating_add(amount.abs_diff(next.0));
                     break;
                 }
             }
         }
+        dropped
     }
 
     /// Closes and empties the buffer, when no node will send from it. Amounts go into this host's share. Those that
@@ -337,7 +363,7 @@ impl Store {
     pub fn empty_buffer(&self) {
         self.close_buffer();
         self.rescan_buffer();
-        self.take_buffered();
+        self.take_buffered(|_| true);
         for (buffered, sent) in self.undelivered() {
             if sent.is_some() {
                 self.lose_buffered(&buffered, Lost::Unresolved);
@@ -347,5 +373,6 @@ impl Store {
                 let _ = self.apply_buffered(&buffered, WriteRole::Degraded);
             }
         }
+        self.buffer_status().unresolved.store(0, Relaxed);
     }
 }

@@ -17,7 +17,8 @@ const RECLAIM_PAGES: usize = 512;
 /// Most steps of the CLOCK hand in one pass.
 const STEPS_MAX: usize = 1 << 16;
 
-/// If memory is full of counters and none has expired, a process searches a shard again after this many milliseconds.
+/// If memory is full of counters and a search finds no expired one, the process waits this many milliseconds before it
+/// searches for that shard again.
 const SEARCH_AGAIN_MS: u64 = 100;
 
 /// How long the sweep keeps an expired counter that has end markers: a little longer than a share can be in transit.
@@ -300,7 +301,7 @@ impl StoreCore {
             return false;
         }
         let has_room = self.search(shard, class, pages, room);
-        if !has_room && !has_values {
+        if !has_room && !has_values && pages <= 1 {
             until_ms.store(self.clock.now_ms() + SEARCH_AGAIN_MS, Ordering::Relaxed);
         }
         has_room

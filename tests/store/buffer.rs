@@ -14,12 +14,12 @@ const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 fn open() -> Host {
     let host = Host::new(1_000);
     host.store.segment().table().generation.store(7, Ordering::Release);
-    host.store.open_buffer(7);
+    assert!(host.store.open_buffer(7));
     host
 }
 
 fn take_one(host: &Host) -> Buffered {
-    let [buffered] = host.store.take_buffered().try_into().unwrap();
+    let [buffered] = host.store.take_buffered(|_| true).try_into().unwrap();
     buffered
 }
 
@@ -48,7 +48,7 @@ fn it_refuses_what_no_node_would_send_and_what_does_not_fit() {
     assert!(!host.store.buffer(Key { namespace: b"a", name: &[b'k'; 128] }, 1, None));
     let fits = |number: &u32| host.store.buffer(Key { namespace: b"", name: &number.to_le_bytes() }, 1, None);
     assert_eq!((0..5_000).filter(fits).count(), 62, "2M has 64 cells");
-    host.store.take_buffered().iter().for_each(|buffered| host.store.free_buffered(buffered));
+    host.store.take_buffered(|_| true).iter().for_each(|buffered| host.store.free_buffered(buffered));
     assert!(host.store.buffer(KEY, 1, None));
     host.store.segment().table().generation.store(8, Ordering::Release);
     assert!(!host.store.buffer(KEY, 1, None), "the next node may be of release 0.1.0");
@@ -84,7 +84,7 @@ fn a_delete_ends_what_waits_and_what_is_in_flight() {
     let in_flight = take_one(&host);
     host.store.buffer(KEY, 6, None);
     assert!(!host.store.has_ended(&in_flight));
-    host.store.end_buffered(KEY);
+    assert_eq!(host.store.end_buffered(KEY), 6);
     assert!(host.store.has_ended(&in_flight));
     host.store.buffer(KEY, 7, None);
     host.store.empty_buffer();
@@ -119,7 +119,7 @@ fn threads_lose_nothing_while_amounts_are_taken() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                host.store.take_buffered().iter().for_each(|it| host.store.apply_buffered(it, OWNER).unwrap());
+                host.store.take_buffered(|_| true).iter().for_each(|it| host.store.apply_buffered(it, OWNER).unwrap());
             }
         });
         [scope.spawn(add), scope.spawn(add), scope.spawn(add)].into_iter().for_each(|it| it.join().unwrap());
