@@ -101,6 +101,7 @@ function ephpm_kv_incr_by(string $key, int $by): int|false {}
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
  * @param int|float $ttl seconds for a counter that this call creates; 0: no expiry
+ * @return void a refusal on this host is a warning
  * @throws ValueError if the key is empty or too long, or the TTL is not in range
  */
 function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void {}
