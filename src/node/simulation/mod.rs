@@ -275,8 +275,3 @@ fn an_increment_that_slips_past_a_freeze_is_found() {
 fn a_session_lock_that_never_ends_is_found() {
     is_found(Injection::KeepLock);
 }
-
-#[test]
-fn a_refused_change_that_stays_is_found() {
-    is_found(Injection::DropUndo);
-}

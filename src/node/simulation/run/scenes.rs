@@ -156,6 +156,23 @@ fn a_first_owner_that_is_cut_off_at_its_claim_outranks_no_later_write() {
     }
 }
 
+/// Needs the undo. The checker must find the change only if that is dropped.
+#[test]
+fn a_refused_change_that_stays_is_found() {
+    for (injection, violations) in [(Injection::Nothing, 0), (Injection::DropUndo, 1)] {
+        let mut scene = Scene::of(Run::with(1, Plan::of_five_hosts, injection, false));
+        scene.append(b"decided,");
+        scene.cut(|from, to| (from, to) == (0, 4));
+        scene.call(4, Op::Append { value: "refused,".into() });
+        scene.run.pass(200);
+        scene.run.heal();
+        scene.run.pass(AGREE_WITHIN_MS);
+        let found = check::sums(&scene.run).violations;
+        assert_eq!(found.iter().filter(|it| it.contains("but this was refused")).count(), violations, "{found:?}");
+        assert_eq!(found.is_empty(), violations == 0, "{found:?}");
+    }
+}
+
 /// Only its own claim makes a node an owner.
 #[test]
 fn a_redirect_that_names_the_caller_gives_it_no_slot() {
