@@ -162,11 +162,11 @@ fn a_refused_change_that_stays_is_found() {
     for (injection, violations) in [(Injection::Nothing, 0), (Injection::DropUndo, 1)] {
         let mut scene = Scene::of(Run::with(1, Plan::of_five_hosts, injection, false));
         scene.append(b"decided,");
-        scene.cut(|from, to| (from, to) == (0, 4));
-        scene.call(4, Op::Append { value: "refused,".into() });
-        scene.run.pass(200);
-        scene.run.heal();
-        scene.run.pass(AGREE_WITHIN_MS);
+        // The caller's host gets no receipt, so it cannot undo the call itself. The checker reads the copy of n0.
+        let caller = if scene.order[4] == 0 { 3 } else { 4 };
+        scene.cut(|from, to| (from, to) == (0, caller));
+        scene.call(caller, Op::Append { value: "refused,".into() });
+        scene.run.pass(1_000);
         let found = check::sums(&scene.run).violations;
         assert_eq!(found.iter().filter(|it| it.contains("but this was refused")).count(), violations, "{found:?}");
         assert_eq!(found.is_empty(), violations == 0, "{found:?}");
