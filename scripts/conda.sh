@@ -14,6 +14,7 @@ client=target/conda/client
 rm -rf "$folder"
 "$client/bin/python" - "$folder" "$@" <<'END'
 import asyncio
+import os
 import sys
 
 import rattler
@@ -26,5 +27,7 @@ async def main(folder: str, packages: list[str]) -> None:
 
 
 asyncio.run(main(sys.argv[1], sys.argv[2:]))
+# The library's threads can crash the interpreter while it shuts down.
+os._exit(0)
 END
 echo "$folder: $*" >"$folder/installed"
