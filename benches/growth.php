@@ -43,6 +43,9 @@ $report->measure('128 processes / 13', [
 ]);
 $servers->end();
 
+// The next part can fail on a small machine.
+$report->write(dirname(__DIR__) . '/target/bench/growth');
+
 // One cluster at a time, and with slow gossip, because all nodes share the processors.
 $figures = array_map(static function (int $count) use ($servers, $module): array {
     $cluster = new Cluster($servers, $module, $count, settings: ['ephpm_kv.gossip_interval_ms' => 1000, 'ephpm_kv.log_level' => 'error']);
