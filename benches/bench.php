@@ -9,11 +9,7 @@ require __DIR__ . '/support.php';
 require __DIR__ . '/rows.php';
 require __DIR__ . '/report.php';
 
-$module = $argv[1] ?? '';
-if (!is_file($module)) {
-    fwrite(STDERR, "usage: php -n benches/bench.php MODULE (make bench builds it)\n");
-    exit(2);
-}
+$module = module_argument($argv, 'bench');
 $rounds = (int)(getenv('EPHPM_KV_BENCH_ROUNDS') ?: 7);
 $report = new Report($rounds);
 

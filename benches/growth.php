@@ -8,11 +8,7 @@ require __DIR__ . '/support.php';
 require __DIR__ . '/rows.php';
 require __DIR__ . '/report.php';
 
-$module = $argv[1] ?? '';
-if (!is_file($module)) {
-    fwrite(STDERR, "usage: php -n benches/growth.php MODULE (make bench-growth builds it)\n");
-    exit(2);
-}
+$module = module_argument($argv, 'bench-growth');
 $report = new Report((int)(getenv('EPHPM_KV_BENCH_ROUNDS') ?: 3));
 
 $alone = static fn(int $megabytes, string ...$arguments): float => numbers([

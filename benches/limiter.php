@@ -16,11 +16,7 @@ require __DIR__ . '/support.php';
 
 const NAMESPACE_MARK = 'EPHPM_KV_BENCH_NAMESPACE';
 
-$module = $argv[1] ?? '';
-if (!is_file($module)) {
-    fwrite(STDERR, "usage: php -n benches/limiter.php MODULE (make bench-cluster builds it)\n");
-    exit(2);
-}
+$module = module_argument($argv, 'bench-cluster');
 if (posix_root() && getenv(NAMESPACE_MARK) === false) {
     putenv(NAMESPACE_MARK . '=1');
     $again = implode(' ', array_map('escapeshellarg', [PHP_BINARY, '-n', __FILE__, $module]));

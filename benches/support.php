@@ -3,6 +3,20 @@
 
 declare(strict_types=1);
 
+/**
+ * The module that the first argument names. Without one, prints the usage with the make target and exits.
+ *
+ * @param list<string> $argv
+ */
+function module_argument(array $argv, string $target): string
+{
+    if (!is_file($argv[1] ?? '')) {
+        fwrite(STDERR, 'usage: php -n benches/' . basename($argv[0]) . " MODULE (make $target builds it)\n");
+        exit(2);
+    }
+    return $argv[1];
+}
+
 function free_port(): int
 {
     $tcp = stream_socket_server('tcp://127.0.0.1:0');
