@@ -20,8 +20,8 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time between two reminders to a node that should claim slots from this one.
 const REMIND_EVERY: Duration = Duration::from_millis(200);
 
-/// If a slot has no live owner for this long, this node asks the intended owner. A takeover takes less time.
-const OWNERLESS_MAX: Duration = Duration::from_millis(1_500);
+/// If a slot is out of place for this long, this node asks the intended owner. A takeover takes less time.
+const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
     /// Announces to `node_id` that this node owns `ranges` in `term`. After a failure, all slots are announced later.
@@ -196,8 +196,8 @@ impl Ownership {
     /// Reminds the intended owners of slots that are not in place.
     ///
     /// - If this node owns the slot, it announces that. The intended owner may believe that it is the only owner.
-    /// - If the slot stays outranked or without a live owner, this node asks the intended owner for an announcement.
-    ///   That member may never have heard of the dead owner and its higher term.
+    /// - If the slot stays outranked or with another owner, this node asks the intended owner for an announcement. That
+    ///   member may never have heard of the other owner, which may have died or forgotten its term.
     pub(super) fn remind(self: &Arc<Self>) {
         let table = self.peers.table();
         let mut by_node: BTreeMap<(String, u64), Vec<u16>> = BTreeMap::new();
@@ -210,22 +210,25 @@ impl Ownership {
             }
             inner.reminded = Instant::now();
             let outranked = self.peers.outranked_slots();
+            let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| table.index_of(node_id)).collect();
             for slot in (0..SLOTS as u16).filter(|slot| !Self::should_own(&inner, *slot)) {
-                let Some(wanted) = Self::wanted(&inner, slot) else { continue };
-                if self.peers.table().owns(slot) {
-                    by_node.entry((wanted.to_string(), table.term(slot))).or_default().push(slot);
-                } else if (!self.has_owner(slot) || outranked.contains(&slot)) && !silent.contains(wanted) {
-                    silent.insert(wanted.to_string());
+                let Some(at) = inner.placement.as_ref().and_then(|placement| placement.owner(slot)) else { continue };
+                let wanted = &inner.eligible[usize::from(at)];
+                let in_place = indexes[usize::from(at)].is_some_and(|index| table.owner(slot) == Owner::Member(index));
+                if table.owns(slot) {
+                    by_node.entry((wanted.clone(), table.term(slot))).or_default().push(slot);
+                } else if (!in_place || outranked.contains(&slot)) && !silent.contains(wanted) {
+                    silent.insert(wanted.clone());
                 }
             }
             inner.in_place = by_node.is_empty() && silent.is_empty();
-            let since = *inner.ownerless_since.get_or_insert_with(Instant::now);
+            let since = *inner.misplaced_since.get_or_insert_with(Instant::now);
             if silent.is_empty() {
-                inner.ownerless_since = None;
-            } else if since.elapsed() < OWNERLESS_MAX {
+                inner.misplaced_since = None;
+            } else if since.elapsed() < MISPLACED_MAX {
                 silent.clear();
             } else {
-                inner.ownerless_since = Some(Instant::now());
+                inner.misplaced_since = Some(Instant::now());
             }
         }
         for ((node_id, term), slots) in by_node {

@@ -84,8 +84,8 @@ struct OwnershipState {
     reminded: Instant,
     /// At `reminded`, no slot needed a reminder.
     in_place: bool,
-    /// The time since which some slot intended for another member has been outranked or without a live owner.
-    ownerless_since: Option<Instant>,
+    /// The time since which some slot intended for another member has been outranked, or not with that member.
+    misplaced_since: Option<Instant>,
     /// By node id: when [`Ownership::announce_throttled`] last announced to that node.
     announced_at: BTreeMap<String, Instant>,
     lease: LeaseState,
@@ -146,7 +146,7 @@ impl Ownership {
             silent_since: None,
             reminded: Instant::now(),
             in_place: false,
-            ownerless_since: None,
+            misplaced_since: None,
             announced_at: BTreeMap::new(),
             lease: LeaseState::default(),
             provisional: BTreeSet::new(),

@@ -220,6 +220,36 @@ fn a_provisional_owner_takes_no_lease_while_a_member_sees_the_previous_owner() {
     assert_one_side_has_the_lease(run, &majority);
 }
 
+/// Needs the reminder for a slot whose owner is alive, but is not the intended one.
+#[test]
+fn a_host_does_not_stay_with_an_owner_that_has_forgotten_its_takeover() {
+    for Scene { mut run, order } in (1..=3).map(Scene::new) {
+        let (slot, owner, forgetful, witness) = (run.workload.keys[0].slot, order[0], order[1], order[4]);
+        let owner_for_witness = |run: &Run| {
+            let owner = run.hosts[witness].process.as_ref().expect("a node").node.peers.owner_of(slot);
+            owner.and_then(|node_id| node_id[1..].parse::<HostIndex>().ok())
+        };
+        run.play(Fault::Cut {
+            lines: between(&[forgetful], &[owner, order[2], order[3], witness]),
+            data: true,
+            gossip: true,
+        });
+        while !run.holds(forgetful, slot) {
+            assert!(run.now < 10_000, "no provisional takeover");
+            run.step();
+        }
+        run.play(Fault::Mend { lines: between(&[forgetful], &[witness]) });
+        while owner_for_witness(&run) != Some(forgetful) {
+            assert!(run.now < 15_000, "no announcement");
+            run.step();
+        }
+        [Fault::KillHost(forgetful), Fault::Start(forgetful)].into_iter().for_each(|fault| run.play(fault));
+        run.heal();
+        run.pass(AGREE_WITHIN_MS);
+        assert_eq!(owner_for_witness(&run), Some(owner), "seed {}", run.seed);
+    }
+}
+
 /// Needs the voters that a client publishes.
 #[test]
 fn a_host_that_starts_empty_behind_a_partition_founds_no_cluster_with_a_client() {
