@@ -107,6 +107,10 @@ impl Sums {
         self.late += u64::from(verdict.is_late);
         self.founded_twice += u64::from(verdict.founded_twice);
     }
+
+    fn assert_few_are_late(&self) {
+        assert!(self.late <= self.runs / 200, "the copies of {} of {} runs agreed late", self.late, self.runs);
+    }
 }
 
 /// Plays one run, and tells what happened in it.
@@ -131,7 +135,7 @@ fn whatever_breaks_the_sums_are_exact() {
         println!("EPHPM_KV_SEED={seed}: {}", verdict.violations.join("\n    "));
     }
     assert!(failed.is_empty(), "{} of {seeds} seeds failed, the first is EPHPM_KV_SEED={}", failed.len(), failed[0].0);
-    assert!(sums.late <= seeds / 200, "the copies of {} runs agreed late", sums.late);
+    sums.assert_few_are_late();
     // In about 3 of 100 runs.
     assert!(sums.forks > 0 || seeds < SEEDS_TO_FORK, "no slot had two owners in any run: the faults are too tame");
 }
@@ -149,6 +153,7 @@ fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) {
     let (failed, sums) = run_all(1, seeds, play, |verdict| !verdict.violations.is_empty());
     println!("{sums:?}");
     assert!(failed.is_empty(), "{failed:#?}");
+    sums.assert_few_are_late();
 }
 
 #[test]

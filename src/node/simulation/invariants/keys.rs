@@ -53,7 +53,25 @@ pub struct Keys {
     histories: Vec<KeyHistory>,
     /// The number of calls seen, and the conditional ones among them that have not returned.
     calls: usize,
-    open: Vec<usize>,
+    open: Vec<(usize, Quorums)>,
+}
+
+/// What the loss of a decided write depends on, at one moment.
+struct Quorums {
+    /// A host is a quorum alone.
+    alone: bool,
+    /// The origins of the segments.
+    origins: Vec<u64>,
+}
+
+impl Quorums {
+    fn now(run: &Run) -> Self {
+        let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
+        Self {
+            alone: views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id))),
+            origins: (0..run.hosts.len()).map(|place| run.origin(place)).collect(),
+        }
+    }
 }
 
 /// One key at the end of a step.
@@ -109,24 +127,26 @@ impl Keys {
         let records = &run.workload.records;
         for (at, record) in records.iter().enumerate().skip(std::mem::replace(&mut self.calls, records.len())) {
             self.histories[record.key].called += record.delta();
-            self.open.extend(record.op.is_conditional().then_some(at));
+            self.open.extend(record.op.is_conditional().then(|| (at, Quorums::now(run))));
             // The run ends with a delete of every key.
             if record.op == Op::Del {
                 self.histories[record.key].decided.clear();
             }
         }
         let mut keys = BTreeSet::new();
-        for record in self.open.extract_if(.., |at| !records[*at].is_open()).map(|at| &records[at]) {
+        for (at, before) in self.open.extract_if(.., |(at, _)| !records[*at].is_open()) {
+            let record = &records[at];
             if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value }, Ret::Value(_)) =
                 (&record.op, record.ret)
             {
-                let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
-                let survives = usize::from(!views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id))));
+                // The owner may have died between its reply and the return of the call.
+                let after = Quorums::now(run);
+                let origins = before.origins.iter().zip(after.origins);
                 self.histories[record.key].decided.push(Decided {
                     word: value.clone(),
                     called_at: record.at,
-                    survives,
-                    origins: (0..run.hosts.len()).map(|place| run.origin(place)).collect(),
+                    survives: usize::from(!before.alone && !after.alone),
+                    origins: origins.map(|(before, after)| if after == 0 { *before } else { after }).collect(),
                     has_spread: false,
                 });
                 keys.insert(record.key);
