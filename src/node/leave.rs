@@ -89,10 +89,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     table.lease_until_ms.store(0, Ordering::Release);
     // Finish the calls in progress. From now on, PHP processes count new calls locally.
     node.closing.store(true, Ordering::Relaxed);
-    let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
-    while !node.router.is_idle() && Instant::now() < calls_deadline {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    finish_calls(node, deadline, lost_quorum).await;
     node.router.give_up();
     node.ownership.close();
     // Flush the changes that arrived while the slots moved.
@@ -117,6 +114,21 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     gossip.set_phase(Phase::Gone).await;
+}
+
+/// Waits for the calls in progress, on direct connections too. Then resolves those that have timed out.
+async fn finish_calls(node: &Node, deadline: Instant, lost_quorum: bool) {
+    let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
+    while !(node.router.is_idle() && node.segment.calls().asking() == 0) && Instant::now() < calls_deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    node.read_mail();
+    while node.segment.table().unresolved.load(Ordering::Relaxed) != 0
+        && !no_successor_expected(node, lost_quorum || !node.peers.view().quorum)
+        && Instant::now() < deadline
+    {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// Whether a quorum of the other voters, and every member that is no voter yet, knows the requests that this node

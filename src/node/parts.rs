@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::diagnosis::Fault;
 use super::rest::Rest;
 use super::wake::WaitsFor;
-use crate::caller::can_be_abandoned;
+use crate::caller::{apply_degraded, can_be_abandoned};
 use crate::cluster::{Membership, NodeInfo, View, Vote};
 use crate::config::Config;
 use crate::dataplane::link::Dialer;
@@ -26,9 +26,9 @@ use crate::router::{Done, Router};
 use crate::segment::Segment;
 use crate::segment::history::{History, WakeState};
 use crate::segment::table::{Owner, SLOTS};
-use crate::store::Store;
+use crate::store::{Op, Store};
 use crate::wire::codec::decode_unanswered;
-use crate::wire::message::{Call, Request, Response};
+use crate::wire::message::{Call, Reply, Request, Response};
 use crate::wire::{decode_frame, decode_request};
 
 /// The parts, for the tasks and handlers that work on them.
@@ -125,6 +125,12 @@ impl Node {
             self.read_mail();
         }
         self.router.submit(ticket, call, deadline, done);
+    }
+
+    /// Answers a call that arrives while the node is closing. `None`: its caller must decide it. An increment goes into
+    /// this host's share, because its caller may have timed out and then relies on the node.
+    pub(super) fn answer_closing(&self, call: &Call) -> Option<Reply> {
+        matches!(call.op, Op::Incr { .. }).then(|| apply_degraded(&self.store, call))
     }
 
     /// The host's place in the history of its cluster.

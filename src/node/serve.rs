@@ -121,8 +121,11 @@ impl Handler for HostHandler {
         let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: true }),
-            _ if node.closing.load(Ordering::Relaxed) => {
-                Answer::Now(Response::Error("the node is shutting down".to_string()))
+            request if node.closing.load(Ordering::Relaxed) => {
+                let reply = if let Request::Call(call) = &request { node.answer_closing(call) } else { None };
+                Answer::Now(
+                    reply.map_or_else(|| Response::Error("the node is shutting down".to_string()), Response::Reply),
+                )
             }
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();

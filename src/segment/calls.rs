@@ -169,6 +169,13 @@ impl Calls {
         self.asking.load(Ordering::Relaxed).count_ones()
     }
 
+    /// Marks the thread of `cell` as asking or not. A simulated thread is a task, and cannot hold the cell's lock.
+    #[cfg(test)]
+    pub fn set_asking(&self, cell: usize, is_asking: bool) {
+        self.asking.fetch_and(!(1 << cell), Ordering::Relaxed);
+        self.asking.fetch_or(u64::from(is_asking) << cell, Ordering::Relaxed);
+    }
+
     /// Whether a crowd of callers may spin at `now_ms`.
     pub fn may_spin(&self, now_ms: u64) -> bool {
         self.no_spin_until_ms.load(Ordering::Relaxed) <= now_ms
@@ -211,11 +218,11 @@ impl Calls {
     /// Gives the response to a call that was sent; `false`: its caller has given it up.
     pub fn answer(&self, ticket: Ticket, response: &[u8]) -> bool {
         let cell = &self.cells[ticket.cell];
-        let spin_policy = cell.state.load(Ordering::Acquire) & !SLEEPS == ticket.number | SENT;
-        if spin_policy {
+        let is_waiting = cell.state.load(Ordering::Acquire) & !SLEEPS == ticket.number | SENT;
+        if is_waiting {
             cell.response.set(ticket.number, response);
         }
-        spin_policy && self.end(ticket, ANSWERED)
+        is_waiting && self.end(ticket, ANSWERED)
     }
 
     /// Says that a call was sent and no answer will come.

@@ -16,6 +16,7 @@ use crate::dataplane::link::{Dialer, LinkTarget, PeerLink};
 use crate::node::parts::Node;
 use crate::node::serve::deadline_of;
 use crate::placement;
+use crate::segment::calls::CELLS;
 use crate::segment::table::MemberCell;
 use crate::wire::codec::encode_unanswered;
 use crate::wire::message::{Call, Request, Response, Unanswered};
@@ -69,9 +70,13 @@ impl Lines {
         let (node, answers, lines) = (node.clone(), answers.clone(), self.lines.clone());
         let sent_ms = node.store.clock().since_boot_ms();
         let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
+        let cell = number as usize % CELLS;
+        node.segment.calls().set_asking(cell, true);
         tokio::spawn(async move {
             let (stream, id) = (in_flight.stream, in_flight.id);
-            let Ok(Ok(response)) = timeout_at(deadline, in_flight.answer()).await else {
+            let answer = timeout_at(deadline, in_flight.answer()).await;
+            node.segment.calls().set_asking(cell, false);
+            let Ok(Ok(response)) = answer else {
                 // No other call follows on the connection, which lasts until the others on it have ended.
                 lines.lock().remove(&name);
                 drop(link);

@@ -347,7 +347,7 @@ pub fn ticket(number: u64) -> RequestId {
 pub fn submit(node: &Arc<Node>, number: u64, call: Call, answers: &Answers) {
     let answers = answers.clone();
     if node.closing.load(Ordering::Relaxed) {
-        return answers.lock().push((number, None));
+        return answers.lock().push((number, node.answer_closing(&call)));
     }
     let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
     let done = move |reply| answers.lock().push((number, Some(reply)));

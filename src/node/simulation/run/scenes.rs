@@ -173,6 +173,51 @@ fn a_refused_change_that_stays_is_found() {
     }
 }
 
+/// Four members, a client at place 4, and one counter.
+fn with_a_client() -> Run {
+    let plan = |random: &mut Random| Plan { client: Some(4), ..Plan::of_five_hosts(random) };
+    let mut run = Scene::of(Run::with(1, plan, Injection::Nothing, false)).run;
+    run.workload.keys[0].usage = Use::Count;
+    run
+}
+
+fn count_at_a_member(run: &Run) -> Option<i64> {
+    let store = &run.hosts[0].machine.as_ref().expect("a running machine").store;
+    store.state(run.workload.keys[0].key.as_key()).as_ref().and_then(crate::store::counter_value)
+}
+
+/// Needs the closing node to count it: the caller has timed out long before.
+#[test]
+fn an_increment_that_a_paused_node_reads_during_its_leave_is_counted() {
+    let mut run = with_a_client();
+    run.play(Fault::StopNode { place: 4, until: run.now + 400 });
+    run.call(4, 0, Op::Incr { deltas: vec![7], ttl_ms: None });
+    run.play(Fault::Leave(4));
+    run.pass(3_000);
+    assert_eq!(count_at_a_member(&run), Some(7));
+}
+
+/// Needs the wait of a leaving node for the calls in progress, on a direct connection and through the node.
+#[test]
+fn an_increment_that_times_out_during_a_leave_is_counted() {
+    for is_direct in [true, false] {
+        let mut run = with_a_client();
+        let lines = between(&[4], &[0, 1, 2, 3]);
+        run.play(Fault::Cut { lines: lines.clone(), data: true, gossip: false });
+        run.call(4, 0, Op::Incr { deltas: vec![7], ttl_ms: None });
+        run.hosts[4].process.as_mut().expect("a node").inbox[0].2 = is_direct;
+        run.step();
+        run.play(Fault::Leave(4));
+        run.pass(10);
+        // This drops the request.
+        (0..4).for_each(|member| run.play(Fault::Break(4, member)));
+        run.pass(90);
+        run.play(Fault::Mend { lines });
+        run.pass(3_000);
+        assert_eq!(count_at_a_member(&run), Some(7), "direct: {is_direct}");
+    }
+}
+
 /// Only its own claim makes a node an owner.
 #[test]
 fn a_redirect_that_names_the_caller_gives_it_no_slot() {
@@ -253,8 +298,7 @@ fn a_host_does_not_stay_with_an_owner_that_has_forgotten_its_takeover() {
 /// Needs the voters that a client publishes.
 #[test]
 fn a_host_that_starts_empty_behind_a_partition_founds_no_cluster_with_a_client() {
-    let plan = |random: &mut Random| Plan { client: Some(4), ..Plan::of_five_hosts(random) };
-    let mut run = Scene::of(Run::with(1, plan, Injection::Nothing, false)).run;
+    let mut run = with_a_client();
     run.play(Fault::Cut { lines: between(&[0, 2, 3], &[1, 4]), data: true, gossip: true });
     run.play(Fault::KillHost(1));
     // The client has noticed the partition by then, so it reports no member as alive.
