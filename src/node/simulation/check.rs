@@ -393,7 +393,9 @@ fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, v
     let Some(at) = run.workload.retired[key] else { return };
     let clean = calls.iter().all(|record| !record.degraded && matches!(record.how, How::Inline | How::Asked));
     let killed = run.kills.iter().any(|kill| kill.at >= at && kill.isolated_since <= at + 2_000);
-    if clean && !killed && *value != Seen::Absent {
+    // An owner that is cut off holds the lease for a second more. Its last writes lose to the takeover.
+    let is_troubled = run.plan.troubles.iter().any(|(_, from, until)| (*from..=*until).contains(&at));
+    if clean && !killed && !is_troubled && *value != Seen::Absent {
         verdict.violations.push(format!("{name} was deleted at {at} and is {value:?}"));
     }
 }

@@ -5,8 +5,9 @@ use super::faults::Fault;
 use super::run::Run;
 use super::visitors::{Visit, Visitor};
 
-/// No request waits longer than this for its session after the last fault.
-const WAIT_MAX_MS: u64 = 1_000;
+/// No request waits longer than this for its session after the last fault. An attempt to connect that began before the
+/// heal takes a second of it.
+const WAIT_MAX_MS: u64 = 1_200;
 
 pub fn check(run: &Run, verdict: &mut Verdict) {
     for visitor in &run.visitors {
