@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-use super::layout::{Meta, Shape, entry_class, shard_of, tag_of, unpair};
+use super::layout::{Meta, PIECE_HEAD, Shape, entry_class, shard_of, tag_of, unpair};
 use super::shard::Locked;
 use super::{Fail, RequestId, StoreCore, TOMBSTONE_GRACE_MS};
 use crate::metrics::Lost;
@@ -17,6 +17,8 @@ const SHORTER_MS: u64 = 100;
 pub(super) const SHARES_MAX: usize = 1_000;
 /// Bytes of a share in a chain.
 pub(super) const SHARE_LEN: usize = 40;
+/// Most records that a transaction rewrites in place. Their words fit into the journal beside those of a new stream.
+const IN_PLACE_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -82,6 +84,17 @@ pub(super) fn end_marker(incarnation: Incarnation, at: u64) -> Share {
 
 pub(super) fn is_end_marker(share: &Share) -> bool {
     share.sequence & ENDED != 0
+}
+
+/// The words of a share in a chain.
+fn words_of(share: &Share) -> [u64; SHARE_LEN / 8] {
+    [share.origin, share.incarnation.stamp, share.incarnation.origin, share.sequence, share.amount as u64]
+}
+
+fn encode(records: &[Share]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(records.len() * SHARE_LEN);
+    records.iter().flat_map(words_of).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
+    bytes
 }
 
 /// How many shares lie before the bytes of an entry whose pair has this value.
@@ -401,24 +414,12 @@ impl Locked<'_> {
         let area = self.area;
         let old = at.map(|reference| Shape::decode(area.word(reference, 7).load(Ordering::Relaxed)));
         let old_chain = old.map_or(0, |shape| shape.chain);
-        let mut encoded = Vec::new();
-        if matches!(content, Content::Shares | Content::Bytes(_)) {
-            for share in &records {
-                let words = [
-                    share.origin,
-                    share.incarnation.stamp,
-                    share.incarnation.origin,
-                    share.sequence,
-                    share.amount as u64,
-                ];
-                words.iter().for_each(|word| encoded.extend_from_slice(&word.to_le_bytes()));
-            }
-        }
         let chain = match content {
             Content::Keep => old_chain,
             Content::Drop => 0,
-            Content::Shares => self.build(&encoded, &[])?,
-            Content::Bytes(bytes) => self.build(&encoded, bytes)?,
+            Content::Shares if self.put_records(old_chain, &records) => old_chain,
+            Content::Shares => self.build(&encode(&records), &[])?,
+            Content::Bytes(bytes) => self.build(&encode(&records), bytes)?,
         };
         let key_len = key.namespace.len() + key.name.len();
         let class = entry_class(key_len);
@@ -503,6 +504,24 @@ impl Locked<'_> {
         // If the global lock is busy, the shard's next holder frees the rest.
         let _ = self.drain_freeing();
         Ok(reference)
+    }
+
+    /// Adds the writes that turn `chain` into `records`, if it is one short piece of their length. That saves two
+    /// transactions when only amounts change, as in most copies of a counter.
+    fn put_records(&mut self, chain: u32, records: &[Share]) -> bool {
+        let (area, head) = (self.area, ((records.len() * SHARE_LEN) as u64) << 32);
+        let fits = chain != 0
+            && (1..=IN_PLACE_MAX).contains(&records.len())
+            && area.word(chain, 0).load(Ordering::Relaxed) == head;
+        if fits {
+            for (index, word) in records.iter().flat_map(words_of).enumerate() {
+                let cell = area.word(chain, PIECE_HEAD / 8 + index);
+                if cell.load(Ordering::Relaxed) != word {
+                    self.put(cell, word);
+                }
+            }
+        }
+        fits
     }
 
     /// Whether a copy of an earlier state may outlive `item`.

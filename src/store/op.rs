@@ -166,7 +166,8 @@ impl Locked<'_> {
             Op::Incr { deltas, ttl_ms } => {
                 let mut values = Vec::with_capacity(deltas.len());
                 let (counted, reference) = self.increment(change, deltas, *ttl_ms, |value| values.push(value))?;
-                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| self.load(reference).expires_at - left);
+                let expires_at = |reference| self.area.checked_entry(reference).meta().expires_at();
+                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| expires_at(reference) - left);
                 (Outcome::Values(values), reference)
             }
             Op::Set { value, ttl_ms } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),

@@ -325,6 +325,22 @@ fn cases() -> Vec<Case> {
             },
             happened: |world| either(world, Some(b"5"), Some(b"9")),
         },
+        Case {
+            name: "share that grows",
+            clustered: true,
+            prepare: |world| {
+                world.store.set(KEY, b"5", None, OWNER).unwrap();
+                world.store.apply_copy(&foreign(world, 4), true);
+            },
+            act: |world| {
+                let mut copy = foreign(world, 6);
+                if let Body::Counter(shares) = &mut copy.state.body {
+                    shares[0].sequence += 1;
+                }
+                world.store.apply_copy(&copy, true);
+            },
+            happened: |world| either(world, Some(b"9"), Some(b"11")),
+        },
     ]
 }
 
@@ -437,6 +453,7 @@ each_killed! {
     killed_letting_bytes_go: "let bytes go";
     killed_in_another_hosts_request: "another host's request";
     killed_in_a_share_coming_home: "share coming home";
+    killed_in_a_share_that_grows: "share that grows";
 }
 
 #[test]
