@@ -336,6 +336,10 @@ impl StoreCore {
         for (spare, mine) in passes.into_iter().skip(if self.spares_used_sessions() { 0 } else { 2 }) {
             let mut visited = 0;
             let evictable = if mine { bytes(shard) } else { (0..super::SHARDS).any(bytes) };
+            // Counters without a cluster have no chains, so those of other shards free no page.
+            if !mine && !evictable && !self.options.clustered {
+                continue;
+            }
             let budget = if evictable { RECLAIM_PAGES * pages.max(1) } else { RECLAIM_PAGES / 8 };
             for _ in 0..(2 * area.page_count).min(STEPS_MAX) {
                 let page = hand.fetch_add(1, Ordering::Relaxed) as usize % area.page_count;
