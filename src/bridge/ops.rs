@@ -140,7 +140,7 @@ impl Host {
         }
         let reply = open.ask(key, Op::Get { bytes: true });
         match reply.state {
-            Some(State { body: Body::Bytes(bytes), .. }) => Ok(whole(Value::Bytes(&bytes))),
+            Some(State { body: Body::Bytes(bytes), .. }) => Ok(whole(Value::Bytes(bytes[..].into()))),
             Some(state) => Ok(counter_value(&state).and_then(|value| whole(Value::Int(value)))),
             None if reply.degraded => Ok(open.store.read(key, whole)?.flatten()),
             None => Ok(None),
@@ -236,17 +236,26 @@ impl Open {
             }
             return self.incr_on(route, key, by, ttl_ms);
         };
-        let value = self.counted(self.store.incr(key, by, ttl_ms, role));
-        let holds_lease = slot.is_none_or(|slot| {
+        let value = match self.store.try_incr(key, by, role) {
+            Some(counted) => self.counted(Ok(counted)),
+            None => self.incr_locked(key, by, ttl_ms, role),
+        };
+        let mut holds_lease = true;
+        if let Some(slot) = slot {
             let now = self.store.clock().now_ms();
-            let holds_lease = still_holds_lease(table, slot, role, now);
+            holds_lease = still_holds_lease(table, slot, role, now);
             if !holds_lease {
                 self.ensure_node(now);
             }
-            holds_lease
-        });
+        }
         self.record(Some(key), OpKind::Incr, holds_lease);
         value
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<i64, Refusal> {
+        self.counted(self.store.incr_locked(key, by, ttl_ms, role))
     }
 
     #[inline(never)]

@@ -79,7 +79,7 @@ impl Host {
 
 pub(super) fn bytes_of(value: Value<'_>) -> Bytes {
     match value {
-        Value::Bytes(bytes) => Bytes::copy_from_slice(bytes),
+        Value::Bytes(bytes) => bytes.into_owned().into(),
         Value::Int(number) => number.to_string().into(),
         Value::Placeholder(_) => Bytes::new(),
     }

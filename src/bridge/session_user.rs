@@ -70,7 +70,7 @@ impl Host {
         if (!open.clustered || open.segment.table().is_complete()) && open.store.ttl(key) == Ok(Ttl::NoKey) {
             return None;
         }
-        self.get(key, |value| if let Value::Bytes(bytes) = value { bytes.to_vec() } else { Vec::new() }).ok()?
+        self.get(key, |value| if let Value::Bytes(bytes) = value { bytes.into_owned() } else { Vec::new() }).ok()?
     }
 
     fn session_users(&self, namespace: &[u8]) -> Result<Vec<Found>, Refusal> {

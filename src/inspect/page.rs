@@ -149,7 +149,7 @@ fn user_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Refusal> {
         return Ok(Vec::new());
     }
     Ok(store
-        .read(key, |value| if let Value::Bytes(bytes) = value { bytes.to_vec() } else { Vec::new() })?
+        .read(key, |value| if let Value::Bytes(bytes) = value { bytes.into_owned() } else { Vec::new() })?
         .unwrap_or_default())
 }
 

@@ -1,5 +1,6 @@
 //! The functions of the extension: their signatures and their handlers. `multi`, `limit` and `inspect` have the others.
 
+use std::borrow::Cow;
 use std::cell::UnsafeCell;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use super::text::StackText;
 use super::value::PhpValue;
 use super::{ffi, host, info, ini, inspect, limit, multi};
 use crate::error::Refusal;
+use crate::record::Key;
 use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use crate::store::{Op, Ttl, Value};
 
@@ -352,7 +354,12 @@ functions! {
 /// Has the whole of a local increment inlined.
 #[inline(never)]
 fn count(result: &mut Zval, key: &[u8], by: i64, ttl_ms: Option<u64>) {
-    match host().incr(in_namespace(key), by, ttl_ms) {
+    let counted = match in_namespace(key) {
+        // With this constant, the compiler leaves out the hash and the comparison of a namespace.
+        Key { namespace: [], name } => host().incr(Key { namespace: &[], name }, by, ttl_ms),
+        key => host().incr(key, by, ttl_ms),
+    };
+    match counted {
         Ok(value) => result.set_long(value),
         Err(refusal) => refuse(result, key, refusal),
     }
@@ -437,12 +444,14 @@ impl Kept {
     }
 }
 
-fn keep(bytes: &[u8]) -> Kept {
+fn keep(bytes: Cow<'_, [u8]>) -> Kept {
     SCRATCH.with(|scratch| {
         // SAFETY: only `keep` and `release_scratch` use the buffer, each for the length of its own body.
         let scratch = unsafe { &mut *scratch.get() };
-        scratch.clear();
-        scratch.extend_from_slice(bytes);
+        match bytes {
+            Cow::Borrowed(bytes) => bytes.clone_into(scratch),
+            Cow::Owned(bytes) => *scratch = bytes,
+        }
         Kept { start: scratch.as_ptr(), len: scratch.len() }
     })
 }

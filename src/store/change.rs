@@ -287,17 +287,17 @@ impl Locked<'_> {
     }
 
     /// Reads under the lock.
-    fn value(&self, key: Key<'_>, hash: u64) -> Option<Read> {
+    fn value(&self, key: Key<'_>, hash: u64) -> Option<Value<'static>> {
         let reference = self.find(key, hash)?;
         let item = self.load(reference);
         if !item.is_live(self.inner.clock.now_ms()) {
             return None;
         }
         if item.kind == Kind::Counter {
-            return Some(Read::Int(item.total(self.inner.origin())));
+            return Some(Value::Int(item.total(self.inner.origin())));
         }
         if let Kind::Placeholder(len) = item.kind {
-            return Some(Read::Placeholder(len));
+            return Some(Value::Placeholder(len));
         }
         let cell = self.area.word(reference, 7);
         let mut shape = Shape::decode(cell.load(Ordering::Relaxed));
@@ -305,14 +305,8 @@ impl Locked<'_> {
             shape.flags |= Shape::REFERENCED;
             cell.store(shape.encode(), Ordering::Relaxed);
         }
-        Some(Read::Bytes(self.load_bytes(reference, &item)))
+        Some(Value::Bytes(self.load_bytes(reference, &item).into()))
     }
-}
-
-enum Read {
-    Int(i64),
-    Bytes(Vec<u8>),
-    Placeholder(u32),
 }
 
 impl Store {
@@ -380,25 +374,20 @@ impl Store {
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
     /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
-    #[inline(always)]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
-        let change = self.change(key, role);
-        if let Some(counted) = self.inner.try_increment(key, change.hash, role, |value, _| value.checked_add(by)) {
-            return Ok(counted);
-        }
-        self.incr_locked(key, change.hash, by, ttl_ms, role)
+        self.try_incr(key, by, role).map_or_else(|| self.incr_locked(key, by, ttl_ms, role), Ok)
     }
 
-    #[cold]
-    fn incr_locked(
-        &self,
-        key: Key<'_>,
-        hash: u64,
-        by: i64,
-        ttl_ms: Option<u64>,
-        role: WriteRole,
-    ) -> Result<Counted, Refusal> {
-        self.run(hash, |locked| locked.increment_by(&Change { key, hash, role, request: None }, by, ttl_ms))
+    /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
+    #[inline(always)]
+    pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
+        self.inner.try_increment(key, self.inner.area.hash(key), role, |value, _| value.checked_add(by))
+    }
+
+    /// Like [`Self::incr`], under the shard's lock.
+    pub fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.increment_by(&change, by, ttl_ms))
     }
 
     /// Adds an unresolved increment to this host's share, like a degraded [`incr`](Self::incr). `answered_at` is this
@@ -447,15 +436,11 @@ impl Store {
             Quick::Absent => return Ok(None),
             Quick::Unsure => {}
         }
-        Ok(self.read_locked(key, hash)?.map(|read| match read {
-            Read::Int(value) => f(Value::Int(value)),
-            Read::Bytes(bytes) => f(Value::Bytes(&bytes)),
-            Read::Placeholder(len) => f(Value::Placeholder(len)),
-        }))
+        Ok(self.read_locked(key, hash)?.map(f))
     }
 
     #[inline(never)]
-    fn read_locked(&self, key: Key<'_>, hash: u64) -> Result<Option<Read>, Refusal> {
+    fn read_locked(&self, key: Key<'_>, hash: u64) -> Result<Option<Value<'static>>, Refusal> {
         guard(|| Ok(self.inner.lock(shard_of(hash))?.value(key, hash)))?
     }
 

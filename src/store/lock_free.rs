@@ -150,7 +150,7 @@ impl StoreCore {
                 fence(Ordering::Acquire);
                 // Every transaction that changes or frees an entry's bytes also changes `seq`.
                 let quiet = before & 1 == 0 && seq.load(Ordering::Relaxed) == before;
-                bytes.filter(|_| quiet).map_or(Quick::Unsure, |bytes| Quick::Found(Value::Bytes(bytes)))
+                bytes.filter(|_| quiet).map_or(Quick::Unsure, |bytes| Quick::Found(Value::Bytes(bytes.into())))
             }
             Quick::Absent => Quick::Absent,
             _ => Quick::Unsure,

@@ -106,12 +106,12 @@ pub struct Counted {
 }
 
 /// A value as it is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
     /// A counter.
     Int(i64),
-    /// Bytes.
-    Bytes(&'a [u8]),
+    /// Bytes. A long value is owned, so that its reader need not copy it again.
+    Bytes(std::borrow::Cow<'a, [u8]>),
     /// The length of a value whose bytes other hosts keep.
     Placeholder(u32),
 }

@@ -705,7 +705,7 @@ impl Host {
     fn text(&self) -> Option<String> {
         let text = |value: Value<'_>| match value {
             Value::Int(value) => value.to_string(),
-            Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            Value::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Value::Placeholder(len) => format!("{len} elsewhere"),
         };
         self.store.read(KEY, text).unwrap()

@@ -31,7 +31,7 @@ fn key(name: &str) -> Key<'_> {
 fn text(store: &Store, name: &str) -> Option<String> {
     let show = |value: Value<'_>| match value {
         Value::Int(number) => number.to_string(),
-        Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Value::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Value::Placeholder(len) => format!("{len} bytes elsewhere"),
     };
     store.read(key(name), show).unwrap()

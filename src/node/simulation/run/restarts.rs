@@ -31,7 +31,7 @@ fn key(name: &str) -> Key<'_> {
 fn read(store: &Store, name: &str) -> Result<Option<String>, ()> {
     let text = |value: Value<'_>| match value {
         Value::Int(number) => Ok(number.to_string()),
-        Value::Bytes(bytes) => Ok(String::from_utf8_lossy(bytes).into_owned()),
+        Value::Bytes(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Value::Placeholder(_) => Err(()),
     };
     store.read(key(name), text).expect("a read").transpose()
