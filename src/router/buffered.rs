@@ -62,7 +62,7 @@ fn places(key: Option<Key<'_>>) -> RangeInclusive<(u64, u32)> {
 impl Router {
     /// Opens the buffer, and goes on with the amounts that an earlier node has taken.
     pub fn open_buffer(self: &Arc<Self>) {
-        for (buffered, sent) in self.store.undelivered() {
+        for (buffered, sent) in self.store.recover_buffered() {
             self.follow(buffered, sent.map_or(Waits::Retry, Waits::Inherited));
         }
         self.store.rescan_buffer();
@@ -146,12 +146,11 @@ impl Router {
     fn send(&self, index: u16, buffered: &Buffered) -> Option<Pending> {
         let call = Call { key: buffered.key.clone(), op: buffered.op() };
         let in_flight = self.peers.send_to(index, Request::Call(call)).ok()?;
-        let cell = self.peers.table().member(index);
-        let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
-        let (stream, id) = (in_flight.stream, in_flight.id);
-        let sent = SentAs { request: RequestId { stream, id }, origin, node: xxh3_64(node_id.as_bytes()) };
+        let pending = self.pending(index, &in_flight);
+        let request = RequestId { stream: pending.stream, id: pending.id };
+        let sent = SentAs { request, origin: pending.origin, node: xxh3_64(pending.node_id.as_bytes()) };
         self.store.note_sent(buffered, Some(sent));
-        Some(Pending { node_id, origin, stream, id, reply: Some(in_flight.reply) })
+        Some(Pending { reply: Some(in_flight.reply), ..pending })
     }
 
     /// Logs a refusal, because no caller sees it. `None`: the amount needs no retry.

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
 };
+use crate::dataplane::link::InFlight;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::metrics::Lost;
@@ -238,6 +239,13 @@ impl Router {
         }
     }
 
+    /// The record of a request that was just sent. Later, the cell at `index` may belong to another node or generation.
+    fn pending(&self, index: u16, in_flight: &InFlight) -> Pending {
+        let cell = self.peers.table().member(index);
+        let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
+        Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: None }
+    }
+
     /// Sends `call` to the member at `index`, once. Stores the request in `sent`, for resolving an unknown result
     /// later.
     async fn attempt(
@@ -249,13 +257,8 @@ impl Router {
         deadline: Instant,
     ) -> CallResult<Reply> {
         let in_flight = self.peers.send_to(index, Request::Call(call.clone()))?;
-        let started = Instant::now();
-        let (stream, id, mut reply) = (in_flight.stream, in_flight.id, in_flight.reply);
-
-        let cell = self.peers.table().member(index);
-        // Read these now: after a timeout the cell may belong to another generation or another node.
-        let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
-        let pending = sent.insert(Pending { node_id, origin, stream, id, reply: None });
+        let (started, pending) = (Instant::now(), sent.insert(self.pending(index, &in_flight)));
+        let mut reply = in_flight.reply;
         match tokio::time::timeout_at(deadline, &mut reply).await {
             Ok(Ok(Ok(response))) => {
                 self.peers.answered(index);

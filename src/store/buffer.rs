@@ -24,8 +24,8 @@ const BYTES_PER_CELL: usize = 32 << 10;
 /// Half of the request ids that an owner remembers, so that it still knows every request in flight.
 const CELLS_MAX: usize = 2_048;
 
-/// A key may use this many consecutive cells.
-const WAYS: usize = 8;
+/// A key may use this many consecutive cells. With fewer, calls find no cell while half of the buffer is free.
+const WAYS: usize = 32;
 
 /// The lowest bits of a cell's state. A cell whose thread is killed in `WRITING` is never used again.
 const PHASE: u64 = 0b11;
@@ -105,8 +105,12 @@ impl Store {
 
     /// The pages of the buffer. Empty: the segment has none.
     pub(super) fn buffer_pages(&self) -> Range<usize> {
-        let first = (self.buffer_status().page.load(Acquire) as usize).checked_sub(1);
-        first.map_or(0..0, |first| first..first + self.buffer_page_count())
+        self.first_buffer_page().map_or(0..0, |first| first..first + self.buffer_page_count())
+    }
+
+    #[inline]
+    fn first_buffer_page(&self) -> Option<usize> {
+        (self.buffer_status().page.load(Acquire) as usize).checked_sub(1)
     }
 
     fn buffer_page_count(&self) -> usize {
@@ -117,9 +121,8 @@ impl Store {
     #[inline]
     fn cells(&self, indexes: Range<usize>) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
         let area = &self.inner.area;
-        let page = (self.buffer_status().page.load(Acquire) as usize).checked_sub(1);
         // Without a buffer the references lie before the arena.
-        let first = page.map_or(0, |page| area.reference(page, 0, 0));
+        let first = self.first_buffer_page().map_or(0, |page| area.reference(page, 0, 0));
         indexes.filter(move |_| first != 0).filter_map(move |index| {
             let reference = first.wrapping_add((index * (ENTRY_HEAD + KEY_MAX) / 16) as u32);
             Some((reference, area.entry(reference)?))
@@ -255,8 +258,9 @@ impl Store {
         cells.filter_map(|cell| self.take_cell(cell, |found| found == key)).collect()
     }
 
-    /// The amounts that were taken and not delivered, and the request of each that was sent to another host.
-    pub fn undelivered(&self) -> Vec<(Buffered, Option<SentAs>)> {
+    /// Finishes what a dead node was adding on this host. Returns the other amounts that it has taken and not delivered,
+    /// and the request of each that was sent to another host.
+    pub fn recover_buffered(&self) -> Vec<(Buffered, Option<SentAs>)> {
         let mut found = Vec::new();
         let used = if self.buffer_status().activity.load(Acquire) == 0 { 0 } else { self.cell_count() };
         for (reference, cell) in self.cells(0..used) {
@@ -331,7 +335,7 @@ impl Store {
 
     /// Whether this host has set or deleted the key since the amount was taken.
     pub fn has_ended(&self, buffered: &Buffered) -> bool {
-        self.inner.area.meta(buffered.reference).0 & ENDED != 0
+        self.inner.area.checked_entry(buffered.reference).meta().0 & ENDED != 0
     }
 
     /// Drops the amounts that wait for `key`, before a set or a delete, and returns their absolute sum. Those in flight
@@ -364,7 +368,7 @@ impl Store {
         self.close_buffer();
         self.rescan_buffer();
         self.take_buffered(|_| true);
-        for (buffered, sent) in self.undelivered() {
+        for (buffered, sent) in self.recover_buffered() {
             if sent.is_some() {
                 self.lose_buffered(&buffered, Lost::Unresolved);
             } else if self.has_ended(&buffered) {

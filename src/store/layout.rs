@@ -457,12 +457,6 @@ impl Area {
         self.entry(reference).unwrap_or_else(|| self.damaged("a reference out of range"))
     }
 
-    /// The meta of an entry.
-    #[inline]
-    pub fn meta(&self, reference: u32) -> Meta {
-        Meta(self.word(reference, 1).load(Ordering::Acquire))
-    }
-
     /// A word by its offset, as the journal has it.
     #[inline]
     pub fn word_at(&self, offset: usize) -> &AtomicU64 {

@@ -68,7 +68,7 @@ impl Store {
             }
             fence(Ordering::Acquire);
             // With the same revision, the entry had this key all the time.
-            if same_revision(area.meta(at), meta) {
+            if same_revision(area.checked_entry(at).meta(), meta) {
                 break (value, meta, shape);
             }
         };

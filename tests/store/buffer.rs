@@ -55,11 +55,23 @@ fn it_refuses_what_no_node_would_send_and_what_does_not_fit() {
 }
 
 #[test]
+fn a_half_full_buffer_finds_a_cell_for_nearly_every_key() {
+    let segment = ephpm_kv::segment::Segment::create(64 << 20).unwrap();
+    let options = ephpm_kv::store::StoreOptions { clustered: true, value_max: 1 << 20 };
+    let store = ephpm_kv::store::Store::open(segment, ephpm_kv::clock::Clock::System, options);
+    store.segment().table().generation.store(7, Ordering::Release);
+    assert!(store.open_buffer(7));
+    let fits = |number: &u32| store.buffer(Key { namespace: b"", name: &number.to_le_bytes() }, 1, None);
+    assert!((0..1_200).filter(fits).count() >= 1_197, "of 2,048 cells");
+}
+
+#[test]
 fn the_next_node_finds_how_far_an_amount_has_come() {
     let host = open();
     host.store.buffer(KEY, 5, None);
     let buffered = take_one(&host);
-    let left = || host.store.undelivered().iter().map(|(it, sent)| (it.amount, sent.map(|it| it.request))).collect();
+    let left =
+        || host.store.recover_buffered().iter().map(|(it, sent)| (it.amount, sent.map(|it| it.request))).collect();
     let assert_left = |expected: &[(i64, Option<RequestId>)]| assert_eq!(Vec::<_>::as_slice(&left()), expected);
     assert_left(&[(5, None)]);
 
@@ -89,7 +101,7 @@ fn a_delete_ends_what_waits_and_what_is_in_flight() {
     host.store.buffer(KEY, 7, None);
     host.store.empty_buffer();
     assert_eq!(host.value(), Some(7));
-    assert!(host.store.is_pending(KEY) && host.store.undelivered().is_empty() && !host.store.buffer(KEY, 1, None));
+    assert!(host.store.is_pending(KEY) && host.store.recover_buffered().is_empty() && !host.store.buffer(KEY, 1, None));
 }
 
 #[test]
@@ -103,7 +115,7 @@ fn a_refused_amount_and_one_without_a_known_result_count_as_lost() {
         .note_sent(&take_one(&host), Some(SentAs { request: RequestId { stream: 3, id: 4 }, origin: 9, node: 1 }));
     host.store.empty_buffer();
     assert_eq!((host.lost(), host.store.segment().metrics().lost(Lost::Unresolved)), (5, 6));
-    assert!(host.store.undelivered().is_empty());
+    assert!(host.store.recover_buffered().is_empty());
 }
 
 #[test]

@@ -384,6 +384,7 @@ pub fn key_of(number: usize, usage: Use) -> KeyUse {
 
 /// Sum of the increments whose result is still unknown.
 pub fn unresolved(machine: &Machine) -> u64 {
-    let buffered: u64 = machine.store.undelivered().iter().map(|(buffered, _)| buffered.amount.unsigned_abs()).sum();
+    let buffered: u64 =
+        machine.store.recover_buffered().iter().map(|(buffered, _)| buffered.amount.unsigned_abs()).sum();
     buffered + machine.segment.table().unresolved.load(Ordering::Relaxed)
 }
