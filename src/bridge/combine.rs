@@ -92,9 +92,9 @@ impl Open {
         until: Instant,
     ) -> CallResult<Reply> {
         let calls = self.segment.calls();
-        let caller = calls.enter(connection.cell).ok_or(NotApplied(Cause::QueueFull))?;
+        let Some(caller) = calls.enter(connection.cell) else { return self.ask_alone(connection, call, sent, until) };
         connection.cell = caller.cell();
-        if calls.asking() as usize <= processors() {
+        if calls.asking() as usize <= processors() || !calls.may_spin(self.store.clock().now_ms()) {
             return self.ask_alone(connection, call, sent, until);
         }
         let mut request = BytesMut::new();
@@ -103,8 +103,7 @@ impl Open {
             return Err(NotApplied(Cause::TooLarge));
         }
         let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
-        let mut spinner = Spinner { spinning: calls.may_spin(now_ms), yields: 0, late: false, now: begun };
-        connection.blocking.set_spinning(spinner.spinning);
+        let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
         let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.of.1, now_ms + left_ms, &request);
         spinner.gather(calls, &caller);
@@ -133,7 +132,8 @@ impl Open {
         }
     }
 
-    /// Like [`Self::ask_together`], while each asking thread has a processor. No request then waits to be taken along.
+    /// Like [`Self::ask_together`], when no request waits to be taken along: each asking thread has a processor, or they
+    /// do not spin. Also when all cells are in use.
     fn ask_alone(
         &self,
         connection: &mut OwnerConnection,
@@ -176,7 +176,7 @@ impl Open {
         }
         let mut all_wait = true;
         let requests = frames.iter().map(|frame| &frame.request);
-        let asked = connection.blocking.call_all(requests, until, |place, response| {
+        let asked = connection.blocking.call_all(requests, true, until, |place, response| {
             all_wait &= self.hand_out(&frames[place], &response, started);
         });
         let tickets = || frames.iter().flat_map(|frame| frame.waiting.iter().copied());

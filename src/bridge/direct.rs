@@ -107,7 +107,9 @@ impl Open {
     }
 
     fn ask_on(&self, link: &mut DirectLink, member: &MemberCell, call: &Call, deadline: Instant) -> Option<Reply> {
-        let connection = self.connection(link, member, Instant::now(), deadline)?;
+        // The call has just begun, which saves a read of the clock.
+        let begun = deadline - Duration::from_millis(self.config.timeout_ms);
+        let connection = self.connection(link, member, begun, deadline)?;
         let sent_ms = self.store.clock().since_boot_ms();
         let until = node_deadline(deadline, self.config.timeout_ms);
         let mut sent = None;
@@ -142,7 +144,7 @@ impl Open {
         if link.not_before.is_some_and(|at| now < at) {
             return None;
         }
-        if link.connection.as_mut().is_some_and(|connection| !connection.blocking.is_open()) {
+        if link.connection.as_mut().is_some_and(|connection| !connection.blocking.is_open(now)) {
             // A thread that calls rarely needs no connection.
             (link.connection, link.calls) = (None, 0);
         }
@@ -195,10 +197,9 @@ impl Open {
     fn leave_unanswered(&self, unanswered: &Unanswered) {
         let mut message = BytesMut::new();
         encode_unanswered(unanswered, &mut message);
-        if !self.segment.mailbox().leave(&message) {
+        if !self.segment.leave_mail(&message) {
             self.segment.metrics().lose(Lost::Unresolved, amount(&unanswered.call));
         }
-        self.segment.ring();
     }
 }
 

@@ -60,6 +60,5 @@ pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
 pub fn leave_for_node(segment: &Segment, request: &Request) {
     let mut message = bytes::BytesMut::new();
     crate::wire::encode_request(0, request, &mut message);
-    segment.mailbox().leave(&message);
-    segment.ring();
+    segment.leave_mail(&message);
 }

@@ -81,7 +81,7 @@ pub struct Blocking {
     id_last: u64,
     frame_max: usize,
     lost: bool,
-    /// Time of the last send. `probed` is the time of the last check for a closed connection.
+    /// Start of the last call. `probed` is the time of the last check for a closed connection.
     used: Instant,
     probed: Instant,
     /// Whether the current call spins.
@@ -221,11 +221,10 @@ impl Blocking {
     /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
     /// are skipped. A signal does not end the wait.
     pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
-        let (mut answer, begun) = (None, Instant::now());
-        self.spinning = self.spin_policy.next_spins();
-        self.call_all([request], deadline, |_, response| answer = Some(response))?;
-        self.latency = begun.elapsed();
-        self.spin_policy.learn(self.spinning, self.latency);
+        let (mut answer, spinning) = (None, self.spin_policy.next_spins());
+        self.call_all([request], spinning, deadline, |_, response| answer = Some(response))?;
+        self.latency = self.used.elapsed();
+        self.spin_policy.learn(spinning, self.latency);
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
@@ -234,24 +233,23 @@ impl Blocking {
         self.latency
     }
 
-    /// Sets whether the next [`Blocking::call_all`] spins.
-    pub fn set_spinning(&mut self, spinning: bool) {
-        self.spinning = spinning;
-    }
-
     /// Like [`Blocking::call`], but sends several requests at once, with consecutive ids. `answered` gets each response
     /// with the index of its request. If sending several requests fails, some may have arrived, so the result is
     /// [`Unknown`].
     pub fn call_all<'r>(
         &mut self,
         requests: impl IntoIterator<Item = &'r Request>,
+        spinning: bool,
         deadline: Instant,
         mut answered: impl FnMut(usize, Response),
     ) -> CallResult {
         if self.lost {
             return Err(NotApplied(Cause::Disconnected));
         }
-        left(deadline).map_err(|_| NotApplied(Cause::TimedOut))?;
+        let begun = Instant::now();
+        if begun >= deadline {
+            return Err(NotApplied(Cause::TimedOut));
+        }
         self.write.clear();
         if let Some(remote) = &mut self.remote {
             remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
@@ -269,7 +267,7 @@ impl Blocking {
         let several = next - first > 1;
         let unsent = |_| if several { Unknown(Cause::Disconnected) } else { NotApplied(Cause::Disconnected) };
         self.send(deadline).map_err(unsent)?;
-        (self.id_last, self.used) = (next - 1, Instant::now());
+        (self.id_last, self.used, self.spinning) = (next - 1, begun, spinning);
         let mut unanswered = next - first;
         while unanswered > 0 {
             let (frame, late_ms) = self.next_answer(deadline)?;
@@ -327,8 +325,7 @@ impl Blocking {
 
     /// Whether requests may be sent. After an idle period this checks whether the peer has closed the connection,
     /// because a request sent on a closed connection would have an unknown result.
-    pub fn is_open(&mut self) -> bool {
-        let now = Instant::now();
+    pub fn is_open(&mut self, now: Instant) -> bool {
         if now.saturating_duration_since(self.used.max(self.probed)) > PROBE_AFTER {
             let look = rustix::net::recv(&self.socket, &mut [0_u8; 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
             self.lost |= !matches!(look, Ok((1.., _)) | Err(Errno::AGAIN | Errno::INTR));

@@ -35,6 +35,13 @@ impl Segment {
         }
     }
 
+    /// Leaves a message in the mailbox, and wakes the node. `false`: the mailbox has no room for it.
+    pub fn leave_mail(&self, message: &[u8]) -> bool {
+        let is_left = self.mailbox().leave(message);
+        self.ring();
+        is_left
+    }
+
     #[cold]
     fn ring_once(&self) {
         if self.annex().node_rests.swap(0, SeqCst) != 0 {

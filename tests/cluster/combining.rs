@@ -40,6 +40,19 @@ fn concurrent_increments_are_combined_and_linearizable() {
 }
 
 #[test]
+fn more_callers_than_cells_count_linearizably() {
+    const CROWD: usize = 80;
+    let (mut cluster, keys) = with_node_processes(3, 5_000);
+    let dir = cluster.path().to_owned();
+    Load::new(CROWD, seed()).keys(&keys).with("calls", 300).start(&mut cluster.hosts[0], 0, &dir);
+    wait(&mut cluster.hosts[0], Duration::from_secs(120));
+    let history = history(&dir);
+    assert_eq!(history.calls.len(), CROWD * 300, "every call is in the logs");
+    history.one_count(&cluster.settled(keys.iter().map(String::as_str))).expect("one count");
+    cluster.quit();
+}
+
+#[test]
 fn combining_loses_nothing_when_callers_are_paused_or_killed() {
     // With this short timeout, a paused combiner makes the other processes time out.
     let (mut cluster, keys) = with_node_processes(4, 30);

@@ -320,7 +320,7 @@ fn a_process_calls_another_hosts_node() {
         // The node closes the connection while it is idle.
         drop(host);
         let gone = Instant::now() + TIMEOUT;
-        while blocking.is_open() {
+        while blocking.is_open(std::time::Instant::now()) {
             assert!(Instant::now() < gone);
             std::thread::sleep(Duration::from_millis(15));
         }
