@@ -231,8 +231,15 @@ impl Peers {
 
     /// Whether calls to `node_id` are sent: its link is connected and its circuit breaker is closed.
     pub fn is_reachable(&self, node_id: &str) -> bool {
-        let Some(index) = self.index_of(node_id) else { return false };
-        self.is_up(node_id) && self.table().member(index).breaker_open.load(Ordering::Relaxed) == 0
+        self.is_breaker_open(node_id) == Some(false)
+    }
+
+    /// Whether the circuit breaker of `node_id` is open. `None`: its link is not connected.
+    pub fn is_breaker_open(&self, node_id: &str) -> Option<bool> {
+        let inner = self.inner.lock();
+        let index = *inner.indices.get(node_id)?;
+        let is_up = inner.links.get(&index)?.link.is_up();
+        is_up.then(|| self.table().member(index).breaker_open.load(Ordering::Relaxed) != 0)
     }
 
     /// Sends `request` to `node_id` without waiting.

@@ -21,7 +21,7 @@ const MISSES: &str = "misses";
 /// The number that the view's generation of `node_id` publishes under `name`.
 pub(super) fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
     let member = view.member(node_id)?;
-    let same = |s: &&GossipPeer| s.info.node_id == node_id && s.info.generation == member.info.generation;
+    let same = |s: &&GossipPeer| s.info.generation == member.info.generation && s.info.node_id == node_id;
     gossip_state.peers.iter().find(same)?.numbers.get(name).copied()
 }
 

@@ -214,10 +214,9 @@ async fn ping_members(node: Arc<Node>) {
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
             let node_id = &member.info.node_id;
-            let open = !node.peers.is_reachable(node_id);
+            let Some(open) = node.peers.is_breaker_open(node_id) else { continue };
             let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= silence);
-            let due = node.peers.is_up(node_id) && (open || !member.info.client && silent());
-            if due && asking.lock().insert(node_id.clone()) {
+            if (open || !member.info.client && silent()) && asking.lock().insert(node_id.clone()) {
                 let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());
                 tokio::spawn(async move {
                     if open {

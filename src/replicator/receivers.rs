@@ -179,22 +179,20 @@ impl Replicator {
         let mut inner = self.inner.lock();
         let (position, scope) = (inner.position, inner.scope.clone());
         for (node_id, receiver) in inner.receivers.iter_mut() {
-            if !receiver.unacked.is_empty() || !self.peers.is_up(node_id) {
-                continue;
-            }
             let quiet = receiver.last < position
                 && receiver.waiting.since().is_none()
                 && receiver.sent_at.is_none_or(|at| at.elapsed() >= POSITION_EVERY);
+            if !(receiver.behind || quiet) || !receiver.unacked.is_empty() || !self.peers.is_up(node_id) {
+                continue;
+            }
             let after = if receiver.behind {
                 // The receiver will pull, and the pull covers the queued batches.
                 receiver.waiting = Waiting::default();
                 (receiver.behind, receiver.complete_since) = (false, position);
                 // Force a gap if the receiver has not yet named the slots that it wants: its pull names them.
                 if receiver.wants.is_none() && !scope.copies_all() { u64::MAX } else { position }
-            } else if quiet {
-                receiver.last
             } else {
-                continue;
+                receiver.last
             };
             let batch = Batch { position, after, copies: Vec::new(), applied: Vec::new() };
             self.post(&scope, receiver, node_id, batch);
