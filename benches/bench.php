@@ -70,9 +70,9 @@ $report->measure('Two hosts, sealed', [
     new Row('ephpm_kv_incr_async, remote key / own increment', 'ns', static fn() => [
         $two->work('op=async', 'where=others', 'calls=1000000')[0], $two->work('op=incr', 'where=mine', 'calls=1000000')[0],
     ], 1.2),
-    new Row('ephpm_kv_incr_async, 1,000 remote keys / own increments', 'ns', static fn() => [
-        $two->work('op=async', 'where=others', 'keys=1000', 'calls=1000000')[0], $two->work('op=incr', 'where=mine', 'keys=1000', 'calls=1000000')[0],
-    ]),
+    ...array_map(static fn(int $keys): Row => new Row("ephpm_kv_incr_async, $keys remote keys / own increments", 'ns', static fn() => [
+        $two->work('op=async', 'where=others', "keys=$keys", 'calls=1000000')[0], $two->work('op=incr', 'where=mine', "keys=$keys", 'calls=1000000')[0],
+    ]), [500, 1000]),
     new Row('remote increment p50 / phpredis INCR over TCP', 'us', static fn() => [
         $two->work(...$others)[0] / 1e3, $tcp('keys=16', 'measure=p50', 'calls=10000')[0] / 1e3,
     ], 2.0, 1.0),
@@ -102,28 +102,30 @@ $report->measure('Two hosts, sealed', [
         $two->work('op=limit', 'where=others')[0], $two->work('op=incr', 'where=mine')[0],
     ], 1.5),
 ]);
-$delay = static function (int $figure) use ($two): array {
+$delay = Row::shared(static function () use ($two): array {
     $sender = new Servers();
     $sender->start([...php($two->hosts[0]), __DIR__ . '/work.php', 'op=send', 'members=2']);
     $delays = numbers([...php($two->hosts[1]), __DIR__ . '/work.php', 'op=receive', 'members=2']);
     $sender->end();
-    return [$delays[$figure], 10.0];
-};
+    return $delays;
+});
 $report->measure('Until the owner has the amount', [
-    new Row('ephpm_kv_incr_async, p50 / ephpm_kv.replicate_ms', 'ms', static fn() => $delay(0), 0.7),
-    new Row('ephpm_kv_incr_async, p99 / ephpm_kv.replicate_ms', 'ms', static fn() => $delay(1), 1.2),
+    new Row('ephpm_kv_incr_async, p50 / ephpm_kv.replicate_ms', 'ms', static fn() => [$delay(0), 10.0], 0.7),
+    new Row('ephpm_kv_incr_async, p99 / ephpm_kv.replicate_ms', 'ms', static fn() => [$delay(1), 10.0], 1.2),
 ], min($rounds, 3));
 $nodes = $two->nodes();
 $cpu = ['keys=16', 'measure=cpu', 'calls=20000'];
 foreach ($redisServers as $name => [$port, $pid]) {
     $theirs = static fn(string ...$more): array => $redisOver((string)$port, ...$more);
-    $used = static fn(Closure $part): Closure => static fn(): array => [
-        $part($two->work('op=incr', 'where=others', 'servers=' . implode(',', $nodes), ...$cpu)) / 1e3, $part($theirs("servers=$pid", ...$cpu)) / 1e3,
-    ];
+    $used = Row::shared(static function () use ($two, $nodes, $theirs, $pid, $cpu): array {
+        $times = [$two->work('op=incr', 'where=others', 'servers=' . implode(',', $nodes), ...$cpu), $theirs("servers=$pid", ...$cpu)];
+        $both = static fn(Closure $part): array => array_map(static fn(array $parts): float => $part($parts) / 1e3, $times);
+        return [$both(array_sum(...)), $both(static fn(array $parts): float => $parts[0]), $both(static fn(array $parts): float => $parts[1])];
+    });
     $report->measure("Remote increments against $name", [
-        new Row("processor time of a call, in all / $name", 'us', $used(array_sum(...)), 1.25, 0.9),
-        new Row("processor time in the caller / phpredis with $name", 'us', $used(static fn(array $parts): float => $parts[0])),
-        new Row("processor time in both nodes / the $name server", 'us', $used(static fn(array $parts): float => $parts[1])),
+        new Row("processor time of a call, in all / $name", 'us', static fn() => $used(0), 1.25, 0.9),
+        new Row("processor time in the caller / phpredis with $name", 'us', static fn() => $used(1)),
+        new Row("processor time in both nodes / the $name server", 'us', static fn() => $used(2)),
         ...($port === $redis ? [] : [
             new Row("remote increment p50 / $name", 'us', static fn() => [
                 $two->work(...$others)[0] / 1e3, $theirs('keys=16', 'measure=p50', 'calls=10000')[0] / 1e3,
@@ -157,7 +159,7 @@ $owner = new Cluster($servers, $module, 1, false);
 $owner->work('op=node');
 $pipelined = [$owner->hosts[0]['ephpm_kv.bind'], $owner->hosts[0]['ephpm_kv.cluster_id']];
 $through = static fn(int $combined): array => [
-    numbers(['cargo', 'bench', '--quiet', '--bench', 'dataplane', '--', ...$pipelined])[$combined], redis_benchmark($redis),
+    numbers(['cargo', 'bench', '--quiet', '--profile', 'release', '--bench', 'dataplane', '--', ...$pipelined])[$combined], redis_benchmark($redis),
 ];
 $report->measure('Through one connection', [
     new Row('increments, 16 at once of a key / redis-benchmark -P 16', '/s', static fn() => $through(1), 1.5, 4, true),
@@ -177,7 +179,8 @@ $report->measure('1, 2, 4 and 8 hosts on this machine: slowest / fastest', [
 ]);
 $servers->end();
 
-$full = static fn(int $figure): Closure => static fn(): array => [$alone('op=full')[$figure] / 1e3, 1.0];
+$filled = Row::shared(static fn(): array => $alone('op=full'));
+$full = static fn(int $figure): Closure => static fn(): array => [$filled($figure) / 1e3, 1.0];
 $report->measure('64M, full of small counters', [
     new Row('full memory: increment of an old counter', 'us', $full(0), 3, 0.6),
     new Row('full memory: a refused counter', 'us', $full(1), 10, 3),

@@ -44,7 +44,7 @@ $report->write(dirname(__DIR__) . '/target/bench/growth');
 
 // One cluster at a time, and with slow gossip, because all nodes share the processors.
 $figures = array_map(static function (int $count) use ($servers, $module): array {
-    $cluster = new Cluster($servers, $module, $count, settings: ['ephpm_kv.gossip_interval_ms' => 1000, 'ephpm_kv.log_level' => 'error']);
+    $cluster = new Cluster($servers, $module, $count, settings: ['ephpm_kv.gossip_interval_ms' => 1000, 'ephpm_kv.replicate_ms' => 100, 'ephpm_kv.log_level' => 'error']);
     $node = $cluster->nodes()[0];
     $idle = idle($node, 10);
     preg_match('/^RssAnon:\s+(\d+)/m', file_get_contents("/proc/$node/status"), $found);

@@ -26,6 +26,23 @@ final class Row
     ) {
     }
 
+    /**
+     * Lets several rows share one measurement. It runs again when a row asks for its figure a second time.
+     *
+     * @param Closure(): list<mixed> $measure
+     * @return Closure(int): mixed the figure at an index
+     */
+    public static function shared(Closure $measure): Closure
+    {
+        $unread = [];
+        return static function (int $index) use ($measure, &$unread): mixed {
+            $unread = isset($unread[$index]) ? $unread : $measure();
+            $figure = $unread[$index];
+            unset($unread[$index]);
+            return $figure;
+        };
+    }
+
     public function round(): void
     {
         [$this->ours[], $this->theirs[]] = ($this->measure)();

@@ -31,14 +31,15 @@ const TURN = 1_000;
 /** Waits until the host's node is ready with the given number of members. */
 function ready(int $members): void
 {
-    $until = hrtime(true) + 60_000_000_000;
+    $until = hrtime(true) + max(60, 4 * $members) * 1_000_000_000;
     do {
         ephpm_kv_get('warm');
         $info = ephpm_kv_info();
         if ($info['state'] === 'ready' && count($info['members']) >= $members) {
             return;
         }
-        usleep(10_000);
+        // Many hosts that ask often would take the processors from their nodes.
+        usleep(max(10_000, 400 * $members ** 2));
     } while (hrtime(true) < $until);
     fwrite(STDERR, "not ready: $info[state], $info[reason]\n");
     exit(1);
@@ -244,22 +245,30 @@ switch ($given['measure']) {
     case 'rate':
         $count = (int)$given['processes'];
         $share = $given['apart'] ? array_chunk($names, intdiv(count($names), $count)) : array_fill(0, $count, $names);
-        $start = hrtime(true) + 300_000_000;
         $pairs = [];
         for ($i = 0; $i < $count; $i++) {
             $pairs[] = $pair = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0);
             if (pcntl_fork() === 0) {
                 $mine = array_merge(...array_fill(0, intdiv(99, count($share[$i])) + 1, $share[$i]));
                 $call($mine);
+                fwrite($pair[1], "ready\n");
+                $start = (int)fgets($pair[1]);
                 usleep(max(0, intdiv($start - hrtime(true), 1_000)));
                 for ($done = 0; hrtime(true) < $start + 500_000_000; $done += count($mine)) {
                     $call($mine);
                 }
-                fwrite($pair[1], $done / ((hrtime(true) - $start) / 1e9) . "\n");
+                fwrite($pair[1], "$done\n");
+                // Its exit would take the processor from those that still call.
+                fgets($pair[1]);
                 exit;
             }
         }
-        echo array_sum(array_map(static fn(array $pair): float => (float)fgets($pair[0]), $pairs));
+        $read = static fn(): array => array_map(static fn(array $pair): int => (int)fgets($pair[0]), $pairs);
+        $tell = static fn(int $number): array => array_map(static fn(array $pair): int => fwrite($pair[0], "$number\n"), $pairs);
+        $read();
+        $tell($start = hrtime(true) + 50_000_000);
+        echo array_sum($read()) / ((hrtime(true) - $start) / 1e9);
+        $tell(0);
         while (pcntl_wait($status) > 0) {
         }
         break;
