@@ -272,7 +272,7 @@ fn counted_by_key(run: &Run) -> BTreeMap<usize, Vec<Counted>> {
 
 /// Whether a kill may have taken what this call counted before anybody else had it.
 fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted>>) -> bool {
-    if !run.plan.has_survivor_since(record.at) {
+    if run.plan.survivors_since(record.at).next().is_none() {
         return true;
     }
     run.kills.iter().any(|kill| {

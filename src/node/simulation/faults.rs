@@ -353,9 +353,9 @@ impl Plan {
         self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
     }
 
-    /// Whether any machine runs from `at` to the end. The faults must be sorted.
-    pub fn has_survivor_since(&self, at: u64) -> bool {
-        (0..self.places).any(|place| {
+    /// The machines that run from `at` to the end. The faults must be sorted.
+    pub fn survivors_since(&self, at: u64) -> impl Iterator<Item = HostIndex> {
+        (0..self.places).filter(move |&place| {
             let ends = |fault: &Fault| matches!(fault, Fault::KillHost(it) | Fault::Leave(it) if *it == place);
             let mut last_life = self.faults.iter().rev().take_while(|(_, fault)| !ends(fault));
             last_life.any(|(since, fault)| *since <= at && *fault == Fault::Start(place))

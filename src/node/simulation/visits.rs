@@ -49,9 +49,11 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
 fn end(run: &Run, visitor: &Visitor) -> Option<String> {
     let (last, earlier) = visitor.visits.split_last()?;
     let is_lost = |visit: &Visit| {
-        run.kills
-            .iter()
-            .any(|kill| kill.machine_too && kill.at >= visit.at && (is_isolated(run, visit) || is_alone(run, visit)))
+        // A client has no bytes of a large session.
+        run.plan.survivors_since(visit.at).all(|place| Some(place) == run.plan.client)
+            || run.kills.iter().any(|kill| {
+                kill.machine_too && kill.at >= visit.at && (is_isolated(run, visit) || is_alone(run, visit))
+            })
     };
     let kept = earlier.iter().filter(|visit| visit.done.is_some() && !is_lost(visit)).filter_map(|visit| visit.wrote);
     let most = kept.map(|data| data.writes).max()?;

@@ -202,10 +202,16 @@ fn an_increment_that_a_paused_node_reads_during_its_leave_is_counted() {
 fn an_increment_that_times_out_during_a_leave_is_counted() {
     for is_direct in [true, false] {
         let mut run = with_a_client();
+        let call = |run: &mut Run, by: i64| {
+            run.call(4, 0, Op::Incr { deltas: vec![by], ttl_ms: None });
+            run.hosts[4].process.as_mut().expect("a node").inbox[0].2 = is_direct;
+        };
+        // This opens the direct connection.
+        call(&mut run, 1);
+        run.pass(100);
         let lines = between(&[4], &[0, 1, 2, 3]);
         run.play(Fault::Cut { lines: lines.clone(), data: true, gossip: false });
-        run.call(4, 0, Op::Incr { deltas: vec![7], ttl_ms: None });
-        run.hosts[4].process.as_mut().expect("a node").inbox[0].2 = is_direct;
+        call(&mut run, 6);
         run.step();
         run.play(Fault::Leave(4));
         run.pass(10);
