@@ -210,7 +210,7 @@ impl Ownership {
             }
             inner.reminded = Instant::now();
             let outranked = self.peers.outranked_slots();
-            let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| table.index_of(node_id)).collect();
+            let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
             for slot in (0..SLOTS as u16).filter(|slot| !Self::should_own(&inner, *slot)) {
                 let Some(at) = inner.placement.as_ref().and_then(|placement| placement.owner(slot)) else { continue };
                 let wanted = &inner.eligible[usize::from(at)];
