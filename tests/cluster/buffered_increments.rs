@@ -30,7 +30,7 @@ fn a_call_does_not_wait_for_a_paused_owner_and_counts_once() {
     let owner = node_of(&mut cluster.hosts[1]);
     signal(owner, libc::SIGSTOP);
     // The calls span more ticks than a key has cells.
-    let code = format!("for ($i = 0; $i < 25; $i++, usleep(8_000)) ephpm_kv_incr_async('{key}', 2, 600);");
+    let code = format!("for ($i = 0; $i < 60; $i++, usleep(8_000)) ephpm_kv_incr_async('{key}', 2, 600);");
     let begun = Instant::now();
     assert_eq!(cluster.hosts[0].run(&code), "");
     assert!(begun.elapsed() < Duration::from_secs(2), "an increment waits for `timeout_ms`");
@@ -39,7 +39,7 @@ fn a_call_does_not_wait_for_a_paused_owner_and_counts_once() {
         less => Err(less.to_string()),
     });
     signal(owner, libc::SIGCONT);
-    cluster.wait_value(&key, 50, SOON);
+    cluster.wait_value(&key, 120, SOON);
     assert_eq!(cluster.hosts[2].run(&format!("echo round(ephpm_kv_ttl('{key}'), -2);")), "600");
     cluster.quit();
 }

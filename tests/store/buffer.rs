@@ -57,6 +57,7 @@ fn it_refuses_what_no_node_would_send_and_what_does_not_fit() {
 #[test]
 fn a_half_full_buffer_finds_a_cell_for_nearly_every_key() {
     let segment = ephpm_kv::segment::Segment::create(64 << 20).unwrap();
+    segment.set_hash_seed(1);
     let options = ephpm_kv::store::StoreOptions { clustered: true, value_max: 1 << 20 };
     let store = ephpm_kv::store::Store::open(segment, ephpm_kv::clock::Clock::System, options);
     store.segment().table().generation.store(7, Ordering::Release);
