@@ -86,13 +86,14 @@ impl Open {
     /// others. Requests have to fit into [`REQUEST_MAX`]. If the result is unknown, `sent` gets the request's id.
     pub(super) fn ask_together(
         &self,
+        caller: Option<&CellGuard<'_>>,
         connection: &mut OwnerConnection,
         call: &Call,
         sent: &mut Option<RequestId>,
         until: Instant,
     ) -> CallResult<Reply> {
         let calls = self.segment.calls();
-        let Some(caller) = calls.enter(connection.cell) else { return self.ask_alone(connection, call, sent, until) };
+        let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
         connection.cell = caller.cell();
         if calls.asking() as usize <= processors() || !calls.may_spin(self.store.clock().now_ms()) {
             return self.ask_alone(connection, call, sent, until);
@@ -106,16 +107,16 @@ impl Open {
         let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
         let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.of.1, now_ms + left_ms, &request);
-        spinner.gather(calls, &caller);
+        spinner.gather(calls, caller);
         // A thread with little time left does not send for others, which may have more.
         let in_time = until.saturating_duration_since(spinner.now) > until.saturating_duration_since(begun) / 2;
         let progress = match caller.progress() {
             CellState::Waiting if !in_time => caller.give_up(),
             CellState::Waiting => {
-                self.combine(connection, &caller, until);
-                spinner.wait(&caller, until)
+                self.combine(connection, caller, until);
+                spinner.wait(caller, until)
             }
-            _ => spinner.wait(&caller, until),
+            _ => spinner.wait(caller, until),
         };
         if spinner.late {
             calls.suspend_spinning(self.store.clock().now_ms());

@@ -113,7 +113,9 @@ impl Open {
         let sent_ms = self.store.clock().since_boot_ms();
         let until = node_deadline(deadline, self.config.timeout_ms);
         let mut sent = None;
-        let result = self.ask_together(connection, call, &mut sent, until);
+        // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
+        let caller = self.segment.calls().enter(connection.cell);
+        let result = self.ask_together(caller.as_ref(), connection, call, &mut sent, until);
         let unanswered = sent.map(|request| (request, connection.of.clone()));
         if connection.blocking.is_lost() {
             link.rest(Instant::now());
@@ -125,6 +127,7 @@ impl Open {
             self.leave_unanswered(&Unanswered { call: call.clone(), of, stream, id, sent_ms, told });
             return Some(estimate(&self.store, call));
         }
+        drop(caller);
         let reply = result.ok()?;
         if member.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
             member.timeouts_in_a_row.store(0, Ordering::Relaxed);

@@ -119,14 +119,21 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
 /// Waits for the calls in progress, on direct connections too. Then resolves those that have timed out.
 async fn finish_calls(node: &Node, deadline: Instant, lost_quorum: bool) {
     let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
-    while !(node.router.is_idle() && node.segment.calls().asking() == 0) && Instant::now() < calls_deadline {
+    // The last steps of the leave need some time too.
+    let has_time = || Instant::now() + LAST_ACKS_TIMEOUT < deadline;
+    let is_any_asking = || {
+        node.segment.calls().forget_dead();
+        node.segment.calls().asking() != 0
+    };
+    while (!node.router.is_idle() || has_time() && is_any_asking()) && Instant::now() < calls_deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    node.read_mail();
-    while node.segment.table().unresolved.load(Ordering::Relaxed) != 0
-        && !no_successor_expected(node, lost_quorum || !node.peers.view().quorum)
-        && Instant::now() < deadline
-    {
+    loop {
+        node.read_mail();
+        let is_resolved = node.segment.table().unresolved.load(Ordering::Relaxed) == 0;
+        if is_resolved || !has_time() || no_successor_expected(node, lost_quorum || !node.peers.view().quorum) {
+            return;
+        }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

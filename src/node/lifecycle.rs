@@ -168,18 +168,26 @@ pub(super) async fn live(start: Start) {
     if !others && !address.ip().is_loopback() {
         tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
     }
-    let timeout = work(&node, &mut shutdown).await;
+    let take = &mut |job| take_job(&node, job);
+    let timeout = shutdown.take_jobs(take).await;
     // A process that starts now must not attach to a segment that leaves.
     drop(host_sockets);
     let deadline = Instant::now() + timeout;
-    find_owners(&node, begun + timeout).await;
-    leave(&node, gossip.as_ref(), deadline).await;
-    for task in tasks {
-        task.abort();
-        let _ = task.await;
-    }
-    if let Ok(gossip) = Arc::try_unwrap(gossip) {
-        gossip.shutdown(ROUNDS_TO_SAY_GOODBYE).await;
+    let leaving = async {
+        find_owners(&node, begun + timeout).await;
+        leave(&node, gossip.as_ref(), deadline).await;
+        for task in tasks {
+            task.abort();
+            let _ = task.await;
+        }
+        if let Ok(gossip) = Arc::try_unwrap(gossip) {
+            gossip.shutdown(ROUNDS_TO_SAY_GOODBYE).await;
+        }
+    };
+    // A script goes on counting while its node yields to a server's.
+    tokio::select! {
+        () = leaving => {}
+        () = shutdown.take_late_jobs(take) => {}
     }
     let _ = stop_serving.send(true);
     tracing::info!("left the cluster");
@@ -191,18 +199,18 @@ fn host_seed(config: &Config) -> Option<HostPort> {
     Some(HostPort { host: address.ip().to_string(), port: address.port() }).filter(|seed| !config.join.contains(seed))
 }
 
-/// Takes jobs until the shutdown. Returns the timeout of the leave.
-async fn work(node: &Arc<Node>, shutdown: &mut Shutdown) -> Duration {
-    let take = &mut |job| match job {
+/// Starts the job of a PHP thread. Dropping a job tells its thread that nothing was decided.
+fn take_job(node: &Arc<Node>, job: Job) {
+    let is_closing = node.closing.load(Ordering::Relaxed);
+    match job {
+        Job::Call { call, done, .. } if is_closing => _ = node.answer_closing(&call).map(done),
         Job::Call { ticket, call, deadline, done } => node.submit(ticket, call, deadline.into(), done),
-        Job::Flush { namespace, deadline, done } => {
+        Job::Flush { namespace, deadline, done } if !is_closing => {
             let node = node.clone();
             tokio::spawn(async move { done(node.flush_everywhere(namespace, deadline.into()).await) });
         }
-        // The orders' own.
-        Job::Stop { .. } => {}
-    };
-    shutdown.take_jobs(take).await
+        Job::Flush { .. } | Job::Stop { .. } => {}
+    }
 }
 
 /// Waits for `time` without a cluster; calls count in this host's share. `true`: the node must stop.

@@ -116,6 +116,16 @@ impl Shutdown {
             }
         }
     }
+
+    /// Gives every job to `take` after the shutdown has begun. Never ends.
+    pub(super) async fn take_late_jobs(&self, take: &mut dyn FnMut(Job)) {
+        let ShutdownSource::Thread { jobs, wake_fd } = &self.of else { return std::future::pending().await };
+        loop {
+            // Jobs behind a stop get no wake of their own.
+            jobs.try_iter().for_each(&mut *take);
+            wait_for_wake(wake_fd).await;
+        }
+    }
 }
 
 /// Waits until the host socket of a guest has no listener. Never ends for other nodes.

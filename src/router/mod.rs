@@ -110,6 +110,15 @@ impl Router {
         self.open.load(Ordering::Relaxed) == 0 && self.is_buffer_delivered()
     }
 
+    /// Counts `call` as in progress. A simulated direct call is a task, and cannot hold a cell as a real one does.
+    #[cfg(test)]
+    pub async fn while_open<T>(&self, call: impl Future<Output = T>) -> T {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        let result = call.await;
+        self.open.fetch_sub(1, Ordering::Relaxed);
+        result
+    }
+
     /// At shutdown, counts all unresolved calls as lost and empties the increment buffer.
     pub fn give_up(&self) {
         self.gave_up.store(true, Ordering::Relaxed);

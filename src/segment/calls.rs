@@ -169,13 +169,6 @@ impl Calls {
         self.asking.load(Ordering::Relaxed).count_ones()
     }
 
-    /// Marks the thread of `cell` as asking or not. A simulated thread is a task, and cannot hold the cell's lock.
-    #[cfg(test)]
-    pub fn set_asking(&self, cell: usize, is_asking: bool) {
-        self.asking.fetch_and(!(1 << cell), Ordering::Relaxed);
-        self.asking.fetch_or(u64::from(is_asking) << cell, Ordering::Relaxed);
-    }
-
     /// Whether a crowd of callers may spin at `now_ms`.
     pub fn may_spin(&self, now_ms: u64) -> bool {
         self.no_spin_until_ms.load(Ordering::Relaxed) <= now_ms

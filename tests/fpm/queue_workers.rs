@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::shared::poll;
 use crate::support::fpm::{Fpm, Plan, php};
@@ -113,17 +113,39 @@ fn a_worker_is_degraded_without_its_server_and_repeats_its_writes() {
     assert_eq!(state, "[null,true,\"y\",\"7\"]");
 }
 
-#[test]
-fn the_node_of_a_worker_yields_to_that_of_the_server() {
-    let mut host = Fpm::start(&plans(1).remove(0));
-    ready(&[host.client(0)], 1);
-    let mut worker = Worker::start(&host);
-    worker.joins(&host);
-    host.plan.ini.insert("timeout_ms".into(), "3000".into());
-    host.reload();
+/// The worker takes the node at a reload of the first of `count` hosts, and counts while it gives the node back.
+fn yields_its_node(count: usize) {
+    let mut hosts: Vec<Fpm> = plans(count).iter().map(Fpm::start).collect();
+    let all_are_ready = |hosts: &[Fpm]| ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), count);
+    all_are_ready(&hosts);
+    let mut worker = Worker::start(&hosts[0]);
+    worker.joins(&hosts[0]);
+    hosts[0].plan.ini.insert("timeout_ms".into(), "3000".into());
+    hosts[0].reload();
     poll("the worker runs the node", Duration::from_secs(20), || {
         (worker.eval("ephpm_kv_info()['node_pid'] === getmypid()") == "true").then_some(()).ok_or_else(String::new)
     });
-    ready(&[host.client(0)], 1);
-    worker.joins(&host);
+    let server = hosts[0].client(0);
+    poll("the worker is ready", Duration::from_secs(20), || {
+        (worker.eval("ephpm_kv_info()['state'] === 'ready'") == "true").then_some(()).ok_or_else(String::new)
+    });
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while worker.eval("ephpm_kv_info()['node_pid'] === getmypid()") == "true" {
+        assert!(Instant::now() < deadline, "the worker keeps the node");
+        worker.count();
+        // A request makes the server ask for the node.
+        server.eval("ephpm_kv_get('jobs')");
+    }
+    all_are_ready(&hosts);
+    worker.joins(&hosts[0]);
+}
+
+#[test]
+fn the_node_of_a_worker_yields_to_that_of_the_server() {
+    yields_its_node(1);
+}
+
+#[test]
+fn a_worker_loses_no_remote_increment_while_its_node_yields() {
+    yields_its_node(2);
 }

@@ -16,7 +16,6 @@ use crate::dataplane::link::{Dialer, LinkTarget, PeerLink};
 use crate::node::parts::Node;
 use crate::node::serve::deadline_of;
 use crate::placement;
-use crate::segment::calls::CELLS;
 use crate::segment::table::MemberCell;
 use crate::wire::codec::encode_unanswered;
 use crate::wire::message::{Call, Request, Response, Unanswered};
@@ -70,12 +69,9 @@ impl Lines {
         let (node, answers, lines) = (node.clone(), answers.clone(), self.lines.clone());
         let sent_ms = node.store.clock().since_boot_ms();
         let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
-        let cell = number as usize % CELLS;
-        node.segment.calls().set_asking(cell, true);
         tokio::spawn(async move {
             let (stream, id) = (in_flight.stream, in_flight.id);
-            let answer = timeout_at(deadline, in_flight.answer()).await;
-            node.segment.calls().set_asking(cell, false);
+            let answer = node.router.while_open(timeout_at(deadline, in_flight.answer())).await;
             let Ok(Ok(response)) = answer else {
                 // No other call follows on the connection, which lasts until the others on it have ended.
                 lines.lock().remove(&name);
