@@ -3,10 +3,9 @@
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-
-use crossbeam_channel::{Receiver, Sender};
 
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, SetupError};
@@ -18,7 +17,8 @@ const JOBS_MAX: usize = 1_024;
 
 /// The PHP side of the queue.
 pub(super) struct NodeQueue {
-    jobs: Sender<Job>,
+    /// Queued jobs are dropped with the receiver, so their threads learn that nothing was decided.
+    jobs: SyncSender<Job>,
     wake_fd: OwnedFd,
 }
 
@@ -28,7 +28,7 @@ impl NodeQueue {
         let wake_fd =
             rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC | rustix::event::EventfdFlags::NONBLOCK)
                 .map_err(|error| SetupError::new("eventfd", error))?;
-        let (jobs, receiver) = crossbeam_channel::bounded(JOBS_MAX);
+        let (jobs, receiver) = sync_channel(JOBS_MAX);
         Ok((Self { jobs, wake_fd }, receiver))
     }
 
@@ -150,6 +150,19 @@ mod tests {
         assert!(matches!(channel.ask(soon(), flush), Err(NotApplied(_))));
         node.join().unwrap();
         assert!(matches!(channel.ask(soon(), flush), Err(NotApplied(_))), "the node has ended");
+    }
+
+    #[test]
+    fn a_job_in_the_queue_of_an_ending_node_was_not_taken() {
+        let (channel, jobs) = NodeQueue::new().unwrap();
+        std::thread::scope(|scope| {
+            let asked = scope.spawn(|| channel.ask(soon(), flush));
+            while rustix::io::read(&channel.wake_fd, &mut [0_u8; 8]).is_err() {
+                assert!(!asked.is_finished(), "no job was posted");
+            }
+            drop(jobs);
+            assert!(matches!(asked.join().unwrap(), Err(NotApplied(_))));
+        });
     }
 
     #[test]

@@ -26,9 +26,8 @@ mod wake;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
-
-use crossbeam_channel::Receiver;
 
 use crate::config::Config;
 use crate::dataplane::UnixAddr;

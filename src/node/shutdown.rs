@@ -4,9 +4,9 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 

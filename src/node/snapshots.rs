@@ -2,10 +2,9 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
 use super::LogSink;
 use crate::snapshot::Snapshots;
@@ -24,7 +23,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn start(snapshots: Snapshots, log: LogSink) -> Self {
-        let ((stop, stopped), own) = (crossbeam_channel::bounded(0), snapshots.clone());
+        let ((stop, stopped), own) = (mpsc::channel(), snapshots.clone());
         let thread = std::thread::Builder::new().name("ephpm_kv_save".to_owned()).spawn(move || {
             let _here = log.install();
             own.check_access();

@@ -127,7 +127,9 @@ fn yields_its_node(count: usize) {
     });
     let server = hosts[0].client(0);
     poll("the worker is ready", Duration::from_secs(20), || {
-        (worker.eval("ephpm_kv_info()['state'] === 'ready'") == "true").then_some(()).ok_or_else(String::new)
+        // Its node is a client, which needs a member.
+        let is_ready = count == 1 || worker.eval("ephpm_kv_info()['state'] === 'ready'") == "true";
+        is_ready.then_some(()).ok_or_else(|| worker.eval("ephpm_kv_info()"))
     });
     let deadline = Instant::now() + Duration::from_secs(20);
     while worker.eval("ephpm_kv_info()['node_pid'] === getmypid()") == "true" {
