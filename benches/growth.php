@@ -39,10 +39,9 @@ $report->measure('128 processes / 13', [
 ]);
 $servers->end();
 
-// The next part can fail on a small machine.
-$report->write(dirname(__DIR__) . '/target/bench/growth');
-
-// One cluster at a time, and with slow gossip, because all nodes share the processors.
+// All nodes share the processors. So one cluster runs at a time, with slow timers, and a small machine gets fewer hosts.
+$hosts = min(50, 13 * (int)`nproc`);
+$timesThePeers = round(($hosts - 1) / 4, 1);
 $figures = array_map(static function (int $count) use ($servers, $module): array {
     $cluster = new Cluster($servers, $module, $count, settings: ['ephpm_kv.gossip_interval_ms' => 1000, 'ephpm_kv.replicate_ms' => 100, 'ephpm_kv.log_level' => 'error']);
     $node = $cluster->nodes()[0];
@@ -56,11 +55,11 @@ $figures = array_map(static function (int $count) use ($servers, $module): array
     ];
     $servers->end();
     return $figures;
-}, [50, 5]);
-$report->measure('50 hosts on this machine / 5', [
+}, [$hosts, 5]);
+$report->measure("$hosts hosts on this machine / 5", [
     new Row('own increment', 'ns', static fn() => array_column($figures, 0), 1.5),
     new Row('remote increment p50', 'us', static fn() => array_column($figures, 1), 1.5),
-    new Row('idle node, % of a core (it has 12 times the peers)', '%', static fn() => array_column($figures, 2), 12),
-    new Row("a node's own memory", 'MiB', static fn() => array_column($figures, 3), 12),
+    new Row("idle node, % of a core (it has $timesThePeers times the peers)", '%', static fn() => array_column($figures, 2), $timesThePeers),
+    new Row("a node's own memory", 'MiB', static fn() => array_column($figures, 3), $timesThePeers),
 ], 1);
 $report->write(dirname(__DIR__) . '/target/bench/growth');
