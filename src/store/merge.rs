@@ -416,7 +416,7 @@ impl Locked<'_> {
     }
 
     /// With `bare`, a tombstone does not list the shares that it ended. Then it needs no memory beyond its entry.
-    fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
+    pub fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         let local = found.map(|reference| {
@@ -486,16 +486,16 @@ impl Locked<'_> {
                 self.unpin();
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
-            // The reply reports an expired key as a tombstone.
-            item.term = item.term.max(term);
+            // The reply reports an expired key as a tombstone. In a higher term it would outrank this owner's later
+            // writes.
             if item.diverged.take().is_none() {
                 self.unpin();
-                (item.kind, item.expires_at, item.stamp) = (Kind::Tombstone, 0, self.inner.hlc());
+                (item.kind, item.expires_at, item.term, item.stamp) = (Kind::Tombstone, 0, term, self.inner.hlc());
                 return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
             }
             // For an expired diverged write this host also stores the tombstone, because the base may live on
             // elsewhere.
-            item.stamp = self.inner.hlc();
+            (item.term, item.stamp) = (item.term.max(term), self.inner.hlc());
             let pending = item.has(Meta::PENDING);
             let reference = self.end_entry(key, hash, reference, item, pending, Meta::DIRTY)?;
             let ended = self.load(reference);

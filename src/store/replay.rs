@@ -5,7 +5,7 @@ use super::item::{Content, Item, Kind};
 use super::layout::Meta;
 use super::shard::Locked;
 use super::{Fail, Replayed, Store, WriteRole};
-use crate::record::{Body, Diverged, KeyState, Share, State};
+use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, State};
 
 impl Locked<'_> {
     /// Whether the owner's entry differs from the base of the diverged write.
@@ -23,7 +23,13 @@ impl Locked<'_> {
         let ended = matches!(state.body, Body::Tombstone(_)) || !made.sets;
         if Self::was_written(item, live, state, made.at) || state.ttl_ms == Some(0) || ended && !live {
             self.unpin();
-            return Ok(Replayed::Yielded(self.owner_state(found, live, state, now_ms)));
+            let lacks_base = item.is_none_or(|item| item.diverged.is_some() && item.has_expired(now_ms));
+            let reply = self.owner_state(change, found, state, now_ms);
+            if let Some(state) = reply.clone().filter(|_| lacks_base && state.is_tombstone()) {
+                // The base of the delete may live on elsewhere. Without memory, anti-entropy ends it later.
+                let _ = self.apply(&KeyState { key: KeyBuf::new(change.key), state }, change.hash, false, false);
+            }
+            return Ok(Replayed::Yielded(reply));
         }
         let reference = match &state.body {
             Body::Tombstone(_) => {
@@ -45,7 +51,7 @@ impl Locked<'_> {
             // A set cannot be replayed without its bytes. Another host may still have them.
             Body::Placeholder { .. } => {
                 self.unpin();
-                return Ok(Replayed::Yielded(self.owner_state(found, live, state, now_ms)));
+                return Ok(Replayed::Yielded(self.owner_state(change, found, state, now_ms)));
             }
             Body::Counter(theirs) => Some(self.adopt(change, found, state, theirs, now_ms)?),
         };
@@ -97,14 +103,14 @@ impl Locked<'_> {
     }
 
     /// The owner's state for the reply to a discarded write. A missing or expired key is reported as a fresh tombstone.
-    fn owner_state(&self, found: Option<(u32, Item)>, live: bool, state: &State, now_ms: u64) -> Option<State> {
-        if let Some((reference, item)) = found
-            && (live || item.kind == Kind::Tombstone)
-        {
+    fn owner_state(&self, change: &Change<'_>, found: Option<(u32, Item)>, sent: &State, now_ms: u64) -> Option<State> {
+        if let Some((reference, item)) = found.filter(|(_, item)| !item.has_expired(now_ms)) {
             return self.state_of(reference, &item, now_ms);
         }
-        let body = Body::Tombstone(Vec::new());
-        Some(State { stamp: self.inner.hlc(), ttl_ms: None, diverged: None, body, ..state.clone() })
+        let WriteRole::Owner { term } = change.role else { return None };
+        // In a higher term the tombstone would outrank this owner's later writes.
+        let (term, body) = (term.min(sent.term), Body::Tombstone(Vec::new()));
+        Some(State { term, stamp: self.inner.hlc(), ttl_ms: None, diverged: None, body, ..sent.clone() })
     }
 
     /// Merges the owner's reply to the diverged write `sent`.

@@ -450,6 +450,44 @@ fn a_diverged_write_yields_to_a_later_delete_of_what_was_deleted_before() {
 }
 
 #[test]
+fn a_delete_ends_its_base_everywhere_if_the_owner_lacks_the_key() {
+    for has_expired_write in [false, true] {
+        let [gone, new_owner, deleter, other] = [1_000; 4].map(Host::new);
+        gone.store.set(KEY, b"old", None, owner(1)).unwrap();
+        [&deleter, &other].into_iter().for_each(|to| assert_eq!(replicate(&gone, to), Applied::Stored));
+        deleter.store.del(KEY, WriteRole::Degraded).unwrap();
+        if has_expired_write {
+            new_owner.store.set(KEY, b"brief", Some(10), WriteRole::Degraded).unwrap();
+            new_owner.hand.fetch_add(20, Ordering::Relaxed);
+        }
+        replay(&deleter, &new_owner, 2);
+        replicate(&new_owner, &other);
+        agree(&[&new_owner, &deleter, &other], None);
+    }
+}
+
+#[test]
+fn the_tombstone_in_a_reply_does_not_outrank_the_owners_later_write() {
+    for is_diverged in [false, true] {
+        let [authority, provisional] = [1_000; 2].map(Host::new);
+        provisional.store.incr(KEY, 1, Some(10), owner(2)).unwrap();
+        replicate(&provisional, &authority);
+        authority.hand.fetch_add(20, Ordering::Relaxed);
+        let state = if is_diverged {
+            provisional.store.expire(KEY, Some(10), WriteRole::Degraded).unwrap();
+            let Replayed::Yielded(Some(tombstone)) = replay(&provisional, &authority, 1) else { panic!() };
+            tombstone
+        } else {
+            let Joined::Ended(Some(tombstone)) = hand_off(&provisional, &authority, 1) else { panic!() };
+            tombstone
+        };
+        authority.store.set(KEY, b"written", None, owner(1)).unwrap();
+        authority.store.apply_copy(&KeyState { key: KeyBuf::new(KEY), state }, false);
+        assert_eq!(authority.text().as_deref(), Some("written"), "diverged: {is_diverged}");
+    }
+}
+
+#[test]
 fn a_change_made_while_an_earlier_one_is_replayed_is_one_over_that() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.set(KEY, b"old", None, owner(1)).unwrap();
