@@ -57,6 +57,12 @@ impl Ownership {
         placeholders
     }
 
+    /// Those of the ascending `slots` that have a placeholder on this host.
+    pub(super) fn lacking_bytes(&self, slots: &[u16]) -> BTreeSet<u16> {
+        let placeholders = self.placeholders(&|slot| slots.binary_search(&slot).is_ok());
+        placeholders.keys().map(|key| placement::slot(key.as_key().name)).collect()
+    }
+
     /// Fetches the large values of slots that this node is about to claim.
     pub(super) async fn prefetch_bytes(&self, slots: &BTreeSet<u16>) {
         self.fetch_bytes(&|slot| slots.contains(&slot), Missing::new()).await;

@@ -553,6 +553,8 @@ impl Ownership {
         for slot in &mine {
             table.set_owner(*slot, Owner::Frozen, table.term(*slot));
         }
+        // An owner sends no placeholder of its own, so the flush leaves these slots incomplete.
+        let incomplete = self.lacking_bytes(&mine);
         let (flushed, foreign) = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
         self.handoff.take(foreign);
         let successor = if flushed { self.peers.index_of(&peer.node_id) } else { None };
@@ -567,14 +569,14 @@ impl Ownership {
             table.set_owner(*slot, next, table.term(*slot));
         }
         // Other members may have newer copies of a slot that was provisional, contested or without the lease. The reply
-        // does not list it as released, so the claimant pulls from all members.
+        // lists neither these nor incomplete slots as released, so the claimant pulls from all members.
         let stale = !table.holds_lease(self.store.clock().now_ms());
         let doubtful =
             |inner: &OwnershipState, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
         let (unsure, released) = {
             let mut inner = self.inner.lock();
             let (unsure, sure): (Vec<u16>, Vec<u16>) =
-                released.into_iter().partition(|slot| stale || doubtful(&inner, slot));
+                released.into_iter().partition(|slot| stale || incomplete.contains(slot) || doubtful(&inner, slot));
             if successor.is_some() {
                 unsure.iter().for_each(|slot| _ = inner.provisional.remove(slot));
             }

@@ -11,7 +11,7 @@ const LARGE: &[u8] = b"a word that a quorum has confirmed,";
 /// A change has reached the other hosts after this time, and no call has timed out yet. In milliseconds.
 const IN_FLIGHT_MS: u64 = 30;
 
-/// Five hosts and one key. A large value has one replica.
+/// Some hosts, usually five, and one key. A large value has one replica.
 struct Scene {
     run: Run,
     /// The placement order of the key: its owner, its replica, and the other hosts.
@@ -33,7 +33,8 @@ impl Scene {
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         (run.world.config.small_value_max, run.world.config.replicas) = (30, 1);
         run.workload.keys = vec![key_of(run.seed as usize, Use::Text)];
-        let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let node_ids = ["n0", "n1", "n2", "n3", "n4", "n5"];
+        let order = placement::order(run.workload.keys[0].slot, &node_ids[..run.plan.hosts]);
         Self { run, order }
     }
 
@@ -61,7 +62,9 @@ impl Scene {
 
     /// Cuts the lines between the ranks that `is_cut` picks.
     fn cut(&mut self, is_cut: impl Fn(usize, usize) -> bool) {
-        let ranks = (0..5).flat_map(|from| (0..5).map(move |to| (from, to))).filter(|(from, to)| is_cut(*from, *to));
+        let hosts = self.order.len();
+        let ranks = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
+        let ranks = ranks.filter(|(from, to)| is_cut(*from, *to));
         let lines = ranks.map(|(from, to)| (self.order[from], self.order[to])).collect();
         self.run.play(Fault::Cut { lines, data: true, gossip: true });
     }
@@ -123,6 +126,24 @@ fn a_value_stays_if_owner_and_replica_undo_an_append_behind_a_partition() {
         scene.run.pass(4_000);
         scene.run.heal();
         scene.run.pass(8_000);
+        scene.assert_has(0, LARGE);
+    }
+}
+
+/// Needs the pull of a slot whose owner has only a placeholder. The joining host must sync just before the takeover.
+#[test]
+fn a_value_stays_if_its_slot_moves_while_its_bytes_are_cut_off() {
+    for delay_ms in (2_000..2_600).step_by(100) {
+        let mut scene = Scene::of(Run::with(1, |random| Plan::of_hosts(6, random), Injection::Nothing, false));
+        scene.run.play(Fault::Leave(scene.order[2]));
+        scene.run.pass(3_000);
+        scene.append(LARGE);
+        scene.cut(|from, to| (from < 2) != (to < 2));
+        scene.run.pass(delay_ms);
+        scene.run.play(Fault::Start(scene.order[2]));
+        scene.run.pass(2_000);
+        scene.run.heal();
+        scene.run.pass(4_000);
         scene.assert_has(0, LARGE);
     }
 }
