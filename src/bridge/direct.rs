@@ -81,8 +81,9 @@ impl Drop for OwnerConnection {
 }
 
 impl Open {
-    /// Has the owner decide `call`, if this thread may ask it. `None`: nothing was applied, the node is to be asked.
-    pub(super) fn ask_owner(&self, call: &Call, deadline: Instant) -> Option<Reply> {
+    /// Has the owner decide `call`, which has just `begun`, if this thread may ask it. `None`: nothing was applied, the
+    /// node is to be asked.
+    pub(super) fn ask_owner(&self, call: &Call, begun: Instant, deadline: Instant) -> Option<Reply> {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
         if self.launcher.is_none()
             || !matches!(call.op, Op::Incr { .. } | Op::Limit { .. })
@@ -96,19 +97,20 @@ impl Open {
         LINKS
             .try_with(|links| {
                 let mut links = links.try_borrow_mut().ok()?;
-                self.ask_on(
-                    DirectLinks::link(&mut links, self.segment.origin(), index, table),
-                    table.member(index),
-                    call,
-                    deadline,
-                )
+                let link = DirectLinks::link(&mut links, self.segment.origin(), index, table);
+                self.ask_on(link, table.member(index), call, begun, deadline)
             })
             .ok()?
     }
 
-    fn ask_on(&self, link: &mut DirectLink, member: &MemberCell, call: &Call, deadline: Instant) -> Option<Reply> {
-        // The call has just begun, which saves a read of the clock.
-        let begun = deadline - Duration::from_millis(self.config.timeout_ms);
+    fn ask_on(
+        &self,
+        link: &mut DirectLink,
+        member: &MemberCell,
+        call: &Call,
+        begun: Instant,
+        deadline: Instant,
+    ) -> Option<Reply> {
         let connection = self.connection(link, member, begun, deadline)?;
         let sent_ms = self.store.clock().since_boot_ms();
         let until = node_deadline(deadline, self.config.timeout_ms);

@@ -405,10 +405,11 @@ impl Open {
     /// Asks the owner, or the node.
     pub(super) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
         let call = Call { key: KeyBuf::new(key), op };
-        let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
+        let begun = Instant::now();
+        let deadline = begun + Duration::from_millis(self.config.timeout_ms);
         let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
             Some(follower) => follower.backlog.apply(&self.store, &call),
-            None => self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
+            None => self.ask_owner(&call, begun, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
         };
         if reply.degraded {
             self.explain(Some(key), Instant::now() >= node_deadline(deadline, self.config.timeout_ms));
