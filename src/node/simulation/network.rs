@@ -244,7 +244,8 @@ impl Network {
     pub fn arrivals(&mut self, now: u64, awake: &[bool]) -> Vec<(HostIndex, Arrival)> {
         let mut out: Vec<(u64, u64, HostIndex, Arrival)> = Vec::new();
         let (mut over, mut unheard) = (Vec::new(), Vec::new());
-        for (id, conn) in &mut self.conns {
+        let is_busy = |conn: &Conn| conn.closed || conn.queues.iter().any(|queue| !queue.is_empty());
+        for (id, conn) in self.conns.iter_mut().filter(|(_, conn)| is_busy(conn)) {
             for way in [Way::There, Way::Back] {
                 let (source, target) = (conn.source(way), conn.target(way));
                 let passes = self.lines[source][target].cut_since.is_none() && now >= conn.not_before[way as usize];
