@@ -199,7 +199,7 @@ impl HintedHandoff {
             // The owner rejected the write. Increments on top of it are now sent as a plain share.
             self.store.mark_dirty(answer.key.as_key());
         } else if !applied && self.store.is_pending(answer.key.as_key()) {
-            // An owner without the lease may answer with a state that ranks below this host's, and so ends nothing.
+            // An owner's state may rank below this host's. It then ends nothing.
             self.park(answer.key, LONG_PAUSE);
         }
     }
