@@ -108,7 +108,13 @@ impl Host {
         match attach_to_node(&open.config, &open.sapi) {
             AttachResult::Attached(found) if found.origin() != segment.origin() => {
                 if let Some(launcher) = &open.launcher {
-                    if open.store.stats().pending != 0 || found.table().state() != NodeState::Ready {
+                    if found.table().state() != NodeState::Ready {
+                        return open;
+                    }
+                    // Only a node of the old segment can deliver what waits there.
+                    open.store.close_buffer();
+                    if open.store.has_buffered() || open.store.stats().pending != 0 {
+                        launcher.ensure(now_ms);
                         return open;
                     }
                     launcher.stop();

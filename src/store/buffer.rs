@@ -155,6 +155,11 @@ impl Store {
         self.buffer_status().open_for.store(0, Release);
     }
 
+    /// Whether any amount waits, or is on its way.
+    pub fn has_buffered(&self) -> bool {
+        self.cells(0..self.cell_count()).any(|(_, cell)| matches!(cell.meta().0 & PHASE, OPEN | TAKEN))
+    }
+
     /// Adds `by` to the amount that waits for `key` with this TTL, in milliseconds. `false`: nothing changed, because
     /// the buffer is closed or full, the key is too long, or the sum would overflow.
     #[inline]

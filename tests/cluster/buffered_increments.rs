@@ -18,6 +18,14 @@ fn node_of(host: &mut Host) -> i32 {
     host.run("echo ephpm_kv_info()['node_pid'];").parse().expect("a process")
 }
 
+fn kill_node(node: i32) {
+    signal(node, libc::SIGKILL);
+    poll("the node is gone", SOON, || match std::fs::read_to_string(format!("/proc/{node}/status")) {
+        Ok(status) if !status.contains("zombie") || !status.contains("Threads:\t1\n") => Err(status),
+        _ => Ok(()),
+    });
+}
+
 fn lost(host: &mut Host) -> i64 {
     let of = |reason| host.metric(&format!("ephpm_kv_lost_total{{reason=\"{reason}\"}}"));
     ["window_ended", "unresolved", "memory_full"].into_iter().map(of).sum::<f64>() as i64
@@ -115,17 +123,34 @@ fn a_snapshot_has_what_a_killed_node_has_left() {
     let (node, spec) = (node_of(&mut host), host.spec.clone());
     signal(node, libc::SIGSTOP);
     host.run(&format!("ephpm_kv_incr_async('{key}', 11);"));
-    signal(node, libc::SIGKILL);
-    poll("the node is gone", SOON, || match std::fs::read_to_string(format!("/proc/{node}/status")) {
-        Ok(status) if !status.contains("zombie") || !status.contains("Threads:\t1\n") => Err(status),
-        _ => Ok(()),
-    });
+    kill_node(node);
     assert!(host.quit().success());
     assert_eq!(cluster.hosts[0].get(&key), 0);
     cluster.hosts.push(Host::start(&spec));
     cluster.wait_ready();
     cluster.wait_value(&key, 11, SOON);
     cluster.quit();
+}
+
+#[test]
+fn a_script_delivers_what_waits_before_it_moves_to_a_new_segment() {
+    let mut cluster = with_node_processes(3);
+    let key = cluster.keys_owned_by("host0", "moved", 1).remove(0);
+    let old = cluster.hosts.pop().expect("host2");
+    let mut script = Host::start(&old.spec);
+    let node = node_of(&mut script);
+    signal(node, libc::SIGSTOP);
+    script.run(&format!("ephpm_kv_incr_async('{key}', 11);"));
+    kill_node(node);
+    cluster.hosts.push(Host::start(&old.spec));
+    cluster.wait_ready();
+    poll("the amount is at its owner", SOON, || {
+        script.get(&key);
+        match cluster.hosts[0].get(&key) {
+            11 => Ok(()),
+            other => Err(other.to_string()),
+        }
+    });
 }
 
 /// A child notes each call after it has returned. So a kill leaves at most one call that counts and is not noted.
