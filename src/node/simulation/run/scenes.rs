@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::placement;
+use crate::record::{Incarnation, KeyState};
 
 /// Long enough to be a large value.
 const LARGE: &[u8] = b"a word that a quorum has confirmed,";
@@ -11,7 +12,7 @@ const LARGE: &[u8] = b"a word that a quorum has confirmed,";
 /// A change has reached the other hosts after this time, and no call has timed out yet. In milliseconds.
 const IN_FLIGHT_MS: u64 = 30;
 
-/// Some hosts, usually five, and one key. A large value has one replica.
+/// Five hosts and one key. A large value has one replica.
 struct Scene {
     run: Run,
     /// The placement order of the key: its owner, its replica, and the other hosts.
@@ -33,8 +34,7 @@ impl Scene {
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         (run.world.config.small_value_max, run.world.config.replicas) = (30, 1);
         run.workload.keys = vec![key_of(run.seed as usize, Use::Text)];
-        let node_ids = ["n0", "n1", "n2", "n3", "n4", "n5"];
-        let order = placement::order(run.workload.keys[0].slot, &node_ids[..run.plan.hosts]);
+        let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
         Self { run, order }
     }
 
@@ -62,9 +62,7 @@ impl Scene {
 
     /// Cuts the lines between the ranks that `is_cut` picks.
     fn cut(&mut self, is_cut: impl Fn(usize, usize) -> bool) {
-        let hosts = self.order.len();
-        let ranks = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
-        let ranks = ranks.filter(|(from, to)| is_cut(*from, *to));
+        let ranks = (0..5).flat_map(|from| (0..5).map(move |to| (from, to))).filter(|(from, to)| is_cut(*from, *to));
         let lines = ranks.map(|(from, to)| (self.order[from], self.order[to])).collect();
         self.run.play(Fault::Cut { lines, data: true, gossip: true });
     }
@@ -130,22 +128,20 @@ fn a_value_stays_if_owner_and_replica_undo_an_append_behind_a_partition() {
     }
 }
 
-/// Needs the pull of a slot whose owner has only a placeholder. The joining host must sync just before the takeover.
+/// Needs the pull of a slot whose owner has only a placeholder, as after a takeover.
 #[test]
-fn a_value_stays_if_its_slot_moves_while_its_bytes_are_cut_off() {
-    for delay_ms in (2_000..2_600).step_by(100) {
-        let mut scene = Scene::of(Run::with(1, |random| Plan::of_hosts(6, random), Injection::Nothing, false));
-        scene.run.play(Fault::Leave(scene.order[2]));
-        scene.run.pass(3_000);
-        scene.append(LARGE);
-        scene.cut(|from, to| (from < 2) != (to < 2));
-        scene.run.pass(delay_ms);
-        scene.run.play(Fault::Start(scene.order[2]));
-        scene.run.pass(2_000);
-        scene.run.heal();
-        scene.run.pass(4_000);
-        scene.assert_has(0, LARGE);
+fn a_value_stays_if_its_owner_hands_it_over_without_the_bytes() {
+    let mut scene = Scene::new(1);
+    let KeyUse { key, slot, .. } = scene.run.workload.keys[0].clone();
+    for (rank, body) in [(0, Body::Placeholder { len: LARGE.len() as u32 }), (4, Body::Bytes(LARGE.into()))] {
+        let machine = scene.run.hosts[scene.order[rank]].machine.as_ref().expect("a running machine");
+        let (term, incarnation) = (machine.segment.table().term(slot), Incarnation { stamp: 1, origin: 7 });
+        let state = State { term, stamp: 1, incarnation, ttl_ms: None, diverged: None, body };
+        machine.store.apply_copy(&KeyState { key: key.clone(), state }, true);
     }
+    scene.run.play(Fault::Leave(scene.order[0]));
+    scene.run.pass(600);
+    scene.assert_has(1, LARGE);
 }
 
 /// Needs a quorum that knows the term of a takeover. Otherwise the next owner's term may be lower.
