@@ -339,9 +339,9 @@ impl Drop for Host {
 pub fn print_tail(heading: &str, path: &Path) {
     let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
-    println!("--- {heading}");
+    eprintln!("--- {heading}");
     for line in &lines[lines.len().saturating_sub(40)..] {
-        println!("{line}");
+        eprintln!("{line}");
     }
 }
 
