@@ -46,6 +46,8 @@ impl Visitors {
 fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
     let released = |plan: Plan| {
         let plan = plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"]);
+        // A released owner can leave a session locked when it hands a slot over. That lock must end before a request does.
+        let plan = plan.set("session_lock_ttl", "4");
         Plan { module: root().join("target/released/ephpm_kv.so"), ..plan }
     };
     let mut hosts = start_all(&plans(3).into_iter().map(released).collect::<Vec<_>>());
@@ -66,6 +68,7 @@ fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
         let version = || clients[turn].eval("phpversion('ephpm_kv')");
         assert_eq!(version(), "\"0.1.0\"");
         host.plan.module = module();
+        host.plan.ini.remove("session_lock_ttl");
         let others: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
         let host = visitors.visit_during(&others, || {
             let host = upgrade(host);
