@@ -1,7 +1,7 @@
 //! Replays diverged writes at the owner. The owner applies one only if the key was not written since the write's base.
 
 use super::change::Change;
-use super::item::{Content, Item, Kind};
+use super::item::{Content, Item, Kind, is_end_marker};
 use super::layout::Meta;
 use super::shard::Locked;
 use super::{Fail, Replayed, Store, WriteRole};
@@ -25,7 +25,10 @@ impl Locked<'_> {
             self.unpin();
             let lacks_base = item.is_none_or(|item| item.diverged.is_some() && item.has_expired(now_ms));
             let reply = self.owner_state(change, found, state, now_ms);
-            if let Some(state) = reply.clone().filter(|_| lacks_base && state.is_tombstone()) {
+            if lacks_base
+                && state.is_tombstone()
+                && let Some(state) = reply.clone()
+            {
                 // The base of the delete may live on elsewhere. Without memory, anti-entropy ends it later.
                 let _ = self.apply(&KeyState { key: KeyBuf::new(change.key), state }, change.hash, false, false);
             }
@@ -83,9 +86,8 @@ impl Locked<'_> {
         let mut shares =
             found.as_ref().map_or(Vec::new(), |(_, old)| old.end_markers_for(state.incarnation.origin, stamp));
         // Keep the shares of this incarnation that reached the owner before the set did.
-        let early =
-            found.iter().flat_map(|(_, old)| &old.shares).filter(|share| share.incarnation == state.incarnation);
-        shares.extend(early.copied());
+        let is_early = |share: &&Share| share.incarnation == state.incarnation && !is_end_marker(share);
+        shares.extend(found.iter().flat_map(|(_, old)| &old.shares).filter(is_early));
         let mut item = Item {
             kind: Kind::Counter,
             own: state.diverged.map_or(0, |diverged| diverged.amount),
