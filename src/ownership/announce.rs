@@ -157,11 +157,8 @@ impl Ownership {
     /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
     /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
     async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
-        let by_term = {
-            let mut inner = self.inner.lock();
-            inner.provisional.retain(|slot| self.peers.table().holds(*slot));
-            self.by_term(inner.provisional.iter().copied())
-        };
+        let is_provisional = |slot: &u16| self.provisional().contains(*slot) && self.peers.table().holds(*slot);
+        let by_term = self.by_term((0..SLOTS as u16).filter(is_provisional));
         if !view.quorum && !by_term.is_empty() {
             return false;
         }
@@ -172,10 +169,9 @@ impl Ownership {
             if asked.is_none_or(|asked| asked.len() < others.len()) {
                 return false;
             }
+            // In this order every key gets the term, also one that a thread begins during the walk.
+            slots.iter().for_each(|slot| self.provisional().set(*slot, false));
             self.adopt_keys(&slots, term, true).await;
-            let mut inner = self.inner.lock();
-            slots.iter().for_each(|slot| _ = inner.provisional.remove(slot));
-            drop(inner);
             self.fetch_missing_values();
         }
         true

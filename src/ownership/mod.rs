@@ -22,6 +22,7 @@ use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{KeyState, term_after};
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
+use crate::segment::annex::SlotSet;
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::message::{Request, Response, SlotRange};
@@ -89,8 +90,6 @@ struct OwnershipState {
     /// By node id: when [`Ownership::announce_throttled`] last announced to that node.
     announced_at: BTreeMap<String, Instant>,
     lease: LeaseState,
-    /// Slots taken over without a quorum. Other members may have authoritative writes to them that this node lacks.
-    provisional: BTreeSet<u16>,
 }
 
 /// Tracks whether this node may hold the lease.
@@ -149,7 +148,6 @@ impl Ownership {
             misplaced_since: None,
             announced_at: BTreeMap::new(),
             lease: LeaseState::default(),
-            provisional: BTreeSet::new(),
         };
         Self {
             store,
@@ -336,13 +334,19 @@ impl Ownership {
         inner.silent_since = None;
         for slot in slots {
             inner.contested.remove(slot);
-            if sure { _ = inner.provisional.remove(slot) } else { _ = inner.provisional.insert(*slot) }
+            self.provisional().set(*slot, !sure);
         }
         if !sure {
             inner.lease.lose();
             // PHP threads must see this now, not at the next renewal.
             self.peers.table().lease_until_ms.store(0, Ordering::Release);
+            self.peers.table().set_lease_status_held(false);
         }
+    }
+
+    /// Valid only for the slots that this node holds.
+    fn provisional(&self) -> &SlotSet {
+        &self.store.segment().annex().provisional
     }
 
     /// Whether a member of the view other than this node owns `slot`.
@@ -571,20 +575,13 @@ impl Ownership {
         // Other members may have newer copies of a slot that was provisional, contested or without the lease. The reply
         // lists neither these nor incomplete slots as released, so the claimant pulls from all members.
         let stale = !table.holds_lease(self.store.clock().now_ms());
-        let doubtful =
-            |inner: &OwnershipState, slot: &u16| inner.provisional.contains(slot) || inner.contested.contains(slot);
-        let (unsure, released) = {
-            let mut inner = self.inner.lock();
-            let (unsure, sure): (Vec<u16>, Vec<u16>) =
-                released.into_iter().partition(|slot| stale || incomplete.contains(slot) || doubtful(&inner, slot));
-            if successor.is_some() {
-                unsure.iter().for_each(|slot| _ = inner.provisional.remove(slot));
-            }
-            (unsure.len(), sure)
-        };
+        let contested = self.inner.lock().contested.clone();
+        let (unsure, released): (Vec<u16>, Vec<u16>) = released.into_iter().partition(|slot| {
+            stale || incomplete.contains(slot) || contested.contains(slot) || self.provisional().contains(*slot)
+        });
         self.peers.changed.notify_waiters();
         if successor.is_some() {
-            tracing::info!(peer = %peer.node_id, slots = released.len() + unsure, "handed slots over");
+            tracing::info!(peer = %peer.node_id, slots = released.len() + unsure.len(), "handed slots over");
             Response::Claimed { term, released: ranges_of(&released), owners }
         } else {
             Response::NotOwner { owner: Some(me), term }

@@ -79,9 +79,12 @@ impl Router {
         }
     }
 
-    /// Deletes every key of `namespace` in the slots that this host owns. `false`: some slots are in a handover.
+    /// Deletes every key of `namespace` in the slots that this host owns. `false`: some slots are in a handover or
+    /// provisional.
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
+        let provisional = &self.store.segment().annex().provisional;
+        let is_final = !(0..SLOTS as u16).any(|slot| provisional.contains(slot) && table.owns(slot));
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let in_it =
@@ -97,7 +100,7 @@ impl Router {
             // The node's other tasks run on this thread, too.
             tokio::task::yield_now().await;
         }
-        (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
+        is_final && (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
     }
 
     /// Returns the response to a conditional operation after it is confirmed or refused.

@@ -7,7 +7,7 @@ use super::history::History;
 use super::published::Text;
 use super::refusals::Refusals;
 use super::samples::Samples;
-use super::table::MEMBERS_MAX;
+use super::table::{MEMBERS_MAX, SLOTS};
 use super::waits::Waits;
 use crate::reason::ReasonCell;
 
@@ -48,6 +48,8 @@ pub struct Annex {
     pub member_reasons: [ReasonCell; MEMBERS_MAX],
     /// The limits that have refused most hits lately.
     pub refusals: Refusals,
+    /// The slots that this host last took without a quorum. Other members may have authoritative writes to them.
+    pub provisional: SlotSet,
     /// This host's recent activity.
     pub samples: Samples,
     /// Wakes the threads that wait for a change.
@@ -60,6 +62,27 @@ pub struct Annex {
     pub buffer: BufferStatus,
     /// 1 while the node rests and no thread has rung.
     pub(super) node_rests: AtomicU32,
+}
+
+/// One bit for each slot.
+#[repr(C)]
+pub struct SlotSet([AtomicU64; SLOTS / 64]);
+
+impl SlotSet {
+    /// Whether the bit of `slot` is set.
+    pub fn contains(&self, slot: u16) -> bool {
+        self.0[usize::from(slot / 64)].load(Ordering::Acquire) & 1 << (slot % 64) != 0
+    }
+
+    /// Sets or clears the bit of `slot`.
+    pub fn set(&self, slot: u16, is_set: bool) {
+        let (word, bit) = (&self.0[usize::from(slot / 64)], 1 << (slot % 64));
+        if is_set {
+            word.fetch_or(bit, Ordering::AcqRel)
+        } else {
+            word.fetch_and(!bit, Ordering::AcqRel)
+        };
+    }
 }
 
 /// The state of the increment buffer. Its cells lie in pages of the store.

@@ -17,7 +17,7 @@ const SETS: usize = 16;
 /// A cell counts the current minute and five before it.
 const MINUTES: u64 = 6;
 /// The bytes that a cell keeps of a key: the namespace's length, the namespace and the name.
-const KEY_MAX: usize = 176;
+const KEY_MAX: usize = 144;
 
 #[repr(C)]
 struct Cell {

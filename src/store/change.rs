@@ -60,6 +60,8 @@ impl Locked<'_> {
         };
         let pending = old.is_some_and(|old| old.has(Meta::PENDING));
         let lost = match (change.role, old) {
+            // No other host expects the counts of a provisional owner's expired counter.
+            (_, Some(old)) if old.has_expired(self.inner.clock.now_ms()) && self.inner.is_provisional(change.key) => 0,
             (WriteRole::Degraded, Some(old)) if pending => old.own_amount(origin),
             _ => 0,
         };
@@ -367,8 +369,10 @@ impl Store {
         })
     }
 
+    /// A provisional owner writes as a host without an owner. Its term could outrank the authority's writes.
     #[inline(always)]
     pub(super) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
+        let role = if self.inner.is_provisional(key) { WriteRole::Degraded } else { role };
         Change { key, hash: self.inner.area.hash(key), role, request: None }
     }
 

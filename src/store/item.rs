@@ -6,6 +6,7 @@ use super::layout::{Meta, PIECE_HEAD, Shape, entry_class, shard_of, tag_of, unpa
 use super::shard::Locked;
 use super::{Fail, RequestId, StoreCore, TOMBSTONE_GRACE_MS};
 use crate::metrics::Lost;
+use crate::placement;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
 
 /// The sequence bit that makes a share an end marker. It exceeds any stamp, so the marker wins every merge. The other
@@ -236,6 +237,14 @@ impl StoreCore {
     #[inline]
     pub(super) fn is_lease_status_lost(&self) -> bool {
         !self.area.segment().table().is_lease_status_held()
+    }
+
+    /// Whether this host has no lease, and last took the key's slot without a quorum.
+    #[inline]
+    pub(super) fn is_provisional(&self, key: Key<'_>) -> bool {
+        self.is_lease_status_lost()
+            && self.options.clustered
+            && self.area.segment().annex().provisional.contains(placement::slot(key.name))
     }
 
     /// Whether an increment in `role` makes the own share pending.

@@ -461,26 +461,23 @@ impl Locked<'_> {
         });
         let bytes = local.as_ref().is_some_and(|item| item.kind.len().is_some() && !expired);
         // Counters are never evicted. So if this segment began the incarnation and has no entry, it has ended.
-        if local.is_none() && state.incarnation.origin == self.inner.origin() {
-            let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
-            let tombstone = State { term, stamp, ttl_ms: None, diverged: None, body, ..state.clone() };
-            // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
-            let item = Item {
-                kind: Kind::Tombstone,
-                own: 0,
-                flags: Meta::DIRTY,
-                diverged: None,
-                expires_at: self.inner.tombstone_expiry(now_ms),
-                incarnation: state.incarnation,
-                stamp,
-                term,
-                shares: Vec::new(),
-                compactions: Vec::new(),
-            };
-            self.save(key, hash, None, &item, Content::Shares, None)?;
-            return Ok(Joined::Ended(Some(tombstone)));
+        let is_swept = local.is_none() && state.incarnation.origin == self.inner.origin();
+        let has_ended = over || bytes || state.ttl_ms == Some(0);
+        // A provisional owner has no term for a tombstone. The sender asks again.
+        let is_provisional = self.inner.is_provisional(key);
+        if is_provisional && (is_swept || has_ended && expired) {
+            self.unpin();
+            return Ok(Joined::Ended(None));
         }
-        if over || bytes || state.ttl_ms == Some(0) {
+        if is_swept {
+            let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
+            let state = State { term, stamp, ttl_ms: None, diverged: None, body, ..state.clone() };
+            // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
+            let tombstone = KeyState { key: copy.key.clone(), state };
+            self.apply(&tombstone, hash, false, false)?;
+            return Ok(Joined::Ended(Some(tombstone.state)));
+        }
+        if has_ended {
             let Some((reference, mut item)) = found.zip(local) else { return Ok(Joined::Ended(None)) };
             if !expired {
                 self.unpin();
@@ -515,6 +512,11 @@ impl Locked<'_> {
             self.unpin();
             return Ok(Joined::Early);
         }
+        if is_provisional && !expired && before.as_ref().is_some_and(|item| item.diverged.is_some()) {
+            // Other hosts would take a counter in the rank of this delete for its base.
+            self.unpin();
+            return Ok(Joined::Ended(None));
+        }
         if live.is_none() && state.diverged.is_some() {
             // The diverged write must be replayed first. Shares alone would begin its incarnation without the integer
             // that it set. That would change the stamp, and the replay would fail.
@@ -524,10 +526,16 @@ impl Locked<'_> {
         let item = match live {
             Some(mut item) => {
                 self.join_into(&mut item, theirs);
+                if is_provisional && item.diverged.is_none() {
+                    // The sender would ignore a counter that ranks below its own.
+                    (item.term, item.stamp) = (item.term, item.stamp).max((state.term, state.stamp));
+                }
                 item
             }
             None => {
-                let stamp = self.inner.hlc();
+                let now = self.inner.hlc();
+                let known = before.as_ref().map_or((0, 0), |item| (item.term, item.stamp));
+                let (term, stamp) = if is_provisional { known.max((state.term, state.stamp)) } else { (term, now) };
                 let mut item = Item {
                     kind: Kind::Counter,
                     own: 0,
@@ -537,7 +545,7 @@ impl Locked<'_> {
                     incarnation: state.incarnation,
                     stamp,
                     term,
-                    shares: before.map_or(Vec::new(), |item| item.end_markers_for(state.incarnation.origin, stamp)),
+                    shares: before.map_or(Vec::new(), |item| item.end_markers_for(state.incarnation.origin, now)),
                     compactions: Vec::new(),
                 };
                 self.join_into(&mut item, theirs);

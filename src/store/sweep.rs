@@ -54,7 +54,7 @@ enum EntryOwner {
     Alone,
     /// This host, in this term. Eviction deletes the key in the whole cluster.
     Own(u64),
-    /// Another host, where the bytes stay readable.
+    /// Another host, where the bytes stay readable. Or this host, provisionally.
     Others,
     /// The slot is in a handover. Nothing is evicted.
     Moving,
@@ -177,7 +177,8 @@ impl Locked<'_> {
         match table.ownership(placement::slot(key.name)) {
             (Owner::Nobody, _) => EntryOwner::Alone,
             (Owner::Frozen, _) => EntryOwner::Moving,
-            (owner, term) if table.is_self(owner) => EntryOwner::Own(term),
+            // A provisional owner's tombstone could outrank the authority's value.
+            (owner, term) if table.is_self(owner) && !self.inner.is_provisional(key) => EntryOwner::Own(term),
             (Owner::Member(_), _) => EntryOwner::Others,
         }
     }

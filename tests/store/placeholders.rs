@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ephpm_kv::clock::Clock;
 use ephpm_kv::placement;
+use ephpm_kv::ratelimit::{Hit, Policy, Rule};
 use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
 use ephpm_kv::segment::Segment;
 use ephpm_kv::segment::table::Owner;
@@ -309,6 +310,29 @@ fn name(number: usize) -> String {
 
 fn key(name: &str) -> Key<'_> {
     Key { namespace: b"n", name: name.as_bytes() }
+}
+
+#[test]
+fn a_provisional_owner_evicts_and_limits_without_its_term() {
+    let host = Host::new();
+    let segment = host.store.segment();
+    let names: Vec<String> = (0..500).map(name).collect();
+    let earlier = WriteRole::Owner { term: 1 };
+    names.iter().for_each(|name| host.store.set(key(name), &[b'm'; 2_000], Some(60_000), earlier).unwrap());
+    own(&host, |_| true);
+    segment.table().set_lease_status_held(false);
+    (0..placement::SLOTS as u16).for_each(|slot| segment.annex().provisional.set(slot, true));
+
+    let rule = Rule { limit: 5, window_ms: 60_000, policy: Policy::Fixed };
+    host.store.limit(key(&names[499]), &rule, Hit { cost: 1, counts: true }, OWNER).unwrap();
+    for number in 500..800 {
+        host.store.set(key(&name(number)), &[b'n'; 2_000], None, OWNER).unwrap();
+    }
+    let states: Vec<State> = names.iter().filter_map(|name| host.store.state(key(name))).collect();
+    let evicted = states.iter().filter(|state| matches!(state.body, Body::Placeholder { .. })).count();
+    assert!(evicted > 50, "{evicted} are evicted");
+    assert!(states.iter().all(|state| state.term == 1));
+    host.store.verify().unwrap();
 }
 
 #[test]

@@ -488,6 +488,26 @@ fn the_tombstone_in_a_reply_does_not_outrank_the_owners_later_write() {
 }
 
 #[test]
+fn increments_on_a_replayed_set_count_although_the_owner_had_ended_them() {
+    let [setter, rival, counter, new_owner] = [1_000; 4].map(Host::new);
+    setter.store.set(KEY, b"700", None, WriteRole::Degraded).unwrap();
+    setter.store.incr(KEY, 13, None, WriteRole::Degraded).unwrap();
+    rival.store.apply_copy(&setter.copy().unwrap(), false);
+    rival.store.set(KEY, b"1", Some(10), WriteRole::Degraded).unwrap();
+    new_owner.store.apply_copy(&rival.copy().unwrap(), false);
+    new_owner.hand.fetch_add(20, Ordering::Relaxed);
+
+    // At a provisional owner, this share leaves the base of the set as it is.
+    new_owner.store.segment().table().set_lease_status_held(false);
+    new_owner.store.segment().annex().provisional.set(ephpm_kv::placement::slot(KEY.name), true);
+    counter.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    assert!(matches!(hand_off(&counter, &new_owner, 2), Joined::Merged(_)));
+    new_owner.store.segment().table().set_lease_status_held(true);
+    assert!(matches!(replay(&setter, &new_owner, 2), Replayed::Applied(_)));
+    assert_eq!((new_owner.value(), setter.value()), (Some(713), Some(713)));
+}
+
+#[test]
 fn a_change_made_while_an_earlier_one_is_replayed_is_one_over_that() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.set(KEY, b"old", None, owner(1)).unwrap();

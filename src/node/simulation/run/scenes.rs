@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::*;
 use crate::placement;
 use crate::record::{Incarnation, KeyState};
+use crate::store::{Store, WriteRole, counter_value};
 
 /// Long enough to be a large value.
 const LARGE: &[u8] = b"a word that a quorum has confirmed,";
@@ -67,9 +68,19 @@ impl Scene {
         self.run.play(Fault::Cut { lines, data: true, gossip: true });
     }
 
+    /// Has the host of `rank` delete the keys that it owns. Returns whether that is final.
+    fn flush(&self, rank: usize) -> bool {
+        let node = &self.run.hosts[self.order[rank]].process.as_ref().expect("a running node").node;
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        runtime.block_on(node.router.flush_owned(b""))
+    }
+
+    fn store(&self, rank: usize) -> &Store {
+        &self.run.hosts[self.order[rank]].machine.as_ref().expect("a running machine").store
+    }
+
     fn assert_has(&self, rank: usize, value: &'static [u8]) {
-        let store = &self.run.hosts[self.order[rank]].machine.as_ref().expect("a running machine").store;
-        let body = store.state(self.run.workload.keys[0].key.as_key()).map(|state| state.body);
+        let body = self.store(rank).state(self.run.workload.keys[0].key.as_key()).map(|state| state.body);
         assert_eq!(body, Some(Body::Bytes(Bytes::from_static(value))), "seed {}", self.run.seed);
         assert!(self.run.watcher.broken.0.is_empty(), "{:?}", self.run.watcher.broken);
     }
@@ -84,6 +95,47 @@ fn the_hosts_of_a_smaller_side_share_their_writes() {
         scene.set(4, b"logged in");
         scene.assert_has(3, b"logged in");
     }
+}
+
+/// Needs a provisional owner that writes no entry in its own term.
+#[test]
+fn a_confirmed_value_outranks_a_counter_that_a_smaller_side_begins() {
+    // The provisional owner counts itself, counts for another host, or merges that host's share.
+    for (rank, is_share) in [(3, false), (4, false), (4, true)] {
+        let mut scene = Scene::new(1);
+        scene.cut(|from, to| (from < 3) != (to < 3));
+        scene.run.pass(4_000);
+        scene.append(b"confirmed,");
+        let op = Op::Incr { deltas: vec![1], ttl_ms: None };
+        if is_share {
+            scene.store(rank).execute(scene.run.workload.keys[0].key.as_key(), &op, WriteRole::Degraded);
+        } else {
+            scene.call(rank, op);
+        }
+        scene.run.pass(1_500);
+        for rank in [3, 4] {
+            let state = scene.store(rank).state(scene.run.workload.keys[0].key.as_key());
+            assert_eq!(state.as_ref().and_then(counter_value), Some(1), "rank {rank}");
+        }
+        scene.run.heal();
+        scene.run.pass(8_000);
+        (0..5).for_each(|rank| scene.assert_has(rank, b"confirmed,"));
+    }
+}
+
+/// Needs the same. The append comes after the flush.
+#[test]
+fn a_confirmed_value_outranks_the_flush_of_a_smaller_side() {
+    let mut scene = Scene::new(1);
+    scene.append(b"first,");
+    scene.cut(|from, to| (from < 3) != (to < 3));
+    scene.run.pass(4_000);
+    assert!(!scene.flush(3));
+    assert_eq!(scene.store(3).held(scene.run.workload.keys[0].key.as_key()), None);
+    scene.append(b"second,");
+    scene.run.heal();
+    scene.run.pass(8_000);
+    (0..5).for_each(|rank| scene.assert_has(rank, b"first,second,"));
 }
 
 /// Needs the offers of anti-entropy.
