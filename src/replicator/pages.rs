@@ -168,16 +168,26 @@ impl Replicator {
         }
     }
 
-    /// Drops the unneeded bytes that are due, unless this host now owns their keys.
+    /// Drops the unneeded bytes that are due, unless this host now owns their keys. While a member is unreachable,
+    /// these bytes may be the only copy besides the owner's, so their time begins again.
     pub(super) fn drop_unneeded(&self) {
         let due: Vec<Held> = {
             let mut inner = self.inner.lock();
             if inner.unneeded.0.is_empty() {
                 return;
             }
-            let now = Instant::now();
+            let (now, view) = (Instant::now(), self.peers.view());
+            let mut others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+            let reaches_all = others.all(|member| self.peers.is_reachable(&member.info.node_id));
+            let has_owner = |key: &KeyBuf| {
+                let owner = self.peers.owner_of(placement::slot(key.as_key().name));
+                owner.is_some_and(|owner| view.member(&owner).is_some())
+            };
             let mut due = Vec::new();
-            inner.unneeded.0.retain(|_, (at, held)| {
+            inner.unneeded.0.retain(|key, (at, held)| {
+                if !reaches_all || *at <= now && !has_owner(key) {
+                    *at = now + KEEP_FOR;
+                }
                 let wait = *at > now;
                 if !wait {
                     due.push(held.clone());
