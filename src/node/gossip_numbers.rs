@@ -1,7 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use super::parts::Node;
-use crate::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote};
+use crate::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote, Voters};
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -20,9 +20,12 @@ const MISSES: &str = "misses";
 
 /// The number that the view's generation of `node_id` publishes under `name`.
 pub(super) fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
+    peer_of(gossip_state, view, node_id)?.numbers.get(name).copied()
+}
+
+fn peer_of<'a>(gossip_state: &'a GossipState, view: &View, node_id: &str) -> Option<&'a GossipPeer> {
     let member = view.member(node_id)?;
-    let same = |s: &&GossipPeer| s.info.generation == member.info.generation && s.info.node_id == node_id;
-    gossip_state.peers.iter().find(same)?.numbers.get(name).copied()
+    gossip_state.peers.iter().find(|s| s.info.generation == member.info.generation && s.info.node_id == node_id)
 }
 
 /// The numbers that this node has published.
@@ -95,4 +98,17 @@ pub(super) fn is_isolated<'a>(gossip_state: &'a GossipState, view: &'a View) -> 
 /// Returns a test for whether a member reports that it has no quorum.
 pub(super) fn is_in_minority<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
     move |node_id| number_of(gossip_state, view, node_id, MINORITY) == Some(1)
+}
+
+/// Returns a test for whether a member has default voters that this node does not know, and no quorum of them in this
+/// view. A member reports no minority before it is ready.
+pub(super) fn is_outvoted<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
+    move |node_id| {
+        let is_present = |voter: &str| view.member(voter).is_some();
+        let is_unknown = |voter: &String| !is_present(voter) && !view.voters.any(|known| known == voter);
+        let vote = peer_of(gossip_state, view, node_id).and_then(|peer| peer.vote.as_ref());
+        vote.filter(|vote| vote.number == 0 && vote.voters.iter().any(is_unknown)).is_some_and(|vote| {
+            !vote.voters.iter().cloned().chain([node_id.to_owned()]).collect::<Voters>().is_quorum(is_present)
+        })
+    }
 }

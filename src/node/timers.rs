@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::diagnosis::{Diagnosis, Fault};
-use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, read_numbers};
+use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, is_outvoted, read_numbers};
 use super::history::{Recorder, reports};
 use super::isolation::{self, Isolation, grace_short_ms};
 use super::parts::Node;
@@ -334,7 +334,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             }
             continue;
         }
-        let let_in = is_let_in(&view, is_in_minority(&gossip_state, &view));
+        let let_in = is_let_in(&view, &gossip_state);
         if view.me().phase == Phase::Joining
             && view.refused.is_none()
             && let_in
@@ -399,10 +399,17 @@ fn may_be_ready(node: &Node, view: &View, gossip_state: &GossipState, settled_fo
     view.joined && settled_for_ms >= settle_ms && awaited(node, view).next().is_none()
 }
 
-/// Whether this node may join: it is a client, no member is ready, or a ready member has a quorum. Otherwise it could
-/// turn the minority of a partition into a second majority. Until then it counts locally as a joining node.
-fn is_let_in(view: &View, is_in_minority: impl Fn(&str) -> bool) -> bool {
-    view.me().info.client
-        || ready_others(view).next().is_none()
-        || ready_others(view).any(|m| !is_in_minority(&m.info.node_id))
+/// Whether this node may join: it is a client, a ready member has a quorum, or all members may found a cluster.
+/// Otherwise it could turn the minority of a partition into a second majority. Until then it counts locally.
+fn is_let_in(view: &View, gossip_state: &GossipState) -> bool {
+    let (is_in_minority, is_outvoted) = (is_in_minority(gossip_state, view), is_outvoted(gossip_state, view));
+    let mut ready = ready_others(view).map(|member| member.info.node_id.as_str()).peekable();
+    if view.me().info.client {
+        true
+    } else if ready.peek().is_some() {
+        ready.any(|node_id| !is_in_minority(node_id) && !is_outvoted(node_id))
+    } else {
+        let mut founders = view.members.iter().filter(|member| member.phase == Phase::Joining && !member.info.client);
+        !founders.any(|member| is_outvoted(&member.info.node_id))
+    }
 }

@@ -180,6 +180,24 @@ fn a_value_stays_if_owner_and_replica_undo_an_append_behind_a_partition() {
     }
 }
 
+/// Needs a former replica that keeps its bytes while the new one is unreachable.
+#[test]
+fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
+    let mut scene = Scene::new(1);
+    scene.cut(|from, to| from == 1 || to == 1);
+    scene.run.pass(4_000);
+    scene.append(LARGE);
+    scene.run.heal();
+    let lines = [0, 2].into_iter().flat_map(|rank| [(rank, 1), (1, rank)]);
+    let lines = lines.map(|(from, to)| (scene.order[from], scene.order[to])).collect();
+    scene.run.play(Fault::Cut { lines, data: true, gossip: false });
+    scene.run.pass(5_000);
+    scene.run.play(Fault::KillHost(scene.order[0]));
+    scene.run.heal();
+    scene.run.pass(8_000);
+    scene.assert_has(1, LARGE);
+}
+
 /// Needs the pull of a slot whose owner has only a placeholder, as after a takeover.
 #[test]
 fn a_value_stays_if_its_owner_hands_it_over_without_the_bytes() {
@@ -412,6 +430,26 @@ fn a_restarted_node_behind_a_partition_founds_no_cluster_with_a_new_host() {
     let mut run = three_hosts_and_a_cut(&[0, 2], &[1, 3]);
     [Fault::KillNode(1), Fault::Start(1), Fault::Start(3)].into_iter().for_each(|fault| run.play(fault));
     assert_one_side_has_the_lease(run, &[0, 2]);
+}
+
+/// Needs the default voters of a member that is still joining.
+#[test]
+fn a_host_that_starts_empty_founds_no_cluster_with_a_founder_of_another() {
+    // After these times, in milliseconds, both hosts end their wait for other founders together.
+    for start_ms in [1_150, 1_400] {
+        let mut run = Scene::before_founding(Run::with(1, Plan::of_five_hosts, Injection::Nothing, false)).run;
+        while run.running().filter(|(.., it)| it.node.peers.view().members.len() == 5).count() < 5 {
+            run.step();
+        }
+        run.play(Fault::KillHost(3));
+        // The last host cannot catch up, so it stays joining.
+        run.play(Fault::Cut { lines: between(&[0, 1, 2], &[4]), data: true, gossip: false });
+        run.pass(3_000);
+        run.play(Fault::Cut { lines: between(&[0, 1, 2], &[3, 4]), data: true, gossip: true });
+        run.pass(start_ms);
+        run.play(Fault::Start(3));
+        assert_one_side_has_the_lease(run, &[0, 1, 2]);
+    }
 }
 
 /// Needs the origin that a link has reached. Without gossip, the caller still has the old segment in its view.
