@@ -482,6 +482,9 @@ impl Replicator {
                 if room || !sender_owns || deletes() {
                     room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
                 }
+                if sender_owns && matches!(copy.state.body, Body::Bytes(_)) {
+                    self.note_unneeded(copy);
+                }
             }
             match next {
                 Some(next) => cursor = next,

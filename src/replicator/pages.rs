@@ -155,7 +155,8 @@ impl Replicator {
         all
     }
 
-    /// If the owner sent a placeholder of a value that is whole here, schedules the bytes to be dropped.
+    /// If the owner sent a placeholder of a value that is whole here, schedules the bytes to be dropped. Any other
+    /// state cancels that.
     pub(super) fn note_unneeded(&self, copy: &KeyState) {
         let mut inner = self.inner.lock();
         if !matches!(copy.state.body, Body::Placeholder { .. }) {
@@ -168,7 +169,7 @@ impl Replicator {
         }
     }
 
-    /// Drops the unneeded bytes that are due, unless this host now owns their keys. While a member is unreachable,
+    /// Drops the unneeded bytes that are due, unless this host now owns their keys. While a ready member is unreachable,
     /// these bytes may be the only copy besides the owner's, so their time begins again.
     pub(super) fn drop_unneeded(&self) {
         let due: Vec<Held> = {
@@ -177,7 +178,7 @@ impl Replicator {
                 return;
             }
             let (now, view) = (Instant::now(), self.peers.view());
-            let mut others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+            let mut others = view.owners_eligible().into_iter().filter(|member| !member.is_me);
             let reaches_all = others.all(|member| self.peers.is_reachable(&member.info.node_id));
             let has_owner = |key: &KeyBuf| {
                 let owner = self.peers.owner_of(placement::slot(key.as_key().name));
