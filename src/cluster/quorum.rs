@@ -20,7 +20,7 @@ impl Voters {
     }
 
     /// Of two voters, one that is alone in the view is a quorum.
-    pub(super) fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
+    pub fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
         for set in self.0.iter_mut().filter(|set| set.len() == 2 && set.iter().any(|node_id| is_present(node_id))) {
             set.retain(|node_id| is_present(node_id));
         }

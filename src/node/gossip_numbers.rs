@@ -100,15 +100,14 @@ pub(super) fn is_in_minority<'a>(gossip_state: &'a GossipState, view: &'a View) 
     move |node_id| number_of(gossip_state, view, node_id, MINORITY) == Some(1)
 }
 
-/// Returns a test for whether a member has default voters that this node does not know, and no quorum of them in this
-/// view. A member reports no minority before it is ready.
-pub(super) fn is_outvoted<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
-    move |node_id| {
-        let is_present = |voter: &str| view.member(voter).is_some();
-        let is_unknown = |voter: &String| !is_present(voter) && !view.voters.any(|known| known == voter);
-        let vote = peer_of(gossip_state, view, node_id).and_then(|peer| peer.vote.as_ref());
-        vote.filter(|vote| vote.number == 0 && vote.voters.iter().any(is_unknown)).is_some_and(|vote| {
-            !vote.voters.iter().cloned().chain([node_id.to_owned()]).collect::<Voters>().is_quorum(is_present)
-        })
-    }
+/// Whether a member has default voters that this node does not know, and no quorum of them in this view. A member
+/// reports no minority before it is ready. `failover` is `ephpm_kv.two_host_failover`.
+pub(super) fn is_outvoted(gossip_state: &GossipState, view: &View, node_id: &str, failover: bool) -> bool {
+    let is_present = |voter: &str| view.member(voter).is_some();
+    let is_unknown = |voter: &String| !is_present(voter) && !view.voters.any(|known| known == voter);
+    let vote = peer_of(gossip_state, view, node_id).and_then(|peer| peer.vote.as_ref());
+    vote.filter(|vote| vote.number == 0 && vote.voters.iter().any(is_unknown)).is_some_and(|vote| {
+        let voters: Voters = vote.voters.iter().cloned().chain([node_id.to_owned()]).collect();
+        !(if failover { voters.with_failover(is_present) } else { voters }).is_quorum(is_present)
+    })
 }

@@ -334,7 +334,7 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
             }
             continue;
         }
-        let let_in = is_let_in(&view, &gossip_state);
+        let let_in = is_let_in(&view, &gossip_state, node.config.two_host_failover);
         if view.me().phase == Phase::Joining
             && view.refused.is_none()
             && let_in
@@ -401,8 +401,9 @@ fn may_be_ready(node: &Node, view: &View, gossip_state: &GossipState, settled_fo
 
 /// Whether this node may join: it is a client, a ready member has a quorum, or all members may found a cluster.
 /// Otherwise it could turn the minority of a partition into a second majority. Until then it counts locally.
-fn is_let_in(view: &View, gossip_state: &GossipState) -> bool {
-    let (is_in_minority, is_outvoted) = (is_in_minority(gossip_state, view), is_outvoted(gossip_state, view));
+fn is_let_in(view: &View, gossip_state: &GossipState, failover: bool) -> bool {
+    let is_in_minority = is_in_minority(gossip_state, view);
+    let is_outvoted = |node_id: &str| is_outvoted(gossip_state, view, node_id, failover);
     let mut ready = ready_others(view).map(|member| member.info.node_id.as_str()).peekable();
     if view.me().info.client {
         true
