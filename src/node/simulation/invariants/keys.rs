@@ -32,6 +32,10 @@ struct KeyHistory {
     written: BTreeMap<(Incarnation, Option<u32>), u64>,
     /// The highest stamp of a state that expires during the run.
     expiring: u64,
+    /// By incarnation: the time of a diverged set. It keeps the stamp of its base, and gets a new one from its owner.
+    diverged_at: BTreeMap<Incarnation, u64>,
+    /// The latest time of a diverged set that expires during the run.
+    expiring_diverged_at: u64,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -206,8 +210,16 @@ impl Check<'_> {
             self.history.holders.entry(state.incarnation).or_default().insert(origin);
         }
         let states = || self.copies.states(self.key).map(|(_, state)| state);
-        let expiring = states().filter(|state| state.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS));
+        let is_brief = |state: &&State| state.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS);
+        let expiring = states().filter(is_brief);
         self.history.expiring = expiring.map(|state| state.stamp).fold(self.history.expiring, u64::max);
+        for state in states() {
+            let Some(write) = state.diverged.filter(|write| write.sets) else { continue };
+            self.history.diverged_at.entry(state.incarnation).or_insert(write.at);
+            if is_brief(&state) {
+                self.history.expiring_diverged_at = self.history.expiring_diverged_at.max(write.at);
+            }
+        }
         let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
         let Some(newest) = newest.filter(|state| state.byte_len().is_some()) else { return };
         let holders = self.history.holders.entry(newest.incarnation).or_default();
@@ -217,7 +229,9 @@ impl Check<'_> {
         let is_later = |state: &State| {
             !state.has_same_bytes(newest) && (state.stamp > written || state.stamp == written && state.awaits_replay())
         };
-        let expires = self.history.expiring >= newest.stamp;
+        let diverged_at = self.history.diverged_at.get(&newest.incarnation);
+        let expires = self.history.expiring >= newest.stamp
+            || diverged_at.is_some_and(|at| self.history.expiring_diverged_at > *at);
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback = || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).is_some());
         let is_excused =
