@@ -36,6 +36,8 @@ free_port() {
 cluster() { # cluster PORT PORT...: options of a host at the first port
     local first=$1 other
     echo "-d ephpm_kv.bind=127.0.0.1:$first -d ephpm_kv.node_id=host$first -d ephpm_kv.log=/dev/null"
+    # Long enough that a busy machine does not degrade calls.
+    echo "-d ephpm_kv.timeout_ms=2000"
     shift
     for other; do
         echo "-d ephpm_kv.join=127.0.0.1:$other"

@@ -27,6 +27,8 @@ final class Server
             'ephpm_kv.node_id' => $this->name,
             'ephpm_kv.role' => 'member',
             'ephpm_kv.memory' => '16M',
+            // Three hosts and their load share one machine. A busy machine must not degrade calls.
+            'ephpm_kv.timeout_ms' => '1000',
             'ephpm_kv.log' => "$this->dir/$this->name.log",
         ];
         $command = [PHP_BINARY, '-n'];

@@ -17,11 +17,12 @@ if ($request === 0 && $hosts > 0) {
 $counted = ($cycle * $requests + $request) * 250;
 for ($n = 1; $n <= 250; $n++) {
     $shared = ephpm_kv_incr('shared');
-    $degraded = ephpm_kv_degraded();
+    $why = ephpm_kv_degraded_reason();
     $own = ephpm_kv_incr('own:' . getmypid() . ":$thread");
-    if (!is_int($shared) || $own !== $counted + $n || $degraded || ephpm_kv_degraded()) {
-        printf("thread %d, request %d: own %s, not %d; %s\n", $thread, $request, var_export($own, true),
-            $counted + $n, $degraded ? 'degraded' : 'not degraded');
+    $why .= ephpm_kv_degraded_reason();
+    if (!is_int($shared) || $own !== $counted + $n || $why !== '') {
+        printf("thread %d, request %d: shared %s; own %s, expected %d; degraded: %s\n", $thread, $request,
+            var_export($shared, true), var_export($own, true), $counted + $n, $why ?: 'no');
         exit(1);
     }
 }
