@@ -188,14 +188,33 @@ fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
     scene.run.pass(4_000);
     scene.append(LARGE);
     scene.run.heal();
-    let lines = [0, 2].into_iter().flat_map(|rank| [(rank, 1), (1, rank)]);
-    let lines = lines.map(|(from, to)| (scene.order[from], scene.order[to])).collect();
+    let lines = between(&[scene.order[0], scene.order[2]], &[scene.order[1]]);
     scene.run.play(Fault::Cut { lines, data: true, gossip: false });
     scene.run.pass(5_000);
     scene.run.play(Fault::KillHost(scene.order[0]));
     scene.run.heal();
     scene.run.pass(8_000);
     scene.assert_has(1, LARGE);
+}
+
+/// Needs a pull that cancels the drop of a former replica's bytes.
+#[test]
+fn a_former_replica_keeps_its_bytes_if_the_new_one_dies() {
+    let mut scene = Scene::new(1);
+    scene.cut(|from, to| from == 1 || to == 1);
+    scene.run.pass(4_000);
+    scene.append(LARGE);
+    scene.run.heal();
+    scene.run.pass(1_000);
+    scene.run.play(Fault::KillHost(scene.order[1]));
+    // The host is a replica again. It has missed batches, so it pulls.
+    scene.run.play(Fault::Cut { lines: between(&[scene.order[0]], &[scene.order[2]]), data: true, gossip: false });
+    scene.run.pass(3_000);
+    scene.run.heal();
+    for _ in 0..250 {
+        scene.run.pass(20);
+        scene.assert_has(2, LARGE);
+    }
 }
 
 /// Needs the pull of a slot whose owner has only a placeholder, as after a takeover.
@@ -450,6 +469,22 @@ fn a_host_that_starts_empty_founds_no_cluster_with_a_founder_of_another() {
         run.play(Fault::Start(3));
         assert_one_side_has_the_lease(run, &[0, 1, 2]);
     }
+}
+
+/// Needs `ephpm_kv.two_host_failover` in the check of those default voters.
+#[test]
+fn a_new_host_joins_the_survivor_of_two_founders_with_failover() {
+    let plan = |random: &mut Random| Plan { places: 3, ..Plan::of_hosts(2, random) };
+    let mut run = Scene::before_founding(Run::with(1, plan, Injection::Nothing, false)).run;
+    run.world.config.two_host_failover = true;
+    while run.running().filter(|(.., it)| it.node.peers.view().members.len() == 2).count() < 2 {
+        run.step();
+    }
+    // The two have not agreed on a voter set yet.
+    run.play(Fault::KillHost(0));
+    run.pass(4_000);
+    run.play(Fault::Start(2));
+    assert_one_side_has_the_lease(run, &[1, 2]);
 }
 
 /// Needs the origin that a link has reached. Without gossip, the caller still has the old segment in its view.
