@@ -64,10 +64,9 @@ impl Store {
     /// Busy.
     #[inline]
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
-        let change = self.change(key, role);
         if rule.policy == Policy::Fixed {
             let mut decision = None;
-            let counted = self.inner.try_increment(key, change.hash, role, |count, left_ms| {
+            let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |count, left_ms| {
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);
                 count.checked_add(delta)
@@ -76,6 +75,7 @@ impl Store {
                 return Ok(decision);
             }
         }
+        let change = self.change(key, role);
         self.run(change.hash, |locked| locked.limit(&change, rule, hit).map(|(decision, _)| decision))
     }
 }

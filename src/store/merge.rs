@@ -445,6 +445,44 @@ impl Locked<'_> {
         }
     }
 
+    /// Replies with a tombstone to a share of a counter that this owner has swept.
+    fn end_swept(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
+        let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
+        let state = State { term, stamp, ttl_ms: None, diverged: None, body, ..copy.state.clone() };
+        // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
+        let tombstone = KeyState { key: copy.key.clone(), state };
+        self.apply(&tombstone, hash, false, false)?;
+        Ok(Joined::Ended(Some(tombstone.state)))
+    }
+
+    /// The state that tells the sender of a share that `item`, the pinned entry, has ended its incarnation.
+    fn ending_state(
+        &mut self,
+        key: Key<'_>,
+        hash: u64,
+        reference: u32,
+        mut item: Item,
+        term: u64,
+        now_ms: u64,
+    ) -> Result<Option<State>, Fail> {
+        if !item.has_expired(now_ms) {
+            self.unpin();
+            return Ok(self.state_of(reference, &item, now_ms));
+        }
+        // The reply reports an expired key as a tombstone. In a higher term it would outrank this owner's later writes.
+        if item.diverged.take().is_none() {
+            self.unpin();
+            (item.kind, item.expires_at, item.term, item.stamp) = (Kind::Tombstone, 0, term, self.inner.hlc());
+            return Ok(self.state_of(reference, &item, now_ms));
+        }
+        // For an expired diverged write this host also stores the tombstone, because the base may live on elsewhere.
+        (item.term, item.stamp) = (item.term.max(term), self.inner.hlc());
+        let pending = item.has(Meta::PENDING);
+        let reference = self.end_entry(key, hash, reference, item, pending, Meta::DIRTY)?;
+        Ok(self.state_of(reference, &self.load(reference), now_ms))
+    }
+
+    /// Joins another host's shares into the key's entry, as its owner in `term`.
     fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
@@ -470,33 +508,11 @@ impl Locked<'_> {
             return Ok(Joined::Ended(None));
         }
         if is_swept {
-            let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
-            let state = State { term, stamp, ttl_ms: None, diverged: None, body, ..state.clone() };
-            // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
-            let tombstone = KeyState { key: copy.key.clone(), state };
-            self.apply(&tombstone, hash, false, false)?;
-            return Ok(Joined::Ended(Some(tombstone.state)));
+            return self.end_swept(copy, hash, term);
         }
         if has_ended {
-            let Some((reference, mut item)) = found.zip(local) else { return Ok(Joined::Ended(None)) };
-            if !expired {
-                self.unpin();
-                return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
-            }
-            // The reply reports an expired key as a tombstone. In a higher term it would outrank this owner's later
-            // writes.
-            if item.diverged.take().is_none() {
-                self.unpin();
-                (item.kind, item.expires_at, item.term, item.stamp) = (Kind::Tombstone, 0, term, self.inner.hlc());
-                return Ok(Joined::Ended(self.state_of(reference, &item, now_ms)));
-            }
-            // For an expired diverged write this host also stores the tombstone, because the base may live on
-            // elsewhere.
-            (item.term, item.stamp) = (item.term.max(term), self.inner.hlc());
-            let pending = item.has(Meta::PENDING);
-            let reference = self.end_entry(key, hash, reference, item, pending, Meta::DIRTY)?;
-            let ended = self.load(reference);
-            return Ok(Joined::Ended(self.state_of(reference, &ended, now_ms)));
+            let Some((reference, item)) = found.zip(local) else { return Ok(Joined::Ended(None)) };
+            return self.ending_state(key, hash, reference, item, term, now_ms).map(Joined::Ended);
         }
         let (live, before) = match local {
             Some(item) if item.kind == Kind::Counter && !expired => (Some(item), None),
