@@ -22,7 +22,7 @@ use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::placement::Placement;
 use crate::record::{KeyState, term_after};
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
-use crate::segment::annex::SlotSet;
+use crate::segment::annex::SlotBits;
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::Store;
 use crate::wire::message::{Request, Response, SlotRange};
@@ -345,7 +345,7 @@ impl Ownership {
     }
 
     /// Valid only for the slots that this node holds.
-    fn provisional(&self) -> &SlotSet {
+    fn provisional(&self) -> &SlotBits {
         &self.store.segment().annex().provisional
     }
 

@@ -49,7 +49,7 @@ pub struct Annex {
     /// The limits that have refused most hits lately.
     pub refusals: Refusals,
     /// The slots that this host last took without a quorum. Other members may have authoritative writes to them.
-    pub provisional: SlotSet,
+    pub provisional: SlotBits,
     /// This host's recent activity.
     pub samples: Samples,
     /// Wakes the threads that wait for a change.
@@ -66,9 +66,9 @@ pub struct Annex {
 
 /// One bit for each slot.
 #[repr(C)]
-pub struct SlotSet([AtomicU64; SLOTS / 64]);
+pub struct SlotBits([AtomicU64; SLOTS / 64]);
 
-impl SlotSet {
+impl SlotBits {
     /// Whether the bit of `slot` is set.
     pub fn contains(&self, slot: u16) -> bool {
         self.0[usize::from(slot / 64)].load(Ordering::Acquire) & 1 << (slot % 64) != 0
