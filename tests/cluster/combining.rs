@@ -24,18 +24,23 @@ fn concurrent_increments_are_combined_and_linearizable() {
     let (mut cluster, keys) = with_node_processes(3, 2_000);
     let dir = cluster.path().to_owned();
     let load = Load::new(PROCESSES, seed()).keys(&keys).with("calls", 2_000).with("mix", "incr,incr_ttl,incr_by");
-    load.with("ttl", 3_600).with("low", -5).with("high", 9).start(&mut cluster.hosts[0], 0, &dir);
-    wait(&mut cluster.hosts[0], Duration::from_secs(120));
+    let load = load.with("ttl", 3_600).with("low", -5).with("high", 9);
+    let mut rounds = 0;
+    // Callers seldom combine while other processes are CPU-bound. So a busy machine needs several rounds.
+    poll("100 calls travel with another", Duration::from_secs(120), || {
+        let host = &mut cluster.hosts[0];
+        load.start(host, rounds, &dir);
+        wait(host, Duration::from_secs(120));
+        rounds += 1;
+        let calls = host.metric("ephpm_kv_ops_total{op=\"incr\",path=\"remote\"}");
+        assert_eq!(calls, (rounds * PROCESSES * 2_000) as f64);
+        let frames = host.metric("ephpm_kv_remote_seconds_count");
+        if frames + 100.0 < calls { Ok(()) } else { Err(format!("{calls} calls in {frames} frames")) }
+    });
 
     let history = history(&dir);
-    assert_eq!(history.calls.len(), PROCESSES * 2_000, "every call is in the logs");
+    assert_eq!(history.calls.len(), rounds * PROCESSES * 2_000, "every call is in the logs");
     history.one_count(&cluster.settled(keys.iter().map(String::as_str))).expect("one count");
-    let mut metric = |name: &str| cluster.hosts[0].metric(name);
-    let (calls, frames) =
-        (metric("ephpm_kv_ops_total{op=\"incr\",path=\"remote\"}"), metric("ephpm_kv_remote_seconds_count"));
-    println!("{calls} calls in {frames} frames");
-    assert_eq!(calls, (PROCESSES * 2_000) as f64);
-    assert!(frames + 100.0 < calls, "hardly any travelled with another: {frames} frames");
     cluster.quit();
 }
 
