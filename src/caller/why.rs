@@ -27,7 +27,13 @@ impl Why {
             return here(Reason::NoNode);
         }
         if !table.holds_lease(now_ms) {
-            return here(annex.host_reason.get().unwrap_or(Reason::NotJoined));
+            // The node publishes its reason when it takes the lease back.
+            let is_taken_back = table.lease_until_ms.load(Ordering::Acquire) == 0;
+            return here(if is_taken_back {
+                annex.host_reason.get().unwrap_or(Reason::NotJoined)
+            } else {
+                Reason::NoQuorum
+            });
         }
         let reason_of = |index: u16| annex.member_reasons[usize::from(index)].get();
         let member = match slot.map(|slot| table.owner(slot)) {

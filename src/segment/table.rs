@@ -26,6 +26,9 @@ const USERS_MAX: usize = 64;
 /// A wanted stamp that no node has.
 const RETIRED: u64 = u64::MAX;
 
+/// A running node takes back an ended lease within this time, in milliseconds. It checks at least every 100 ms.
+const TAKE_BACK_MS: u64 = 150;
+
 /// This host holds the lease.
 const LEASE_HELD: u32 = 0;
 
@@ -355,7 +358,7 @@ impl Table {
     #[inline]
     pub fn node_is_silent(&self, now_ms: u64) -> bool {
         let until = self.lease_until_ms.load(Ordering::Acquire);
-        until != 0 && now_ms >= until
+        until != 0 && now_ms >= until.saturating_add(TAKE_BACK_MS)
     }
 
     /// Whether this host has had no quorum for so long that members may have dropped tombstones that it lacks.

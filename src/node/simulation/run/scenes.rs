@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::caller::Why;
 use crate::placement;
+use crate::reason::Reason;
 use crate::record::{Incarnation, KeyState};
 use crate::store::{Store, WriteRole, counter_value};
 
@@ -136,6 +138,29 @@ fn a_confirmed_value_outranks_the_flush_of_a_smaller_side() {
     scene.run.heal();
     scene.run.pass(8_000);
     (0..5).for_each(|rank| scene.assert_has(rank, b"first,second,"));
+}
+
+/// Needs the time that a node has to take back an ended lease. Threads do not ask a silent node.
+#[test]
+fn a_node_that_loses_its_quorum_is_not_silent() {
+    for mut scene in (1..=3).map(Scene::new) {
+        // The replies to a write renew the lease, so that it ends between two ticks.
+        scene.run.pass(10 * scene.run.seed);
+        scene.set(0, b"renews");
+        // Gossip keeps the members in the view, so the lease runs to its end.
+        scene.run.play(Fault::Cut { lines: between(&scene.order[..1], &scene.order[1..]), data: true, gossip: false });
+        let mut reasons = Vec::new();
+        for _ in 0..1_000 {
+            scene.run.step();
+            let (segment, now_ms) = (scene.store(0).segment(), scene.store(0).clock().now_ms());
+            assert!(!segment.table().node_is_silent(now_ms), "seed {}", scene.run.seed);
+            if !segment.table().holds_lease(now_ms) {
+                reasons.push(Why::of(segment, None, false, now_ms).reason);
+            }
+        }
+        reasons.dedup();
+        assert_eq!(reasons, [Reason::NoQuorum], "seed {}", scene.run.seed);
+    }
 }
 
 /// Needs the offers of anti-entropy.
