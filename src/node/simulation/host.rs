@@ -280,7 +280,9 @@ impl Host {
         }
         let leaving = process.leaving.take()?;
         let kept_nothing = process.runtime.block_on(leaving).unwrap_or(false);
-        // A thread that was stopped in the middle may have counted while the node said goodbye.
+        // A thread that was stopped in the middle may have counted while the node said goodbye, or after its last tick.
+        let _context = process.runtime.enter();
+        process.node.handoff.take(process.node.replicator.tick().0);
         Some(kept_nothing && process.node.handoff.all_delivered())
     }
 }

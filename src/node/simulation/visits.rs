@@ -36,7 +36,12 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
             continue;
         }
         verdict.visits_judged += 1;
-        let is_rival = read.ok().flatten().is_some_and(|read| read.writes >= wrote.writes || has_two_lives(visitor));
+        let is_rival = match read {
+            Ok(Some(read)) => read.writes >= wrote.writes || has_two_lives(visitor),
+            // The first request has created the session empty, and died. This life may win.
+            Ok(None) => wrote.writes == 1 && visitor.visits[0].done.is_none(),
+            Err(_) => false,
+        };
         let had_trouble = visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));
         if read != Ok(Some(wrote)) && !(is_rival && had_trouble) {
             return Some(format!("{visit:?} follows {before:?}"));

@@ -32,10 +32,11 @@ struct KeyHistory {
     written: BTreeMap<(Incarnation, Option<u32>), u64>,
     /// The highest stamp of a state that expires during the run.
     expiring: u64,
-    /// By incarnation: the time of a diverged set. It keeps the stamp of its base, and gets a new one from its owner.
-    diverged_at: BTreeMap<Incarnation, u64>,
-    /// The latest time of a diverged set that expires during the run.
-    expiring_diverged_at: u64,
+    /// By incarnation: the rank of a diverged set, which is the stamp of its base and its own time. Its owner gives it
+    /// a new stamp.
+    diverged_ranks: BTreeMap<Incarnation, (u64, u64)>,
+    /// The highest rank of a diverged set that expires during the run.
+    expiring_rank: (u64, u64),
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -215,9 +216,9 @@ impl Check<'_> {
         self.history.expiring = expiring.map(|state| state.stamp).fold(self.history.expiring, u64::max);
         for state in states() {
             let Some(write) = state.diverged.filter(|write| write.sets) else { continue };
-            self.history.diverged_at.entry(state.incarnation).or_insert(write.at);
+            self.history.diverged_ranks.entry(state.incarnation).or_insert((state.stamp, write.at));
             if is_brief(&state) {
-                self.history.expiring_diverged_at = self.history.expiring_diverged_at.max(write.at);
+                self.history.expiring_rank = self.history.expiring_rank.max((state.stamp, write.at));
             }
         }
         let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
@@ -229,9 +230,9 @@ impl Check<'_> {
         let is_later = |state: &State| {
             !state.has_same_bytes(newest) && (state.stamp > written || state.stamp == written && state.awaits_replay())
         };
-        let diverged_at = self.history.diverged_at.get(&newest.incarnation);
-        let expires = self.history.expiring >= newest.stamp
-            || diverged_at.is_some_and(|at| self.history.expiring_diverged_at > *at);
+        let rank = self.history.diverged_ranks.get(&newest.incarnation);
+        let expires =
+            self.history.expiring >= newest.stamp || rank.is_some_and(|rank| self.history.expiring_rank > *rank);
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback = || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).is_some());
         let is_excused =
