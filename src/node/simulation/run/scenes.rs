@@ -205,14 +205,20 @@ fn a_value_stays_if_owner_and_replica_undo_an_append_behind_a_partition() {
     }
 }
 
-/// Needs a former replica that keeps its bytes while the new one is unreachable.
-#[test]
-fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
+/// Rank 2 has a large value, because the replica was cut off. That partition has just healed.
+fn with_a_former_replica() -> Scene {
     let mut scene = Scene::new(1);
     scene.cut(|from, to| from == 1 || to == 1);
     scene.run.pass(4_000);
     scene.append(LARGE);
     scene.run.heal();
+    scene
+}
+
+/// Needs a former replica that keeps its bytes while the new one is unreachable.
+#[test]
+fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
+    let mut scene = with_a_former_replica();
     let lines = between(&[scene.order[0], scene.order[2]], &[scene.order[1]]);
     scene.run.play(Fault::Cut { lines, data: true, gossip: false });
     scene.run.pass(5_000);
@@ -225,11 +231,7 @@ fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
 /// Needs a pull that cancels the drop of a former replica's bytes.
 #[test]
 fn a_former_replica_keeps_its_bytes_if_the_new_one_dies() {
-    let mut scene = Scene::new(1);
-    scene.cut(|from, to| from == 1 || to == 1);
-    scene.run.pass(4_000);
-    scene.append(LARGE);
-    scene.run.heal();
+    let mut scene = with_a_former_replica();
     scene.run.pass(1_000);
     scene.run.play(Fault::KillHost(scene.order[1]));
     // The host is a replica again. It has missed batches, so it pulls.
@@ -476,15 +478,20 @@ fn a_restarted_node_behind_a_partition_founds_no_cluster_with_a_new_host() {
     assert_one_side_has_the_lease(run, &[0, 2]);
 }
 
+/// Steps until `hosts` hosts have each other in their views.
+fn step_until_all_meet(run: &mut Run, hosts: usize) {
+    while run.running().filter(|(.., it)| it.node.peers.view().members.len() == hosts).count() < hosts {
+        run.step();
+    }
+}
+
 /// Needs the default voters of a member that is still joining.
 #[test]
 fn a_host_that_starts_empty_founds_no_cluster_with_a_founder_of_another() {
     // After these times, in milliseconds, both hosts end their wait for other founders together.
     for start_ms in [1_150, 1_400] {
         let mut run = Scene::before_founding(Run::with(1, Plan::of_five_hosts, Injection::Nothing, false)).run;
-        while run.running().filter(|(.., it)| it.node.peers.view().members.len() == 5).count() < 5 {
-            run.step();
-        }
+        step_until_all_meet(&mut run, 5);
         run.play(Fault::KillHost(3));
         // The last host cannot catch up, so it stays joining.
         run.play(Fault::Cut { lines: between(&[0, 1, 2], &[4]), data: true, gossip: false });
@@ -502,9 +509,7 @@ fn a_new_host_joins_the_survivor_of_two_founders_with_failover() {
     let plan = |random: &mut Random| Plan { places: 3, ..Plan::of_hosts(2, random) };
     let mut run = Scene::before_founding(Run::with(1, plan, Injection::Nothing, false)).run;
     run.world.config.two_host_failover = true;
-    while run.running().filter(|(.., it)| it.node.peers.view().members.len() == 2).count() < 2 {
-        run.step();
-    }
+    step_until_all_meet(&mut run, 2);
     // The two have not agreed on a voter set yet.
     run.play(Fault::KillHost(0));
     run.pass(4_000);
