@@ -61,7 +61,7 @@ phpt: $(MODULE)
 library: setup-test $(MODULE)
 	@scripts/library.sh
 
-# Runs tests/phpt/ with another PHP: PHP=8.4 (needs root), PHP=8.5, or PHP=zts (a thread-safe debug build, also tested in
+# Runs php-tests/ with another PHP: PHP=8.4 (needs root), PHP=8.5, or PHP=zts (a thread-safe debug build, also tested in
 # a threaded server). The first run downloads or builds that PHP.
 test-php: setup-test $(MODULE)
 	@scripts/other-php.sh $(subst .,,$(PHP))
@@ -85,7 +85,7 @@ simulation: setup-test
 fuzz: setup
 	@scripts/fuzz.sh
 
-# Finds races and invalid accesses in half an hour: sanitizers on store, segment and wire, valgrind on tests/phpt/.
+# Finds races and invalid accesses in half an hour: sanitizers on store, segment and wire, valgrind on php-tests/.
 sanitize: $(MODULE)
 	@scripts/setup.sh bench
 	@scripts/sanitize.sh

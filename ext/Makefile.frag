@@ -9,7 +9,7 @@ $(PHP_MODULES): $(builddir)/Makefile $(addprefix $(root)/,Cargo.toml Cargo.lock 
 
 # The tests load the module themselves.
 PHP_TEST_SHARED_EXTENSIONS =
-TESTS = $(root)/tests/phpt
+TESTS = $(root)/php-tests
 
 # PIE may install as a user that can write only to the folder of the modules.
 BINDIR = /usr/local/bin

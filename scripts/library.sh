@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs php/tests/ with PHPUnit, once with the built module and once with the polyfill, and the polyfill through tests/phpt/.
+# Runs php/tests/ with PHPUnit, once with the built module and once with the polyfill, and the polyfill through php-tests/.
 # Builds nothing. Ends with "N passed, N failed".
 set -uo pipefail
 cd "$(dirname "$0")/.."

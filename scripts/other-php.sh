@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the module with another PHP than the system's, which the first run fetches. Ends with "N passed, N failed", or with
 # status 75 if that PHP is unavailable.
-# Usage: other-php.sh 84|85|zts [TEST...]    TEST selects files of tests/phpt/
+# Usage: other-php.sh 84|85|zts [TEST...]    TEST selects files of php-tests/
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 name=$1

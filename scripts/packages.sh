@@ -87,7 +87,7 @@ check 'by hand: nothing is left' nothing_is_left file
 # Rolling upgrade: each of three hosts leaves the load balancer, upgrades and returns.
 declare -A web node loads
 free_port() {
-    php -n -r 'require "tests/phpt/cluster.inc"; echo free_port();'
+    php -n -r 'require "php-tests/cluster.inc"; echo free_port();'
 }
 for host in one two three; do
     web[$host]=$(free_port)

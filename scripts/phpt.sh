@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs tests/phpt/ (or the tests given as arguments) against the module with PHP's own run-tests.php.
+# Runs php-tests/ (or the tests given as arguments) against the module with PHP's own run-tests.php.
 # Builds nothing. Fails unless at least one test passed and every other one did too: run-tests.php itself succeeds
 # when it finds nothing to run or skips everything.
 #   PHP, PHP_CONFIG   the PHP to test (default: php, php-config)
@@ -23,15 +23,14 @@ for candidate in "/usr/lib/php/$("$config" --phpapi)/build/run-tests.php" \
 done
 [ -n "$runner" ] || { echo "phpt: run-tests.php not found beside $config's build files" >&2; exit 1; }
 
-[ $# -gt 0 ] || set -- tests/phpt
+[ $# -gt 0 ] || set -- php-tests
 # run-tests.php writes beside the tests. Each run uses a copy, so that several PHPs can run at the same time.
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 ln -s "$PWD"/* "$work"
-rm "$work/tests"
-mkdir "$work/tests" || exit 1
-cp -r tests/phpt "$work/tests"
+rm "$work/php-tests"
+cp -r php-tests "$work" || exit 1
 cd "$work" || exit 1
 report=$work/report
 

@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
-# Runs tests/phpt/ with the polyfill of php/ in the place of the module. Ends with "N passed, N failed".
+# Runs php-tests/ with the polyfill of php/ in the place of the module. Ends with "N passed, N failed".
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 ln -s "$root/php" "$work/php"
-mkdir "$work/tests"
-cp -r tests/phpt "$work/tests"
-cd "$work/tests/phpt"
+cp -r php-tests "$work"
+cd "$work/php-tests"
 
 # Removes the tests of features that the polyfill lacks:
 rm {cluster,disabled_cluster,log,network}*.phpt # the cluster and the node
@@ -21,4 +20,4 @@ rm {null_arguments,warning_handler}.phpt        # userland functions cannot coer
 
 # Makes the EXTENSIONS sections require an extension that every PHP has.
 sed -i 's/^ephpm_kv$/standard/' ./*.phpt
-"$root/scripts/phpt.sh" -d extension_dir="$work" -d auto_prepend_file="$root/php/tests/polyfill.php" "$work/tests/phpt"
+"$root/scripts/phpt.sh" -d extension_dir="$work" -d auto_prepend_file="$root/php/tests/polyfill.php" "$work/php-tests"

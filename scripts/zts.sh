@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the module in a thread-safe debug PHP, as FrankenPHP's is: a small threaded server (tests/zts/driver.c), then
-# tests/phpt/ (or the tests given as arguments). Needs what scripts/php-zts.sh builds. Ends with "N passed, N failed".
+# php-tests/ (or the tests given as arguments). Needs what scripts/php-zts.sh builds. Ends with "N passed, N failed".
 set -uo pipefail
 cd -P "$(dirname "$0")/.."
 root=$PWD/target/php-zts
@@ -31,7 +31,7 @@ silent() { # silent NAME COMMAND...: passes if the command succeeds and prints n
     fi
 }
 free_port() {
-    "$root/php/bin/php" -n -r 'require "tests/phpt/cluster.inc"; echo free_port();'
+    "$root/php/bin/php" -n -r 'require "php-tests/cluster.inc"; echo free_port();'
 }
 cluster() { # cluster PORT PORT...: options of a host at the first port
     local first=$1 other

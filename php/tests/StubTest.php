@@ -16,7 +16,7 @@ use PHPStan\PhpDocParser\Parser\TokenIterator;
 use PHPStan\PhpDocParser\Parser\TypeParser;
 use PHPUnit\Framework\TestCase;
 
-/** What IDEs and PHPStan know of the functions. tests/phpt/stub_reflection.phpt compares the declarations with the functions. */
+/** What IDEs and PHPStan know of the functions. php-tests/stub_reflection.phpt compares the declarations with the functions. */
 final class StubTest extends TestCase
 {
     /** PHPStan reports a stub that is not as it should be to all who use it. */

@@ -1,5 +1,5 @@
 <?php
-// Prepended to tests of tests/phpt/ that run without the extension: the polyfill as composer would load it.
+// Prepended to tests of php-tests/ that run without the extension: the polyfill as composer would load it.
 
 declare(strict_types=1);
 

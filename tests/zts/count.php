@@ -2,7 +2,7 @@
 // 500 increments, half of them of a key that everybody shares. What an own key returns is known in advance, also
 // when PHP has been started again in its process: the counters are kept.
 
-require dirname(__DIR__) . '/phpt/cluster.inc';
+require dirname(__DIR__, 2) . '/php-tests/cluster.inc';
 
 $hosts = (int) getenv('ZTS_HOSTS');
 if ($request === 0 && $hosts > 0) {

@@ -1,6 +1,6 @@
 <?php
 // Every function with right and wrong arguments, under a handler that throws or ends the request. Only that nothing
-// breaks and nothing leaks is looked at: tests/phpt/ checks what they return.
+// breaks and nothing leaks is looked at: php-tests/ checks what they return.
 
 $calls = 0;
 set_error_handler(function (int $level, string $message) use ($request, &$calls) {

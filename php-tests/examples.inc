@@ -5,7 +5,7 @@ require __DIR__ . "/cluster.inc";
 /** A copy of the example in which these constants, empty as they come, have these values. */
 function opened(string $example, array $constants): string
 {
-    $code = file_get_contents(__DIR__ . "/../../examples/$example");
+    $code = file_get_contents(__DIR__ . "/../examples/$example");
     foreach ($constants as $name => $value) {
         $replace = fn() => "const $name = " . var_export($value, true) . ";";
         $code = preg_replace_callback("/^const $name = (''|\[\]);$/m", $replace, $code, 1, $count);

@@ -4,7 +4,7 @@ Every function is as the stub declares it
 ephpm_kv
 --FILE--
 <?php
-$stub = preg_replace('/^<\?php/', 'namespace Stub;', file_get_contents(__DIR__ . "/../../php/stubs/ephpm_kv.stub.php"));
+$stub = preg_replace('/^<\?php/', 'namespace Stub;', file_get_contents(__DIR__ . "/../php/stubs/ephpm_kv.stub.php"));
 eval($stub);
 function describe(string $function, string $name): string
 {
