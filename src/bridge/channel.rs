@@ -1,11 +1,12 @@
-//! Calls to a node that is a thread of this process: a bounded queue, an eventfd that wakes the node, and a cell for
-//! the reply.
+//! Calls to a node that is a thread of this process: a bounded queue, an eventfd that wakes the node, and a channel
+//! for each reply.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use crossbeam_channel::RecvTimeoutError;
 
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, SetupError};
@@ -17,7 +18,8 @@ const JOBS_MAX: usize = 1_024;
 
 /// The PHP side of the queue.
 pub(super) struct NodeQueue {
-    /// Queued jobs are dropped with the receiver, so their threads learn that nothing was decided.
+    /// Queued jobs are dropped with the receiver, so their threads learn that nothing was decided. That needs the
+    /// standard library's channel: crossbeam's keeps its messages until the last sender has gone too.
     jobs: SyncSender<Job>,
     wake_fd: OwnedFd,
 }
@@ -57,71 +59,23 @@ impl NodeQueue {
         deadline: Instant,
         make: impl FnOnce(Box<dyn FnOnce(T) + Send>) -> Job,
     ) -> CallResult<T> {
-        let cell = Arc::new(ReplyCell { state: Mutex::new(ReplyState::Waiting), filled: Condvar::new() });
-        let answer = Responder(Some(cell.clone()));
-        if !self.post(make(Box::new(move |value| answer.give(value)))) {
+        let (answer, reply) = crossbeam_channel::bounded(1);
+        // The send fails only if the caller has stopped waiting.
+        if !self.post(make(Box::new(move |value| drop(answer.send(value))))) {
             return Err(NotApplied(Cause::Rejected));
         }
-        cell.wait(deadline)
-    }
-}
-
-enum ReplyState<T> {
-    Waiting,
-    Filled(T),
-    Dropped,
-}
-
-/// Where one caller waits.
-struct ReplyCell<T> {
-    state: Mutex<ReplyState<T>>,
-    filled: Condvar,
-}
-
-impl<T> ReplyCell<T> {
-    fn wait(&self, deadline: Instant) -> CallResult<T> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        loop {
-            match std::mem::replace(&mut *state, ReplyState::Waiting) {
-                ReplyState::Filled(value) => return Ok(value),
-                ReplyState::Dropped => return Err(NotApplied(Cause::Rejected)),
-                ReplyState::Waiting => {}
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left == Duration::ZERO {
-                return Err(Unknown(Cause::TimedOut));
-            }
-            (state, _) = self.filled.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
-        }
-    }
-
-    fn fill(&self, with: ReplyState<T>) {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = with;
-        self.filled.notify_one();
-    }
-}
-
-/// The node's way to answer; dropping it unused says that nothing was decided.
-struct Responder<T>(Option<Arc<ReplyCell<T>>>);
-
-impl<T> Responder<T> {
-    fn give(mut self, value: T) {
-        if let Some(cell) = self.0.take() {
-            cell.fill(ReplyState::Filled(value));
-        }
-    }
-}
-
-impl<T> Drop for Responder<T> {
-    fn drop(&mut self) {
-        if let Some(cell) = self.0.take() {
-            cell.fill(ReplyState::Dropped);
-        }
+        reply.recv_deadline(deadline).map_err(|error| match error {
+            // The node dropped the job without deciding it.
+            RecvTimeoutError::Disconnected => NotApplied(Cause::Rejected),
+            RecvTimeoutError::Timeout => Unknown(Cause::TimedOut),
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn flush(done: Box<dyn FnOnce(bool) + Send>) -> Job {
