@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::direct::OwnerConnection;
-use super::host::Open;
+use super::host::SegmentAccess;
 use crate::caller::{Group, keep_answer, part_of};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause};
@@ -81,7 +81,7 @@ struct CombinedRequest {
     waiting: Vec<Ticket>,
 }
 
-impl Open {
+impl SegmentAccess {
     /// Has the owner at the other end of `connection` decide `call`. Another thread may ask for this one, or this one for
     /// others. Requests have to fit into [`REQUEST_MAX`]. If the result is unknown, `sent` gets the request's id.
     pub(super) fn ask_together(

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 
 use super::fork::{OfProcess, pid};
-use super::host::Open;
+use super::host::SegmentAccess;
 use super::ops::node_deadline;
 use crate::caller::{amount, direct_owner, estimate, keep_answer};
 use crate::dataplane::Limits;
@@ -80,7 +80,7 @@ impl Drop for OwnerConnection {
     }
 }
 
-impl Open {
+impl SegmentAccess {
     /// Has the owner decide `call`, which has just `begun`, if this thread may ask it. `None`: nothing was applied, the
     /// node is to be asked.
     pub(super) fn ask_owner(&self, call: &Call, begun: Instant, deadline: Instant) -> Option<Reply> {

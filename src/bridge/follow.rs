@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::backlog::Backlog;
 use super::find_segment::{AttachResult, attach_to_node};
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use crate::inspect;
 use crate::reason::Reason;
 use crate::record::Body;
@@ -48,7 +48,7 @@ pub(super) fn is_in_cluster(segment: &Segment) -> bool {
         || segment.annex().host_reason.get() == Some(Reason::Settings)
 }
 
-impl Open {
+impl SegmentAccess {
     /// Whether the next call must run [`Host::follow`] first.
     #[inline]
     pub(super) fn must_follow(&self) -> bool {
@@ -87,45 +87,45 @@ impl Open {
 impl Host {
     /// Moves this script to the server's segment, if that is another one by now. Returns the segment to use.
     #[cold]
-    pub(super) fn follow<'a>(&'a self, open: &'a Open) -> &'a Open {
-        let Some(follower) = &open.follower else { return open };
-        let (segment, now_ms) = (&open.segment, open.store.clock().now_ms());
+    pub(super) fn follow<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
+        let Some(follower) = &access.follower else { return access };
+        let (segment, now_ms) = (&access.segment, access.store.clock().now_ms());
         follower.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
-        inspect::sample_if_due(&open.store);
-        if open.config.wants_cluster() {
+        inspect::sample_if_due(&access.store);
+        if access.config.wants_cluster() {
             if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
-                return open;
+                return access;
             }
         } else if follower.attached && segment.annex().usage() == Usage::Open && !segment.descriptors().is_hung_up() {
-            if open.clustered != is_in_cluster(segment) {
+            if access.clustered != is_in_cluster(segment) {
                 // A reload has added or removed `ephpm_kv.bind`.
-                self.move_to(open, segment.clone());
+                self.move_to(access, segment.clone());
             }
-            return self.current().unwrap_or(open);
-        } else if follower.attached && !open.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
-            open.wait_for_last_snapshot();
+            return self.current().unwrap_or(access);
+        } else if follower.attached && !access.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
+            access.wait_for_last_snapshot();
         }
-        match attach_to_node(&open.config, &open.sapi) {
+        match attach_to_node(&access.config, &access.sapi) {
             AttachResult::Attached(found) if found.origin() != segment.origin() => {
-                if let Some(launcher) = &open.launcher {
+                if let Some(launcher) = &access.launcher {
                     if found.table().state() != NodeState::Ready {
-                        return open;
+                        return access;
                     }
                     // Only a node of the old segment can deliver what waits there.
-                    open.store.close_buffer();
-                    if open.store.has_buffered() || open.store.stats().pending != 0 {
+                    access.store.close_buffer();
+                    if access.store.has_buffered() || access.store.stats().pending != 0 {
                         launcher.ensure(now_ms);
-                        return open;
+                        return access;
                     }
                     launcher.stop();
                 }
-                if self.move_to(open, found) {
+                if self.move_to(access, found) {
                     if follower.attached {
                         follower.backlog.repeat(self)
                     } else {
-                        self.move_keys(&open.store)
+                        self.move_keys(&access.store)
                     }
-                    self.release_before(open);
+                    self.release_before(access);
                 }
             }
             AttachResult::Refused(_) if !follower.attached => {
@@ -133,7 +133,7 @@ impl Host {
             }
             _ => {}
         }
-        self.current().unwrap_or(open)
+        self.current().unwrap_or(access)
     }
 
     /// Moves the keys of a segment that only this family has used into the current one. Counters add up. Of two

@@ -11,11 +11,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 impl Host {
     /// Removes dead hosts from the voters, without a quorum. The error says why not.
     pub fn forget(&self, node_ids: Vec<String>) -> Result<(), String> {
-        let open = self.open_host().map_err(|refusal| refusal.to_string())?;
-        if !open.clustered {
+        let access = self.access().map_err(|refusal| refusal.to_string())?;
+        if !access.clustered {
             return Err("no cluster is configured".to_owned());
         }
-        match open.socket.ask(&Request::Forget(node_ids), Instant::now() + TIMEOUT) {
+        match access.socket.ask(&Request::Forget(node_ids), Instant::now() + TIMEOUT) {
             Ok(Response::Done) => Ok(()),
             Ok(Response::Error(why)) => Err(why),
             _ => Err("this host's node does not answer".to_owned()),

@@ -36,12 +36,12 @@ pub struct Host {
 }
 
 struct EnabledHost {
-    open: Open,
+    access: SegmentAccess,
     family: &'static Family,
 }
 
-/// A segment, and everything on this side of it.
-pub(super) struct Open {
+/// What this process needs to work on one segment: its store, the way to its node, and its snapshots.
+pub(super) struct SegmentAccess {
     pub(super) config: Config,
     pub(super) segment: Arc<Segment>,
     pub(super) store: Store,
@@ -60,7 +60,7 @@ pub(super) struct Open {
     /// The segment has (or has had) a node, or needs none: it stays this process's, and calls wait for no join.
     settled: AtomicBool,
     /// The host's segment, when it turned out later that there is one.
-    successor: OnceLock<Box<Open>>,
+    successor: OnceLock<Box<SegmentAccess>>,
 }
 
 impl Host {
@@ -96,11 +96,11 @@ impl Host {
 
         let (forks, executes_itself) = (sapi.runtime_for(&config) == Runtime::Process, sapi.executes_itself());
         let leave_timeout = Duration::from_millis(config.leave_timeout_ms);
-        let open = Open::over(config, sapi, (segment.clone(), source), log.clone(), file)?;
-        let family = Family::found(segment, forks, executes_itself, leave_timeout, open.snapshots.clone().zip(log))
+        let access = SegmentAccess::over(config, sapi, (segment.clone(), source), log.clone(), file)?;
+        let family = Family::found(segment, forks, executes_itself, leave_timeout, access.snapshots.clone().zip(log))
             .map_err(|error| SetupError::new("ephpm_kv process family", error))?;
-        open.publish_settings(source);
-        Ok(Self { inner: Ok(EnabledHost { open, family }) })
+        access.publish_settings(source);
+        Ok(Self { inner: Ok(EnabledHost { access, family }) })
     }
 
     /// A host that refuses everything and says why.
@@ -110,39 +110,41 @@ impl Host {
 
     /// The segment in use; `Err`: why there is none.
     #[inline(always)]
-    pub(super) fn current(&self) -> Result<&Open, &str> {
-        let mut open = &self.inner.as_ref().map_err(String::as_str)?.open;
-        while let Some(successor) = open.successor.get() {
-            open = successor;
+    pub(super) fn current(&self) -> Result<&SegmentAccess, &str> {
+        let mut access = &self.inner.as_ref().map_err(String::as_str)?.access;
+        while let Some(successor) = access.successor.get() {
+            access = successor;
         }
-        Ok(open)
+        Ok(access)
     }
 
     /// The segment for a call. The first calls of a host wait here until its node has joined.
     #[inline(always)]
-    pub(super) fn open_host(&self) -> Result<&Open, Refusal> {
+    pub(super) fn access(&self) -> Result<&SegmentAccess, Refusal> {
         match self.current() {
-            Ok(open) if open.settled.load(Ordering::Relaxed) && !open.must_follow() => Ok(open),
-            _ => self.open_unsettled(),
+            Ok(access) if access.settled.load(Ordering::Relaxed) && !access.must_follow() => Ok(access),
+            _ => self.access_unsettled(),
         }
     }
 
     #[cold]
-    fn open_unsettled(&self) -> Result<&Open, Refusal> {
-        let Ok(open) = self.current() else {
+    fn access_unsettled(&self) -> Result<&SegmentAccess, Refusal> {
+        let Ok(access) = self.current() else {
             thread_stats::set_degraded(false);
             return Err(Refusal::Disabled);
         };
-        let open = if open.must_follow() { self.follow(open) } else { open };
-        if open.settled.load(Ordering::Relaxed) { Ok(open) } else { Ok(self.wait_for_join(open)) }
+        let access = if access.must_follow() { self.follow(access) } else { access };
+        if access.settled.load(Ordering::Relaxed) { Ok(access) } else { Ok(self.wait_for_join(access)) }
     }
 
-    fn wait_for_join<'a>(&'a self, mut open: &'a Open) -> &'a Open {
+    fn wait_for_join<'a>(&'a self, mut access: &'a SegmentAccess) -> &'a SegmentAccess {
         loop {
-            open = self.settle(self.current().unwrap_or(open));
-            if open.store.clock().now_ms() >= open.segment.annex().join_until_ms.load(Ordering::Acquire) {
-                open.settled.store(open.launcher.is_none() || open.segment.table().has_had_node(), Ordering::Relaxed);
-                return open;
+            access = self.settle(self.current().unwrap_or(access));
+            if access.store.clock().now_ms() >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
+                access
+                    .settled
+                    .store(access.launcher.is_none() || access.segment.table().has_had_node(), Ordering::Relaxed);
+                return access;
             }
             std::thread::sleep(JOIN_POLL);
         }
@@ -150,26 +152,26 @@ impl Host {
 
     /// As long as this process's segment has never had a node, the host's node may be another segment's (two servers
     /// that start at once, say): then that one is the host's, and this process moves there.
-    pub(super) fn settle<'a>(&'a self, open: &'a Open) -> &'a Open {
-        open.load_snapshot();
-        if let Some(standalone) = &open.standalone {
-            standalone.ensure(open.store.clock().now_ms());
+    pub(super) fn settle<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
+        access.load_snapshot();
+        if let Some(standalone) = &access.standalone {
+            standalone.ensure(access.store.clock().now_ms());
         }
-        let Some(launcher) = open.launcher.as_ref().filter(|_| !open.segment.table().has_had_node()) else {
-            return open;
+        let Some(launcher) = access.launcher.as_ref().filter(|_| !access.segment.table().has_had_node()) else {
+            return access;
         };
-        let now = open.store.clock().now_ms();
+        let now = access.store.clock().now_ms();
         launcher.begin_join_wait(now);
         if !launcher.is_missing(now) {
-            return open;
+            return access;
         }
-        match attach_to_node(&open.config, &open.sapi) {
+        match attach_to_node(&access.config, &access.sapi) {
             AttachResult::Attached(segment) => {
                 // The counts of a snapshot are in the cluster already.
-                if self.move_to(open, segment) && open.segment.annex().history.predecessors().is_empty() {
-                    self.move_keys(&open.store);
+                if self.move_to(access, segment) && access.segment.annex().position.predecessors().is_empty() {
+                    self.move_keys(&access.store);
                 }
-                return self.current().unwrap_or(open);
+                return self.current().unwrap_or(access);
             }
             AttachResult::Refused(why) => {
                 launcher.be_guest(&why);
@@ -177,56 +179,61 @@ impl Host {
             }
             AttachResult::NoListener => launcher.start(now),
         }
-        open
+        access
     }
 
-    /// Makes the host's `segment` the successor of `open`. Returns whether this thread did.
-    pub(super) fn move_to(&self, open: &Open, segment: Arc<Segment>) -> bool {
-        let file = open.snapshots.as_ref().map(|snapshots| snapshots.file.clone());
-        let found =
-            Open::over(open.config.clone(), open.sapi.clone(), (segment, SegmentSource::Node), open.log.clone(), file);
-        found.inspect(Open::enter).is_ok_and(|found| open.successor.set(Box::new(found)).is_ok())
+    /// Makes the host's `segment` the successor of `access`. Returns whether this thread did.
+    pub(super) fn move_to(&self, access: &SegmentAccess, segment: Arc<Segment>) -> bool {
+        let file = access.snapshots.as_ref().map(|snapshots| snapshots.file.clone());
+        let found = SegmentAccess::over(
+            access.config.clone(),
+            access.sapi.clone(),
+            (segment, SegmentSource::Node),
+            access.log.clone(),
+            file,
+        );
+        found.inspect(SegmentAccess::enter).is_ok_and(|found| access.successor.set(Box::new(found)).is_ok())
     }
 
-    /// Frees the segments before `open`. A call in progress may still use `open` itself.
-    pub(super) fn release_before(&self, open: &Open) {
-        let all = std::iter::successors(self.inner.as_ref().ok().map(|inner| &inner.open), |it| {
+    /// Frees the segments before `access`. A call in progress may still use `access` itself.
+    pub(super) fn release_before(&self, access: &SegmentAccess) {
+        let all = std::iter::successors(self.inner.as_ref().ok().map(|inner| &inner.access), |it| {
             it.successor.get().map(Box::as_ref)
         });
-        all.take_while(|it| !Arc::ptr_eq(&it.segment, &open.segment)).for_each(|it| it.segment.release());
+        all.take_while(|it| !Arc::ptr_eq(&it.segment, &access.segment)).for_each(|it| it.segment.release());
     }
 
     /// At the start of a request (`real`: not the one in which opcache preloads): under a server the node starts here,
     /// under the CLI with the first operation.
     pub fn request_start(&self, real: bool) {
-        let (Ok(inner), Ok(open)) = (&self.inner, self.current()) else { return };
+        let (Ok(inner), Ok(access)) = (&self.inner, self.current()) else { return };
         if real && inner.family.enter() {
-            open.enter();
+            access.enter();
         }
-        if real && !open.sapi.is_cli() {
-            let open = self.settle(open);
+        if real && !access.sapi.is_cli() {
+            let access = self.settle(access);
             // Also while the lease holds: it outlives a node that is killed by a second.
-            open.ensure_node(open.store.clock().now_ms());
-            inspect::sample_if_due(&open.store);
+            access.ensure_node(access.store.clock().now_ms());
+            inspect::sample_if_due(&access.store);
         }
-        open.sweep();
+        access.sweep();
     }
 
     /// At the end of a request.
     pub fn request_end(&self) {
-        if let Ok(open) = self.current() {
-            if open.is_orphan() {
-                self.follow(open);
+        if let Ok(access) = self.current() {
+            if access.is_orphan() {
+                self.follow(access);
             }
-            thread_stats::flush(open.segment.metrics());
-            open.sweep();
+            thread_stats::flush(access.segment.metrics());
+            access.sweep();
         }
     }
 
     /// Makes the node leave gracefully, at the end of the process or before the module restarts in it.
     pub fn shutdown(&self) {
-        let (Ok(inner), Ok(open)) = (&self.inner, self.current()) else { return };
-        open.any_launcher().inspect(|launcher| launcher.stop());
+        let (Ok(inner), Ok(access)) = (&self.inner, self.current()) else { return };
+        access.any_launcher().inspect(|launcher| launcher.stop());
         inner.family.save_without_node();
     }
 }
@@ -280,7 +287,7 @@ fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<
     })
 }
 
-impl Open {
+impl SegmentAccess {
     fn over(
         config: Config,
         sapi: Sapi,

@@ -62,11 +62,11 @@ pub struct Info {
 impl Host {
     /// Node id of the key's owner; empty while there is none.
     pub fn owner(&self, key: Key<'_>) -> String {
-        let Ok(open) = self.current() else { return String::new() };
-        if !open.clustered {
+        let Ok(access) = self.current() else { return String::new() };
+        if !access.clustered {
             return self.node_id();
         }
-        let table = open.segment.table();
+        let table = access.segment.table();
         match table.owner(placement::slot(key.name)) {
             Owner::Member(index) => table.member(index).node_id.get(),
             Owner::Nobody | Owner::Frozen => String::new(),
@@ -74,12 +74,12 @@ impl Host {
     }
 
     pub(super) fn node_id(&self) -> String {
-        let Ok(open) = self.current() else { return String::new() };
-        let table = open.segment.table();
+        let Ok(access) = self.current() else { return String::new() };
+        let table = access.segment.table();
         if let Some(index) = table.self_index() {
             return table.member(index).node_id.get();
         }
-        match &open.launcher {
+        match &access.launcher {
             Some(launcher) => launcher.node_id(),
             None => rustix::system::uname().nodename().to_string_lossy().into_owned(),
         }
@@ -87,19 +87,19 @@ impl Host {
 
     /// A script asks for the host's state: as good a first use as any.
     pub fn touch(&self) {
-        if let Ok(open) = self.current() {
-            self.settle(if open.must_follow() { self.follow(open) } else { open }).holds_lease();
+        if let Ok(access) = self.current() {
+            self.settle(if access.must_follow() { self.follow(access) } else { access }).holds_lease();
         }
     }
 
     /// The state of this host.
     pub fn info(&self) -> Info {
-        let open = match self.current() {
-            Ok(open) => open,
+        let access = match self.current() {
+            Ok(access) => access,
             Err(reason) => return Info::disabled(reason.to_string()),
         };
-        let table = open.segment.table();
-        let (stats, snapshot) = (open.store.stats(), &open.segment.annex().snapshot);
+        let table = access.segment.table();
+        let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
         let mut slots = vec![0_u32; table.members.len()];
         for slot in 0..SLOTS as u16 {
             if let Owner::Member(index) = table.owner(slot) {
@@ -120,25 +120,25 @@ impl Host {
             })
             .collect();
         // A deployment waits for `ready` after a reload. The old node may not have noticed the reload yet.
-        let is_replaced = open.launcher.as_ref().is_some_and(NodeLauncher::replaces_node);
+        let is_replaced = access.launcher.as_ref().is_some_and(NodeLauncher::replaces_node);
         let state = match table.state() {
             NodeState::Ready if is_replaced => NodeState::Leaving,
             state => state,
         };
         Info {
             state: state.name(),
-            reason: table.current_reason(open.store.clock().now_ms()),
+            reason: table.current_reason(access.store.clock().now_ms()),
             node_id: self.node_id(),
             node_pid: table.node_pid.load(Ordering::Acquire),
             members,
-            clustered: open.clustered,
+            clustered: access.clustered,
             epoch: table.epoch.load(Ordering::Acquire),
             memory_used: stats.bytes_used,
             memory_total: stats.bytes_total,
             entries: stats.entries,
             layout: crate::segment::LAYOUT,
             protocol: crate::wire::hello::protocol(),
-            origin: format!("{:016x}", open.segment.origin()),
+            origin: format!("{:016x}", access.segment.origin()),
             snapshot: snapshot.path.get(),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
             snapshot_error: snapshot.error.get(),
@@ -147,13 +147,13 @@ impl Host {
 
     /// Prometheus text of this host.
     pub fn metrics(&self) -> String {
-        let Ok(open) = self.current() else { return String::new() };
-        super::thread_stats::flush(open.segment.metrics());
-        let table = open.segment.table();
-        let (stats, snapshot) = (open.store.stats(), &open.segment.annex().snapshot);
-        open.segment.metrics().render(Gauges {
+        let Ok(access) = self.current() else { return String::new() };
+        super::thread_stats::flush(access.segment.metrics());
+        let table = access.segment.table();
+        let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
+        access.segment.metrics().render(Gauges {
             complete: table.is_complete(),
-            degraded: std::array::from_fn(|reason| open.segment.annex().degraded[reason].load(Ordering::Relaxed)),
+            degraded: std::array::from_fn(|reason| access.segment.annex().degraded[reason].load(Ordering::Relaxed)),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
             snapshot_failures: snapshot.failures.load(Ordering::Relaxed),
             entries: stats.entries,
@@ -163,7 +163,7 @@ impl Host {
             unresolved: table
                 .unresolved
                 .load(Ordering::Relaxed)
-                .saturating_add(open.segment.annex().buffer.unresolved.load(Ordering::Relaxed)),
+                .saturating_add(access.segment.annex().buffer.unresolved.load(Ordering::Relaxed)),
             replication_lag_ms: table.replication_lag_ms.load(Ordering::Relaxed),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use super::thread_stats;
 use crate::caller::{Route, role_of_hit};
 use crate::error::Refusal;
@@ -21,10 +21,10 @@ const DENIED_UNHEARD_MS: u64 = 100;
 impl Host {
     /// Decides a hit by a rate limit and counts it, if it is allowed.
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
-        let open = self.open_host()?;
-        let decision = open.limit(key, rule, hit)?;
+        let access = self.access()?;
+        let decision = access.limit(key, rule, hit)?;
         if hit.counts {
-            open.count_decision(key, rule, &decision);
+            access.count_decision(key, rule, &decision);
         }
         Ok(decision)
     }
@@ -46,19 +46,19 @@ impl Host {
     /// are one step at their owner. Others are asked one after the other, and earlier hits are refunded if a later one
     /// is denied.
     pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
-        let open = self.open_host()?;
+        let access = self.access()?;
         let slot = |call: &Limited| placement::slot(call.key.as_key().name);
         let decisions = match calls.first() {
             None => return Ok((Vec::new(), false)),
             Some(first) if calls.iter().all(|call| slot(call) == slot(first)) => {
-                let decisions = open.limit_slot(calls)?;
+                let decisions = access.limit_slot(calls)?;
                 (decisions, self.degraded())
             }
             Some(_) => {
                 let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
                 let mut degraded = false;
                 let decisions = all_or_none(&hits, |index, hit| {
-                    let decision = open.limit(calls[index].key.as_key(), &calls[index].rule, hit);
+                    let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
                     degraded |= self.degraded();
                     decision
                 })?;
@@ -66,7 +66,7 @@ impl Host {
             }
         };
         for (call, decision) in calls.iter().zip(&decisions.0).filter(|(call, _)| call.hit.counts) {
-            open.count_decision(call.key.as_key(), &call.rule, decision);
+            access.count_decision(call.key.as_key(), &call.rule, decision);
         }
         Ok(decisions)
     }
@@ -74,14 +74,14 @@ impl Host {
     /// Resets the limit of a key. Returns whether it had a count.
     pub fn reset_limit(&self, key: Key<'_>) -> Result<bool, Refusal> {
         let was_there = self.del(key);
-        if let Ok(open) = self.open_host() {
-            open.store.forget_denied(key);
+        if let Ok(access) = self.access() {
+            access.store.forget_denied(key);
         }
         was_there
     }
 }
 
-impl Open {
+impl SegmentAccess {
     fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
         self.segment.metrics().decide(rule.policy, decision.allowed);
         if !decision.allowed {

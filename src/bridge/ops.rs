@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use super::launcher::NodeLauncher;
 use super::thread_stats;
 use crate::caller::{
@@ -35,15 +35,15 @@ thread_local! {
 impl Host {
     /// Runs a write where its key's route leads. Increments, limits and reads have methods of their own.
     pub fn call(&self, key: Key<'_>, op: Op) -> Outcome {
-        let outcome = self.open_host().and_then(|open| {
+        let outcome = self.access().and_then(|access| {
             if op.is_conditional() {
-                return Ok(open.conditional(key, op));
+                return Ok(access.conditional(key, op));
             }
             let inline = |store: &Store, role| match store.execute(key, &op, role) {
                 Outcome::Refused(refusal) => Err(refusal),
                 outcome => Ok(outcome),
             };
-            open.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+            access.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
         });
         outcome.unwrap_or_else(Outcome::Refused)
     }
@@ -51,24 +51,24 @@ impl Host {
     /// Adds `by`; a counter that is created gets `ttl_ms`. The new value.
     #[inline(always)]
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
-        self.open_host()?.incr(key, by, ttl_ms, false)
+        self.access()?.incr(key, by, ttl_ms, false)
     }
 
     /// Like [`Self::incr`], but does not wait for another host. A refusal there goes to the node's log.
     #[inline(always)]
     pub fn incr_async(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<(), Refusal> {
-        self.open_host()?.incr(key, by, ttl_ms, true).map(drop)
+        self.access()?.incr(key, by, ttl_ms, true).map(drop)
     }
 
     /// Replaces the value.
     pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
-        let open = self.open_host()?;
-        if value.len() > open.config.value_max as usize {
+        let access = self.access()?;
+        if value.len() > access.config.value_max as usize {
             return Err(Refusal::ValueTooLarge);
         }
         let inline = |store: &Store, role| store.set(key, value, ttl_ms, role);
         let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms };
-        open.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
+        access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
@@ -96,7 +96,7 @@ impl Host {
         let asked = |reply: Reply, was_there: Option<bool>| {
             reply.outcome.into_bool().map(|there| there || was_there == Some(true))
         };
-        self.open_host()?.write(key, OpKind::Del, inline, || Op::Del, asked)
+        self.access()?.write(key, OpKind::Del, inline, || Op::Del, asked)
     }
 
     /// Sets the deadline (`None` removes it); whether the key is there.
@@ -117,32 +117,32 @@ impl Host {
         fresh: bool,
         f: impl FnOnce(Value<'_>) -> R,
     ) -> Result<Option<R>, Refusal> {
-        let open = self.open_host()?;
+        let access = self.access()?;
         let mut f = Some(f);
         let mut whole = |value: Value<'_>| match value {
             Value::Placeholder(_) => None,
             value => f.take().map(|f| f(value)),
         };
-        if let ReadRoute::Here { holds_lease } = open.route_read(key)
-            && !(fresh && open.clustered && matches!(open.route(key), Route::Node))
+        if let ReadRoute::Here { holds_lease } = access.route_read(key)
+            && !(fresh && access.clustered && matches!(access.route(key), Route::Node))
         {
-            match open.store.read(key, &mut whole)? {
-                Some(None) if open.can_ask() => {}
+            match access.store.read(key, &mut whole)? {
+                Some(None) if access.can_ask() => {}
                 Some(None) => {
-                    open.record(Some(key), OpKind::Get, false);
+                    access.record(Some(key), OpKind::Get, false);
                     return Ok(None);
                 }
                 found => {
-                    open.record(Some(key), OpKind::Get, holds_lease);
+                    access.record(Some(key), OpKind::Get, holds_lease);
                     return Ok(found.flatten());
                 }
             }
         }
-        let reply = open.ask(key, Op::Get { bytes: true });
+        let reply = access.ask(key, Op::Get { bytes: true });
         match reply.state {
             Some(State { body: Body::Bytes(bytes), .. }) => Ok(whole(Value::Bytes(bytes[..].into()))),
             Some(state) => Ok(counter_value(&state).and_then(|value| whole(Value::Int(value)))),
-            None if reply.degraded => Ok(open.store.read(key, whole)?.flatten()),
+            None if reply.degraded => Ok(access.store.read(key, whole)?.flatten()),
             None => Ok(None),
         }
     }
@@ -154,48 +154,48 @@ impl Host {
 
     /// The remaining time to live.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
-        let open = self.open_host()?;
-        if let ReadRoute::Here { holds_lease } = open.route_read(key) {
-            open.record(Some(key), OpKind::Get, holds_lease);
-            return open.store.ttl(key);
+        let access = self.access()?;
+        if let ReadRoute::Here { holds_lease } = access.route_read(key) {
+            access.record(Some(key), OpKind::Get, holds_lease);
+            return access.store.ttl(key);
         }
-        let reply = open.ask(key, Op::Get { bytes: false });
+        let reply = access.ask(key, Op::Get { bytes: false });
         match reply.state {
             Some(State { body: Body::Tombstone(_), .. }) => Ok(Ttl::NoKey),
             Some(state) => Ok(state.ttl_ms.map_or(Ttl::NoExpiry, |left| Ttl::Ms(left.max(1)))),
-            None if reply.degraded => open.store.ttl(key),
+            None if reply.degraded => access.store.ttl(key),
             None => Ok(Ttl::NoKey),
         }
     }
 
     /// Ends every incarnation of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
     pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
-        let open = self.open_host()?;
-        if !open.clustered && !open.is_orphan() {
-            open.record(None, OpKind::Del, true);
-            let flushed = guard(|| open.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
-            return if flushed.is_err() || open.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
+        let access = self.access()?;
+        if !access.clustered && !access.is_orphan() {
+            access.record(None, OpKind::Del, true);
+            let flushed = guard(|| access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
+            return if flushed.is_err() || access.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
         }
-        let now = open.store.clock().now_ms();
-        if !open.segment.table().holds_lease(now) {
-            open.ensure_node(now);
+        let now = access.store.clock().now_ms();
+        if !access.segment.table().holds_lease(now) {
+            access.ensure_node(now);
         }
-        let deadline = Instant::now() + FLUSH_TIMEOUTS * Duration::from_millis(open.config.timeout_ms);
-        let flushed = match open.launcher.as_ref().map(NodeLauncher::channel) {
+        let deadline = Instant::now() + FLUSH_TIMEOUTS * Duration::from_millis(access.config.timeout_ms);
+        let flushed = match access.launcher.as_ref().map(NodeLauncher::channel) {
             Some(Some(channel)) => {
                 let namespace = namespace.to_vec();
                 matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
             }
             Some(None) | None => {
                 let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
-                matches!(open.socket.ask(&request, deadline), Ok(Response::Done))
+                matches!(access.socket.ask(&request, deadline), Ok(Response::Done))
             }
         };
         if !flushed {
-            open.explain(None, false);
+            access.explain(None, false);
         }
         let path = if flushed { Path::Remote } else { Path::Degraded };
-        thread_stats::record(open.segment.metrics(), OpKind::Del, path);
+        thread_stats::record(access.segment.metrics(), OpKind::Del, path);
         Ok(flushed)
     }
 
@@ -206,7 +206,10 @@ impl Host {
 
     /// Why this thread's last operation was degraded; empty if it was not.
     pub fn degraded_reason(&self) -> String {
-        thread_stats::why().zip(self.current().ok()).map(|(why, open)| why.describe(&open.segment)).unwrap_or_default()
+        thread_stats::why()
+            .zip(self.current().ok())
+            .map(|(why, access)| why.describe(&access.segment))
+            .unwrap_or_default()
     }
 
     /// Incarnation of this thread's last increment: stamp and origin.
@@ -217,7 +220,7 @@ impl Host {
     }
 }
 
-impl Open {
+impl SegmentAccess {
     /// Runs an increment. If it `may_buffer` and does, the result is 0.
     #[inline(always)]
     fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, may_buffer: bool) -> Result<i64, Refusal> {

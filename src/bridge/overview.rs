@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use super::thread_stats;
 use super::walk::{NoAnswer, Scope, query};
 use crate::error::Refusal;
@@ -26,7 +26,7 @@ pub struct HostReport {
     pub report: Report,
 }
 
-impl Open {
+impl SegmentAccess {
     /// The answers of this host and of all others in the view, the latter with their index in the table.
     fn ask_all(&self, query: &Query) -> Vec<(Option<usize>, Result<Answer, NoAnswer>)> {
         let mut answers = vec![(None, inspect::answer(&self.store, query).map_err(|_| NoAnswer::Unreachable))];
@@ -60,35 +60,35 @@ impl Open {
 impl Host {
     /// The reports of all hosts in the view, by node id. It does not wait for a join.
     pub fn hosts(&self) -> Vec<HostReport> {
-        let Ok(open) = self.current() else { return Vec::new() };
-        thread_stats::flush(open.segment.metrics());
+        let Ok(access) = self.current() else { return Vec::new() };
+        thread_stats::flush(access.segment.metrics());
         let describe = |(index, answer): (Option<usize>, _)| {
             let reason =
-                index.and_then(|index| open.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
+                index.and_then(|index| access.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
             let report = match answer {
                 Ok(Answer::Report(report)) => report,
                 Err(NoAnswer::EarlierRelease) => {
                     Report { version: FIRST_RELEASE.into(), state: "live".into(), ..Report::default() }
                 }
-                _ if !open.can_ask() => Report { state: "unknown".into(), ..Report::default() },
+                _ if !access.can_ask() => Report { state: "unknown".into(), ..Report::default() },
                 _ => Report { state: "unknown".into(), reason: format!("it {}", reason.words()), ..Report::default() },
             };
             HostReport {
                 node_id: index
-                    .map_or_else(|| self.node_id(), |index| open.segment.table().members[index].node_id.get()),
+                    .map_or_else(|| self.node_id(), |index| access.segment.table().members[index].node_id.get()),
                 report,
             }
         };
-        let mut hosts: Vec<HostReport> = open.ask_all(&Query::Report).into_iter().map(describe).collect();
+        let mut hosts: Vec<HostReport> = access.ask_all(&Query::Report).into_iter().map(describe).collect();
         hosts.sort_by(|a, b| a.node_id.cmp(&b.node_id));
         hosts
     }
 
     /// The `count` limits with most refusals on all hosts, in this namespace of limits or in all.
     pub fn most_refused(&self, namespace: Option<&[u8]>, count: usize) -> Result<Vec<Refused>, Refusal> {
-        let open = self.open_host()?;
-        let (mut by_key, mut has_all) = (BTreeMap::<_, Refused>::new(), open.holds_lease());
-        for (_, answer) in open.ask_all(&Query::Refusals) {
+        let access = self.access()?;
+        let (mut by_key, mut has_all) = (BTreeMap::<_, Refused>::new(), access.holds_lease());
+        for (_, answer) in access.ask_all(&Query::Refusals) {
             has_all &= answer != Err(NoAnswer::Unreachable);
             let Ok(Answer::Refusals(refusals)) = answer else { continue };
             for one in refusals.into_iter().filter(|one| namespace.is_none_or(|namespace| one.namespace == namespace)) {
@@ -101,15 +101,15 @@ impl Host {
         let mut top: Vec<Refused> = by_key.into_values().collect();
         top.sort_by_key(|one| Reverse((one.recent, one.refused)));
         top.truncate(count);
-        top.iter_mut().for_each(|one| open.refresh(one));
-        open.record(None, OpKind::Get, has_all);
+        top.iter_mut().for_each(|one| access.refresh(one));
+        access.record(None, OpKind::Get, has_all);
         Ok(top)
     }
 
     /// Resets every limit of `client`, in this namespace of limits or in all. Returns their number.
     pub fn unblock(&self, namespace: Option<&[u8]>, client: &[u8]) -> Result<u64, Refusal> {
         let found = self
-            .open_host()?
+            .access()?
             .walk(&query(namespace, Selection::Client(client.to_vec()), Action::List), Scope::Owners)?
             .found;
         self.for_each(&found, |found| {
@@ -119,11 +119,11 @@ impl Host {
 
     /// See [`inspect::usage`].
     pub fn usage(&self) -> Result<Vec<Group>, Refusal> {
-        inspect::usage(&self.open_host()?.store)
+        inspect::usage(&self.access()?.store)
     }
 
     /// The name of a key for a message, with session ids masked.
     pub fn redact(&self, key: Key<'_>) -> Vec<u8> {
-        redact(self.current().ok().map(|open| &open.store), key, &mut 0).into_owned()
+        redact(self.current().ok().map(|access| &access.store), key, &mut 0).into_owned()
     }
 }

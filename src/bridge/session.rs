@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Body, Key, KeyBuf};
@@ -17,7 +17,7 @@ use crate::wire::message::Request;
 /// The calls of a session as a PHP thread makes them: each blocks until it has its answer.
 pub struct BlockingCalls<'a> {
     host: &'a Host,
-    open: &'a Open,
+    access: &'a SegmentAccess,
 }
 
 impl Host {
@@ -26,7 +26,7 @@ impl Host {
         &self,
         steps: impl AsyncFnOnce(&BlockingCalls<'_>) -> Result<T, SessionRefusal>,
     ) -> Result<T, SessionRefusal> {
-        let calls = BlockingCalls { host: self, open: self.open_host()? };
+        let calls = BlockingCalls { host: self, access: self.access()? };
         match std::pin::pin!(steps(&calls)).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(result) => result,
             Poll::Pending => unreachable!("every call blocks"),
@@ -62,12 +62,12 @@ impl Host {
 
     /// A new value for a lock that ends with this process. Where the kernel does not name the process it is only unique.
     pub fn lock_token(&self) -> String {
-        Holder::token(self.open_host().map_or(0, |open| open.segment.origin()))
+        Holder::token(self.access().map_or(0, |access| access.segment.origin()))
     }
 
     /// Replaces a lock of a process of this host that has ended by the lock `value`; whether it did.
     pub(super) fn take_over(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        let segment = self.open_host()?.segment.origin();
+        let segment = self.access()?.segment.origin();
         let is_dead =
             |held: &Bytes| Holder::parse(held).is_some_and(|held| held.is_of(segment) && held.process.is_gone());
         match self.get(key, bytes_of)?.filter(is_dead) {
@@ -87,11 +87,11 @@ pub(super) fn bytes_of(value: Value<'_>) -> Bytes {
 
 impl SessionHost for BlockingCalls<'_> {
     fn store(&self) -> &Store {
-        &self.open.store
+        &self.access.store
     }
 
     fn config(&self) -> &Config {
-        &self.open.config
+        &self.access.config
     }
 
     fn degraded(&self) -> bool {
@@ -119,9 +119,9 @@ impl SessionHost for BlockingCalls<'_> {
     }
 
     async fn reconcile(&self, key: &KeyBuf) {
-        if self.open.can_ask() {
-            let deadline = Instant::now() + Duration::from_millis(self.open.config.timeout_ms);
-            let _ = self.open.socket.ask(&Request::Reconcile(key.clone()), deadline);
+        if self.access.can_ask() {
+            let deadline = Instant::now() + Duration::from_millis(self.access.config.timeout_ms);
+            let _ = self.access.socket.ask(&Request::Reconcile(key.clone()), deadline);
         }
     }
 

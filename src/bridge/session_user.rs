@@ -65,16 +65,16 @@ impl Host {
     }
 
     fn user_value(&self, key: Key<'_>) -> Option<Vec<u8>> {
-        let open = self.current().ok()?;
+        let access = self.current().ok()?;
         // Most sessions have no user, and must not pay a call for that.
-        if (!open.clustered || open.segment.table().is_complete()) && open.store.ttl(key) == Ok(Ttl::NoKey) {
+        if (!access.clustered || access.segment.table().is_complete()) && access.store.ttl(key) == Ok(Ttl::NoKey) {
             return None;
         }
         self.get(key, |value| if let Value::Bytes(bytes) = value { bytes.into_owned() } else { Vec::new() }).ok()?
     }
 
     fn session_users(&self, namespace: &[u8]) -> Result<Vec<Found>, Refusal> {
-        Ok(self.open_host()?.walk(&query(Some(namespace), Selection::SessionUsers, Action::List), Scope::Owners)?.found)
+        Ok(self.access()?.walk(&query(Some(namespace), Selection::SessionUsers, Action::List), Scope::Owners)?.found)
     }
 
     /// Counts the sessions of a namespace.
@@ -84,7 +84,7 @@ impl Host {
             *users.entry(user.to_vec()).or_default() += 1;
         }
         Ok((
-            self.open_host()?.walk(&query(Some(namespace), Selection::Sessions, Action::Count), Scope::Owners)?.count,
+            self.access()?.walk(&query(Some(namespace), Selection::Sessions, Action::Count), Scope::Owners)?.count,
             users,
         ))
     }
@@ -100,7 +100,7 @@ impl Host {
             self.del(Key { name: &[key.name.strip_suffix(SESSION_USER_END).unwrap_or_default(), b"}"].concat(), ..key })
         })?;
         // A cluster's node then writes a snapshot early. A standalone one sleeps until its interval ends.
-        self.open_host()?.segment.annex().snapshot.wanted.fetch_or(u64::from(ended != 0), Ordering::Relaxed);
+        self.access()?.segment.annex().snapshot.wanted.fetch_or(u64::from(ended != 0), Ordering::Relaxed);
         Ok(ended)
     }
 }

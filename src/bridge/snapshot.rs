@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Sapi;
-use super::host::Open;
+use super::host::SegmentAccess;
 use super::identity::server_name;
 use super::launcher::LEAVE_SLACK;
 use crate::clock::Clock;
@@ -48,7 +48,7 @@ pub(super) fn open_file(
     kept.clone()
 }
 
-impl Open {
+impl SegmentAccess {
     /// Returns when the segment has its snapshot. One process loads it. If that one is killed, the next one goes on.
     pub(super) fn load_snapshot(&self) {
         let must_load = &self.segment.annex().snapshot.must_load;

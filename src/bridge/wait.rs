@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use super::session::bytes_of;
 use super::walk::NoAnswer;
 use crate::error::Refusal;
@@ -24,16 +24,16 @@ impl Host {
     pub fn wait(&self, key: Key<'_>, last: u64, timeout: Duration) -> Result<Option<Versioned>, Refusal> {
         let (begun, mut unchanged) = (Instant::now(), None);
         loop {
-            let open = self.open_host()?;
-            let wakeup = open.store.wakeup(key);
+            let access = self.access()?;
+            let wakeup = access.store.wakeup(key);
             let armed = wakeup.arm();
-            let copy = open.store.versioned(key, last, false)?;
-            let (fingerprint, ttl_ms, table) = (copy.fingerprint, copy.ttl_ms, open.segment.table());
-            let gets_changes = !open.clustered || table.is_complete() || table.owns(placement::slot(key.name));
+            let copy = access.store.versioned(key, last, false)?;
+            let (fingerprint, ttl_ms, table) = (copy.fingerprint, copy.ttl_ms, access.segment.table());
+            let gets_changes = !access.clustered || table.is_complete() || table.owns(placement::slot(key.name));
             if !gets_changes || unchanged != Some(fingerprint) {
                 let suffices = gets_changes && last != 0 && copy.value.is_some();
-                let (mut state, is_authoritative) = open.owners_state(key, last, suffices.then_some(copy))?;
-                open.record(Some(key), OpKind::Get, is_authoritative);
+                let (mut state, is_authoritative) = access.owners_state(key, last, suffices.then_some(copy))?;
+                access.record(Some(key), OpKind::Get, is_authoritative);
                 if state.is_newer_than(last) && unchanged != Some(state.fingerprint) {
                     if !state.is_whole() {
                         state.value = self.get(key, bytes_of)?.map(Vec::from);
@@ -54,7 +54,7 @@ impl Host {
     }
 }
 
-impl Open {
+impl SegmentAccess {
     /// The state with the owner's version, or else with this host's; and whether it is authoritative. A `copy` saves the
     /// call.
     fn owners_state(&self, key: Key<'_>, last: u64, copy: Option<Versioned>) -> Result<(Versioned, bool), Refusal> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::host::{Host, Open};
+use super::host::{Host, SegmentAccess};
 use crate::error::Refusal;
 use crate::inspect::{self, Action, Answer, Found, Page, PageQuery, Query, Selection};
 use crate::metrics::OpKind;
@@ -75,21 +75,21 @@ impl Host {
         keys_max: u32,
         scope: Scope,
     ) -> Result<(Vec<Found>, Option<Cursor>), Refusal> {
-        let open = self.open_host()?;
+        let access = self.access()?;
         let query = PageQuery {
             keys_max,
             ..query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List)
         };
-        let cursor = cursor.unwrap_or_else(|| open.start(scope));
-        let walked = open.page(&query, cursor)?;
-        open.record_walk(cursor, scope);
-        Ok(walked.map_or_else(|| (Vec::new(), Some(open.restart(cursor, scope))), |(page, next)| (page.found, next)))
+        let cursor = cursor.unwrap_or_else(|| access.start(scope));
+        let walked = access.page(&query, cursor)?;
+        access.record_walk(cursor, scope);
+        Ok(walked.map_or_else(|| (Vec::new(), Some(access.restart(cursor, scope))), |(page, next)| (page.found, next)))
     }
 
     /// All keys that match `pattern`.
     pub fn keys(&self, pattern: Key<'_>, scope: Scope) -> Result<Vec<Found>, Refusal> {
         Ok(self
-            .open_host()?
+            .access()?
             .walk(&query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List), scope)?
             .found)
     }
@@ -97,29 +97,29 @@ impl Host {
     /// The number of keys with this prefix.
     pub fn count_prefix(&self, prefix: Key<'_>, scope: Scope) -> Result<u64, Refusal> {
         Ok(self
-            .open_host()?
+            .access()?
             .walk(&query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::Count), scope)?
             .count)
     }
 
     /// Deletes the keys with this prefix on all hosts, and returns their number.
     pub fn del_prefix(&self, prefix: Key<'_>) -> Result<u64, Refusal> {
-        let open = self.open_host()?;
+        let access = self.access()?;
         let list = query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::List);
         let delete = PageQuery { action: Action::Delete, keys_max: DELETE_KEYS, ..list.clone() };
-        let (mut cursor, mut deleted) = (open.start(Scope::Owners), 0);
-        while (cursor.owners != 0 || !open.clustered && !open.is_orphan())
-            && let Some((page, next)) = open.page(&delete, cursor)?
+        let (mut cursor, mut deleted) = (access.start(Scope::Owners), 0);
+        while (cursor.owners != 0 || !access.clustered && !access.is_orphan())
+            && let Some((page, next)) = access.page(&delete, cursor)?
         {
             deleted += page.count;
             let Some(next) = next else {
-                open.record(None, OpKind::Del, true);
+                access.record(None, OpKind::Del, true);
                 return Ok(deleted);
             };
             cursor = next;
         }
         // An owner is unreachable or of an earlier release, or slots have moved. Single deletes cope with all that.
-        let found = open.walk(&list, Scope::Cluster)?.found;
+        let found = access.walk(&list, Scope::Cluster)?.found;
         Ok(deleted + self.for_each(&found, |found| self.del(Key { name: &found.name, ..prefix }))?)
     }
 
@@ -139,7 +139,7 @@ impl Host {
     }
 }
 
-impl Open {
+impl SegmentAccess {
     /// All pages as one.
     pub(super) fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
         let (mut cursor, mut all, mut restarts) = (self.start(scope), Page::default(), 0);

@@ -11,7 +11,7 @@
 //! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`route`] |
 //! | this host's node is dead or paused | [`route`] |
 //! | the owner holds no lease (`node::status`), or the slot moved mid-call | the owner's [`still_holds_lease`] |
-//! | the call got [no reply](crate::error::NoReply) | `Router::decide_as`, `Open::ask_node`, `Open::ask_on` |
+//! | the call got [no reply](crate::error::NoReply) | `Router::decide_as`, `SegmentAccess::ask_node`, `SegmentAccess::ask_on` |
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
 //! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
 //!

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::parts::Node;
+use super::Node;
 use super::status::{ready_others, slots_are_owned};
 use crate::cluster::{Phase, View};
 use crate::dataplane::link::{Dialer, LinkEvent, LinkTarget};

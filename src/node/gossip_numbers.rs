@@ -1,6 +1,6 @@
 //! The small numbers that nodes publish in gossip.
 
-use super::parts::Node;
+use super::Node;
 use crate::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote, Voters};
 
 /// Minimum time between two publications of the position, in milliseconds.

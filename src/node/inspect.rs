@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::parts::Node;
+use super::Node;
 use crate::inspect::{self, Action, Answer, Query};
 use crate::wire::message::{Request, Response};
 

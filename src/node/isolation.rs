@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::Node;
 use super::gossip_numbers::ISOLATED;
-use super::parts::Node;
 use crate::cluster::membership::remember_ms;
 use crate::cluster::{GossipHandle, Member, Phase, View};
 use crate::config::{Config, SnapshotPath, testing_number};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::parts::Node;
+use super::Node;
 use crate::cluster::{GossipHandle, Phase};
 use crate::segment::table::NodeState;
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::Node;
 use super::diagnosis::probe_seeds;
 use super::host_socket::{HostSockets, Lifeline, calls_address, host_address};
 use super::leave::{find_owners, leave};
-use super::parts::Node;
 use super::serve::{HostHandler, PeerHandler};
 use super::shutdown::Shutdown;
 use super::{Job, NodeRole, RunsAs, Start, rest, timers};

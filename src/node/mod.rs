@@ -4,14 +4,13 @@ mod diagnosis;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
 mod gossip_numbers;
-mod history;
 mod host_socket;
 mod inspect;
 mod isolation;
 mod leave;
 mod lifecycle;
 mod log;
-mod parts;
+mod position;
 mod rest;
 mod serve;
 mod shutdown;
@@ -19,255 +18,208 @@ mod shutdown;
 mod simulation;
 mod snapshots;
 mod standalone;
+mod start;
 mod status;
 mod timers;
 mod wake;
 
-use std::os::fd::{AsRawFd, RawFd};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use self::diagnosis::Fault;
+use self::rest::Rest;
+use self::wake::WaitsFor;
+use crate::caller::{apply_degraded, can_be_abandoned};
+use crate::cluster::{Membership, NodeInfo, View, Vote};
 use crate::config::Config;
-use crate::dataplane::UnixAddr;
-use crate::error::SetupError;
-use crate::metrics::Lost;
-use crate::reason::Reason;
+use crate::dataplane::link::Dialer;
+use crate::hinted_handoff::HintedHandoff;
+use crate::ownership::Ownership;
+use crate::peers::{PeerEvent, Peers};
 use crate::record::RequestId;
-use crate::router::Done;
+use crate::replicator::Replicator;
+use crate::replicator::scope::Rules;
+use crate::router::{Done, Router};
 use crate::segment::Segment;
-use crate::segment::annex::Usage;
-use crate::segment::descriptors::Descriptors;
-use crate::segment::table::NodeState;
-use crate::snapshot::Snapshots;
-use crate::wire::message::Call;
+use crate::segment::position::{ClusterPosition, WakeState};
+use crate::segment::table::{Owner, SLOTS};
+use crate::store::{Op, Store};
+use crate::wire::codec::decode_unanswered;
+use crate::wire::message::{Call, Reply, Request, Response};
+use crate::wire::{decode_frame, decode_request};
 
 pub use host_socket::{calls_address, host_address};
 pub use inspect::INSPECT_TIMEOUT;
 pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
 pub use shutdown::stop_signals;
-use snapshots::Writer;
+pub use start::{Job, LAST_CALLS, NO_CLUSTER, NodeRole, RunsAs, Start, run};
 
-/// How long another process may hold the node mutex that runs no node, in milliseconds.
-const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
-
-/// Time between two checks of whether the segment is damaged.
-const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
-
-/// The reason for the state of a standalone host.
-pub const NO_CLUSTER: &str = "no cluster is configured";
-/// The time that calls in progress get before the last snapshot of a closing segment.
-pub const LAST_CALLS: Duration = Duration::from_millis(20);
-
-/// A request from a PHP thread of the node's own process.
-pub enum Job {
-    /// Decide this call by the deadline.
-    Call {
-        /// The caller's name for it.
-        ticket: RequestId,
-        /// The call.
-        call: Call,
-        /// When the caller stops waiting.
-        deadline: Instant,
-        /// Receives the reply.
-        done: Done,
-    },
-    /// End every incarnation of a namespace, at every owner.
-    Flush {
-        /// The namespace.
-        namespace: Vec<u8>,
-        /// When the caller stops waiting.
-        deadline: Instant,
-        /// Receives whether every owner did.
-        done: Box<dyn FnOnce(bool) + Send>,
-    },
-    /// Leave gracefully within this time, and exit.
-    Stop {
-        /// For leaving.
-        timeout: Duration,
-    },
+/// A running node: the parts that its tasks and handlers share.
+struct Node {
+    config: Config,
+    segment: Arc<Segment>,
+    store: Store,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+    replicator: Arc<Replicator>,
+    handoff: Arc<HintedHandoff>,
+    ownership: Arc<Ownership>,
+    membership: Mutex<Membership>,
+    /// Owners, with their generation, that have answered a call under their lease while this node joined.
+    answering: Mutex<BTreeSet<(String, u64)>>,
+    /// The node is handing over its slots and shares.
+    leaving: watch::Sender<bool>,
+    rest: Rest,
+    /// The node takes no more calls.
+    closing: AtomicBool,
+    /// Why the node does not join yet, after a stop of the whole cluster.
+    waits_for: Mutex<Option<WaitsFor>>,
+    /// What is wrong with each seed, while the node has not joined.
+    seed_faults: Mutex<Vec<Fault>>,
 }
 
-/// Where the node runs, and how its own process's PHP threads (if it has any) reach it.
-pub enum RunsAs {
-    /// A thread of a PHP process.
-    Thread {
-        /// Jobs of this process.
-        jobs: Receiver<Job>,
-        /// Signals new `jobs`: an eventfd that this process shares with the node's thread.
-        wake_fd: RawFd,
-    },
-    /// A process of its own, which ends when no PHP process of the segment is left.
-    Process,
-}
-
-/// The role of the node on its host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeRole {
-    /// The host's node: on the host's port, and the one to attach to.
-    Host,
-    /// The host's node serves another segment: this one is a client on a port that the system gives, until that one
-    /// has gone.
-    Guest,
-    /// The node of a CLI script: always a client, on a port that the system picks.
-    Script,
-}
-
-/// The arguments of a node.
-pub struct Start {
-    /// The settings.
-    pub config: Config,
-    /// Its role on the host.
-    pub node_role: NodeRole,
-    /// Owns nothing. Always so for guests and scripts.
-    pub client: bool,
-    /// The identity.
-    pub node_id: String,
-    /// The identity if it has to be a guest after all.
-    pub guest_id: String,
-    /// The host segment; its claim is taken by the node's thread.
-    pub segment: Arc<Segment>,
-    /// Where it runs.
-    pub runs_as: RunsAs,
-    /// Hash of its settings and of the module's file.
-    pub config_hash: u64,
-    /// Where to log.
-    pub log: LogSink,
-    /// The snapshots that it writes.
-    pub snapshots: Option<Snapshots>,
-    /// The host sockets of a standalone node.
-    pub local_sockets: Vec<UnixAddr>,
-}
-
-impl Start {
-    /// The descriptors of the log and of the snapshot's directory.
-    pub fn files(&self) -> Vec<RawFd> {
-        self.snapshots.iter().map(|it| it.file.descriptor()).chain([self.log.descriptor()]).collect()
-    }
-}
-
-/// Runs the node on this thread until it is stopped. Returns at once when another process of the segment has one.
-///
-/// The thread must be the node's alone. In a PHP process it must have all signals blocked, and gets a descriptor table
-/// of its own, so that PHP's children inherit none of the node's descriptors, and the node holds none of PHP's.
-pub fn run(start: Start) {
-    let segment = start.segment.clone();
-    // Other processes hold it only for a moment, to probe it.
-    let Ok((node_mutex, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) else { return };
-    if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
-        let Descriptors { memory, hangup, alive } = segment.descriptors();
-        let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
-        isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
-    }
-    let table = segment.table();
-    forget_predecessor(&segment);
-    let in_cluster = start.config.starts_cluster();
-    segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
-    match (in_cluster, start.config.refusal.as_deref()) {
-        (true, _) => table.set_state(NodeState::Joining, "starting"),
-        (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
-    }
-    segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
-    table.node_pid.store(std::process::id(), Ordering::Release);
-    let guard = start.log.install();
-    let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
-    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start)));
-    let reason = match ended {
-        Ok(Ok(())) => String::new(),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the node panicked".to_string(),
-    };
-    let reason = if segment.is_damaged() { segment.damage() } else { reason };
-    if !reason.is_empty() {
-        tracing::error!(reason = %reason, "node ended");
-    }
-
-    table.lease_until_ms.store(0, Ordering::Release);
-    table.set_lease_status_held(false);
-    table.members_live.store(0, Ordering::Release);
-    if in_cluster || !reason.is_empty() {
-        table.set_state(NodeState::Alone, &reason);
-    }
-    if let Some(writer) = writer {
-        if segment.annex().usage() == Usage::Closing {
-            std::thread::sleep(LAST_CALLS);
+impl Node {
+    /// Puts a node together over the host's `store`, with `dialer` for its connections; nothing runs yet.
+    /// `seeds_others`: the seeds name another node. The receiver gets the events of its links.
+    fn over(
+        config: Config,
+        store: Store,
+        me: NodeInfo,
+        dialer: Arc<dyn Dialer>,
+        seeds_others: bool,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
+        let segment = store.segment().clone();
+        segment.set_node_resting(false);
+        let kept = Vote::parse(&segment.annex().vote.get()).filter(|_| !me.client);
+        let mut membership = Membership::new(me, seeds_others);
+        membership.resume(kept.unwrap_or_default());
+        membership.set_failover(config.two_host_failover);
+        let view = membership.view(store.clock().now_ms());
+        let (events, news) = mpsc::unbounded_channel();
+        let peers = Arc::new(Peers::new(segment.clone(), dialer, view.clone(), events));
+        peers.set_view(view);
+        let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
+        if segment.annex().position.wake() == WakeState::Waiting {
+            replicator.close();
         }
-        writer.finish();
+        let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
+        let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
+        let node = Self {
+            router: Arc::new(Router::new(
+                store.clone(),
+                peers.clone(),
+                replicator.clone(),
+                Duration::from_millis(config.timeout_ms),
+            )),
+            segment,
+            store,
+            peers,
+            replicator,
+            handoff,
+            ownership,
+            membership: Mutex::new(membership),
+            answering: Mutex::default(),
+            leaving: watch::channel(false).0,
+            rest: Rest::default(),
+            closing: AtomicBool::new(false),
+            waits_for: Mutex::default(),
+            seed_faults: Mutex::default(),
+            config,
+        };
+        (Arc::new(node), news)
     }
-    drop(guard);
-    table.node_pid.store(0, Ordering::Release);
-    // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
-    // can overwrite.
-    std::mem::forget(node_mutex);
-}
 
-/// Clears the state that a previous node left in the table.
-fn forget_predecessor(segment: &Segment) {
-    let table = segment.table();
-    // This node must claim the previous node's slots again.
-    for slot in 0..crate::segment::table::SLOTS as u16 {
-        table.set_owner(slot, crate::segment::table::Owner::Nobody, table.term(slot));
+    /// Handles the messages in the segment's mailbox.
+    fn read_mail(&self) {
+        self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
+            Some(unanswered) => self.router.resolve_unanswered(unanswered),
+            None => match request_in(message) {
+                Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
+                Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),
+                _ => tracing::error!("cannot decode a message from a PHP process"),
+            },
+        });
     }
-    table.lease_until_ms.store(0, Ordering::Release);
-    table.set_lease_status_held(false);
-    table.set_complete(false, table.copies_dropped());
-    segment.annex().snapshot.writing.store(0, Ordering::Release);
-    segment.annex().started_for_hash.store(table.wanted_config_hash.load(Ordering::Acquire), Ordering::Release);
-    // A node that was killed took the answers to these with it.
-    let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
-    segment.metrics().lose(Lost::Unresolved, unresolved);
-}
 
-/// Waits until the segment is found damaged.
-async fn damaged(segment: &Segment) {
-    while !segment.is_damaged() {
-        tokio::time::sleep(DAMAGE_LOOK_EVERY).await;
-    }
-}
-
-fn run_runtime(start: Start) -> Result<(), SetupError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .enable_time()
-        .max_blocking_threads(2)
-        .thread_keep_alive(Duration::from_secs(5))
-        .build()
-        .map_err(|error| SetupError::new("ephpm_kv node", error))?;
-    let segment = start.segment.clone();
-    runtime.block_on(async {
-        if !start.config.starts_cluster() {
-            return standalone::live(start).await;
+    /// Takes the call of a PHP thread, see [`Router::submit`].
+    fn submit(&self, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        self.end_rest();
+        if can_be_abandoned(&call) {
+            self.read_mail();
         }
-        tokio::select! {
-            () = lifecycle::live(start) => {}
-            () = damaged(&segment) => {}
-        }
-    });
-    // A name that is being looked up must not hold the end of PHP up.
-    runtime.shutdown_timeout(Duration::from_millis(10));
-    Ok(())
-}
+        self.router.submit(ticket, call, deadline, done);
+    }
 
-/// Gives this thread a descriptor table of its own that holds 0 to 2 and `keep`.
-fn isolate_descriptors(keep: &[RawFd]) {
-    let mut keep: Vec<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).collect();
-    keep.sort_unstable();
-    keep.dedup();
-    let mut first = 3;
-    for fd in keep.into_iter().chain([u32::MAX]) {
-        if first < fd || fd == u32::MAX {
-            let last = if fd == u32::MAX { u32::MAX } else { fd - 1 };
-            // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of
-            // the table, which no other thread uses.
-            let result =
-                unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE as libc::c_uint) };
-            if result != 0 {
-                // An old kernel: the node works, but PHP's children keep its descriptors open.
-                return;
+    /// Answers a call that arrives while the node is closing. `None`: its caller must decide it. An increment goes into
+    /// this host's share, because its caller may have timed out and then relies on the node.
+    fn answer_closing(&self, call: &Call) -> Option<Reply> {
+        matches!(call.op, Op::Incr { .. }).then(|| apply_degraded(&self.store, call))
+    }
+
+    /// The host's position in the history of its cluster.
+    fn position(&self) -> &ClusterPosition {
+        &self.segment.annex().position
+    }
+
+    /// Coarse monotonic milliseconds.
+    fn now_ms(&self) -> u64 {
+        self.store.clock().now_ms()
+    }
+
+    /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
+    async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
+        self.router.flush_buffered().await;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let view: Arc<View> = self.peers.view();
+        let mut asked = tokio::task::JoinSet::new();
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let request = Request::Flush { namespace: namespace.clone().into() };
+            asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
+        }
+        let table = self.segment.table();
+        // A slot whose owner has left the view cannot be flushed.
+        let asked_of = |slot: u16| match table.owner(slot) {
+            Owner::Member(index) => table.member(index).is_present(),
+            Owner::Nobody | Owner::Frozen => false,
+        };
+        let mut all = view.joined && view.quorum && (0..SLOTS as u16).all(asked_of);
+        all &= self.router.flush_owned(&namespace).await;
+        while let Some(done) = asked.join_next().await {
+            all &= done.unwrap_or(false);
+        }
+        all
+    }
+
+    /// How soon a pong must come for calls to be sent: as soon as an answer must.
+    fn call_timeout(&self) -> Duration {
+        Duration::from_millis(self.config.timeout_ms)
+    }
+
+    /// News of the link to `node_id`.
+    async fn link_news(self: &Arc<Self>, node_id: String, event: PeerEvent) {
+        self.end_rest();
+        match event {
+            PeerEvent::Up => {
+                self.replicator.connected(&node_id);
+                self.ownership.link_up(&node_id);
+                if self.peers.ping(&node_id, self.call_timeout()).await {
+                    self.membership.lock().ping(&node_id, true, self.now_ms());
+                }
             }
+            PeerEvent::Down(reason) => self.peers.no_connection(&node_id, reason),
         }
-        first = fd.saturating_add(1);
     }
+}
+
+fn request_in(message: &[u8]) -> Option<Request> {
+    let frame = decode_frame(&mut message.into(), message.len()).ok()??;
+    decode_request(frame).ok().map(|(_, request)| request)
 }

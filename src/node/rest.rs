@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use tokio::time::Interval;
 
-use super::parts::Node;
+use super::Node;
 use crate::dataplane::bell::Bell;
 
 /// The state of the node's rest. The segment says whether it rests.

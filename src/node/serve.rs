@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::Node;
 use super::isolation::was_connected;
-use super::parts::Node;
 use super::{inspect, wake};
 use crate::dataplane::{Answer, Handler, Peer};
 use crate::metrics::Plane;

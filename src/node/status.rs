@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::Node;
 use super::diagnosis::Diagnosis;
-use super::parts::Node;
 use crate::cluster::{Member, Phase, View};
 use crate::ownership::LEASE_MS;
 use crate::placement;

@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
+use super::Node;
 use super::diagnosis::{Diagnosis, Fault};
 use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, is_outvoted, read_numbers};
-use super::history::{Recorder, reports};
 use super::isolation::{self, Isolation, grace_short_ms};
-use super::parts::Node;
+use super::position::{Recorder, reports};
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
 use super::wake;
 use crate::cluster::{GossipHandle, GossipState, Phase, View};

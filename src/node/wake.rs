@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-use super::history::Report;
+use super::Node;
 use super::isolation::{away_max_ms, end_unconfirmed, enter_quarantine, forget_copies};
-use super::parts::Node;
+use super::position::Report;
 use crate::cluster::{GossipHandle, Phase, View, Voters};
 
 use crate::ownership::TERMS_UNSEEN;
-use crate::segment::history::{NEVER_JOINED, WakeState};
+use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::segment::table::{Owner, SLOTS};
 use crate::store::{COMPACTION_KEPT_S, Inherited};
 
@@ -31,8 +31,8 @@ pub(super) enum WaitsFor {
 /// Keeps or drops the copies, as soon as the reports allow. Runs before the node connects to new members of `view`.
 /// Returns whether the view has changed.
 pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) -> bool {
-    let (history, table) = (node.history(), node.segment.table());
-    let own_time = history.cluster_time.load(Relaxed);
+    let (position, table) = (node.position(), node.segment.table());
+    let own_time = position.cluster_time.load(Relaxed);
     let is_ahead = |other: &Report<'_>| other.cluster_time.saturating_sub(own_time) > other.tombstones_ms;
     let newest = others.iter().max_by_key(|other| (other.cluster_time, other.node_id));
     let newer = newest.filter(|it| (it.cluster_time, it.node_id) > (own_time, &view.me().info.node_id));
@@ -41,7 +41,7 @@ pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &V
     let cluster_runs = others.iter().any(|other| other.is_running && sends(other));
     let is_unclear = others.iter().any(|other| other.is_ready && !sends(other));
     let has_source = others.iter().any(|other| other.is_ready || other.wake.has_snapshot());
-    let waits_for = match (newer, history.wake()) {
+    let waits_for = match (newer, position.wake()) {
         _ if cluster_runs || view.me().info.client || view.me().phase != Phase::Joining => None,
         (Some(newer), _) if newer.wake == WakeState::Waiting => Some(WaitsFor::Newest(newer.node_id.to_owned())),
         (None, WakeState::Waiting) => missing_voters(node, view, others),
@@ -53,15 +53,15 @@ pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &V
     let waits = waits_for.is_some()
         || !cluster_runs && (is_unclear || view.me().info.client || newer.is_some_and(|it| it.is_leaving));
     *node.waits_for.lock() = waits_for;
-    match history.wake() {
+    match position.wake() {
         WakeState::Waiting if waits => {}
         WakeState::Waiting if cluster_runs => drop_copies(node, others).await,
         WakeState::Waiting | WakeState::Kept if others.iter().any(is_ahead) => drop_copies(node, others).await,
         WakeState::Waiting => {
-            history.set_wake(WakeState::Kept);
+            position.set_wake(WakeState::Kept);
             node.replicator.open();
         }
-        WakeState::Kept if history.voters().contains(&view.me().info.node_id) => node.membership.lock().start_alone(),
+        WakeState::Kept if position.voters().contains(&view.me().info.node_id) => node.membership.lock().start_alone(),
         WakeState::Awake if table.is_isolated() && others.iter().any(|it| it.wake.has_snapshot() && is_ahead(it)) => {
             enter_quarantine(node, gossip).await;
             drop_copies(node, others).await;
@@ -76,10 +76,10 @@ pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &V
 
 /// Ends the waking of a node that has caught up with the ready members. `false`: it must not become ready yet.
 pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
-    let (wake, founds) = (node.history().wake(), !others.iter().any(|other| other.is_ready));
+    let (wake, founds) = (node.position().wake(), !others.iter().any(|other| other.is_ready));
     // A host without data leaves the founding to those with data.
     let yields = founds && wake != WakeState::Kept && others.iter().any(|other| other.wake.has_snapshot());
-    let has_data = wake == WakeState::Awake && node.history().cluster_time.load(Relaxed) > NEVER_JOINED;
+    let has_data = wake == WakeState::Awake && node.position().cluster_time.load(Relaxed) > NEVER_JOINED;
     if wake == WakeState::Waiting || node.waits_for.lock().is_some() || yields && !has_data {
         return false;
     }
@@ -92,7 +92,7 @@ pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
         // Clients that outlived the stop may have copies of later terms than the snapshots.
         change_terms(node, |term| term + (TERMS_UNSEEN << 32));
     }
-    node.history().set_wake(WakeState::Awake);
+    node.position().set_wake(WakeState::Awake);
     true
 }
 
@@ -120,12 +120,12 @@ async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
 
 /// The voters that this host must wait for.
 fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<WaitsFor> {
-    let voters = node.history().voters();
+    let voters = node.position().voters();
     let report = |voter: &str| others.iter().find(|other| other.node_id == voter && node.peers.is_reachable(voter));
     let missing: Vec<String> =
         voters.iter().filter(|voter| !view.is_me(voter) && report(voter).is_none()).cloned().collect();
     let has_data = |voter: &str| view.is_me(voter) || report(voter).is_some_and(|it| it.cluster_time > NEVER_JOINED);
-    let is_quorum = if node.history().orderly.load(Relaxed) != 0 {
+    let is_quorum = if node.position().orderly.load(Relaxed) != 0 {
         voters.iter().cloned().collect::<Voters>().is_quorum(has_data)
     } else {
         // After a crash, the other half may have confirmed writes that the snapshots of this half lack.
@@ -138,12 +138,12 @@ fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<Wai
 
 /// Drops everything but undelivered shares and diverged writes, and pulls as a new host does.
 async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>]) {
-    let history = node.history();
-    let (own_time, leased_at) = (history.cluster_time.load(Relaxed), history.leased_at.load(Relaxed));
+    let position = node.position();
+    let (own_time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.load(Relaxed));
     let stopped_ms = node.store.clock().wall_ms().saturating_sub(leased_at >> 16);
     let newest = others.iter().map(|other| other.cluster_time).filter(|time| *time > NEVER_JOINED).max();
     let missed_ms = newest.map_or(stopped_ms, |time| time.saturating_sub(own_time));
-    if history.wake().has_snapshot() && own_time > NEVER_JOINED && missed_ms > stopped_ms + CLOCKS_APART_MS {
+    if position.wake().has_snapshot() && own_time > NEVER_JOINED && missed_ms > stopped_ms + CLOCKS_APART_MS {
         tracing::warn!(
             "the cluster has begun anew without this host: pulling its keys, and keeping the snapshot as a rejected file"
         );
@@ -156,20 +156,20 @@ async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>]) {
     // After a crash, the owners may already have these writes, and only tombstones would show that they were deleted
     // since. After an orderly stop they have only an older amount, which they recognise until its compaction record ends.
     let is_remembered = leased_at == 0 || stopped_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);
-    let may_deliver = missed_ms < away_max_ms(false) || history.orderly.load(Relaxed) != 0 && is_remembered;
+    let may_deliver = missed_ms < away_max_ms(false) || position.orderly.load(Relaxed) != 0 && is_remembered;
     let inherited = Inherited {
-        origins: history.predecessors(),
+        origins: position.predecessors(),
         expired: !may_deliver,
-        loaded_at: history.loaded_at.load(Relaxed),
+        loaded_at: position.loaded_at.load(Relaxed),
         leased_at,
     };
     // From here on, a snapshot of this host is no source of data.
-    history.cluster_time.store(NEVER_JOINED, Relaxed);
-    history.set_voters(&others.iter().map(|other| other.node_id.to_owned()).collect());
+    position.cluster_time.store(NEVER_JOINED, Relaxed);
+    position.set_voters(&others.iter().map(|other| other.node_id.to_owned()).collect());
     node.replicator.close();
     change_terms(node, |_| 0);
-    forget_copies(node, &if history.wake().has_snapshot() { inherited } else { Inherited::default() }).await;
-    history.set_wake(WakeState::Dropped);
+    forget_copies(node, &if position.wake().has_snapshot() { inherited } else { Inherited::default() }).await;
+    position.set_wake(WakeState::Dropped);
 }
 
 /// Changes the terms of the slots without an owner.
@@ -189,10 +189,10 @@ pub(super) fn forget(node: &Node, node_ids: &[String]) -> Option<Result<(), Stri
     if let Some(node_id) = node_ids.iter().find(|node_id| !missing.contains(node_id)) {
         return Some(Err(format!("{node_id:?} is not a voter; the missing voters are {missing:?}")));
     }
-    let mut voters = node.history().voters();
+    let mut voters = node.position().voters();
     voters.retain(|voter| !node_ids.contains(voter));
     voters.insert(node.peers.view().me().info.node_id.clone());
-    node.history().set_voters(&voters);
-    node.history().forced.store(1, Relaxed);
+    node.position().set_voters(&voters);
+    node.position().forced.store(1, Relaxed);
     Some(Ok(()))
 }

@@ -359,7 +359,7 @@ impl Replicator {
         // A new host pulls from live owners only.
         let owner = self.peers.owner_of(placement::slot(key.name));
         let has_owner = owner.is_some_and(|owner| self.peers.index_of(&owner).is_some());
-        let has_snapshot = self.store.segment().annex().history.wake().has_snapshot();
+        let has_snapshot = self.store.segment().annex().position.wake().has_snapshot();
         let may_lack = !has_snapshot && (!has_owner || self.peers.table().state() == NodeState::Joining);
         let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || self.store.held(key).is_some());
         takes && self.store.apply_copy(copy, false) != Applied::Full

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use super::history::History;
+use super::position::ClusterPosition;
 use super::published::Text;
 use super::refusals::Refusals;
 use super::samples::Samples;
@@ -39,7 +39,7 @@ pub struct Annex {
     /// The state of the snapshot file.
     pub snapshot: SnapshotStatus,
     /// What a snapshot says about the cluster.
-    pub history: History,
+    pub position: ClusterPosition,
     /// Degraded answers, by [`crate::reason::Reason`].
     pub degraded: [AtomicU64; 16],
     /// Why this host has no lease.

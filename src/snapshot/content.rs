@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::format::{Decoder, Encoder, Header, LoadError, append};
 use crate::config::Config;
 use crate::error::Refusal;
-use crate::segment::history::{NEVER_JOINED, WakeState};
+use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::store::{Source, Store};
 
 /// A block ends with the entry that reaches this size, in bytes.
@@ -58,8 +58,8 @@ pub fn write(
 
 fn header_of(store: &Store, config: &Config, orderly: bool) -> Header {
     let (segment, clock) = (store.segment(), store.clock());
-    let history = &segment.annex().history;
-    let is_awake = history.wake() == WakeState::Awake;
+    let position = &segment.annex().position;
+    let is_awake = position.wake() == WakeState::Awake;
     Header {
         cluster_id: config.cluster_id.clone(),
         node_id: config.host_id(),
@@ -69,12 +69,12 @@ fn header_of(store: &Store, config: &Config, orderly: bool) -> Header {
         hash_seed: segment.hash_seed(),
         clustered: store.is_shared(),
         // A host that has not rejoined since a crash still lacks its last writes.
-        orderly: orderly && (is_awake || history.orderly.load(Relaxed) != 0),
-        cluster_time: history.cluster_time.load(Relaxed),
-        tombstones_ms: history.tombstones_ms.load(Relaxed),
-        leased_at: history.leased_at.load(Relaxed),
-        predecessors: if is_awake { Vec::new() } else { history.predecessors() },
-        voters: history.voters(),
+        orderly: orderly && (is_awake || position.orderly.load(Relaxed) != 0),
+        cluster_time: position.cluster_time.load(Relaxed),
+        tombstones_ms: position.tombstones_ms.load(Relaxed),
+        leased_at: position.leased_at.load(Relaxed),
+        predecessors: if is_awake { Vec::new() } else { position.predecessors() },
+        voters: position.voters(),
     }
 }
 
@@ -105,25 +105,25 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
         decoder
             .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))?;
     }
-    restore_history(store, config, &header);
+    restore_position(store, config, &header);
     let keys = store.stats().entries;
     Ok(Loaded { wall_ms: header.wall_ms, orderly: header.orderly, keys, left_out: live.saturating_sub(keys) })
 }
 
-fn restore_history(store: &Store, config: &Config, header: &Header) {
-    let history = &store.segment().annex().history;
-    history.set_predecessors([header.origin].into_iter().chain(header.predecessors.iter().copied()));
+fn restore_position(store: &Store, config: &Config, header: &Header) {
+    let position = &store.segment().annex().position;
+    position.set_predecessors([header.origin].into_iter().chain(header.predecessors.iter().copied()));
     if !header.clustered && header.cluster_time == 0 {
         return;
     }
-    history.cluster_time.store(header.cluster_time.max(NEVER_JOINED), Relaxed);
-    history.tombstones_ms.store(header.tombstones_ms, Relaxed);
-    history.leased_at.store(header.leased_at, Relaxed);
-    history.orderly.store(header.orderly.into(), Relaxed);
-    history.loaded_at.store(store.segment().hlc(store.clock()), Relaxed);
+    position.cluster_time.store(header.cluster_time.max(NEVER_JOINED), Relaxed);
+    position.tombstones_ms.store(header.tombstones_ms, Relaxed);
+    position.leased_at.store(header.leased_at, Relaxed);
+    position.orderly.store(header.orderly.into(), Relaxed);
+    position.loaded_at.store(store.segment().hlc(store.clock()), Relaxed);
     // Hosts whose names change at each start would wait for ever for the old ones.
     if header.node_id == config.host_id() {
-        history.set_voters(&header.voters);
+        position.set_voters(&header.voters);
     }
-    history.set_wake(WakeState::Waiting);
+    position.set_wake(WakeState::Waiting);
 }

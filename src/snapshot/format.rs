@@ -16,7 +16,7 @@ const MAGIC: [u8; 8] = *b"EPKVSNAP";
 /// The format that this release writes.
 pub const FORMAT: u32 = 1;
 
-/// The facts of a snapshot besides its entries. Those about the cluster are explained in `segment::history`.
+/// The facts of a snapshot besides its entries. Those about the cluster are explained in `segment::position`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub cluster_id: String,

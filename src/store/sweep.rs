@@ -279,7 +279,7 @@ impl StoreCore {
     pub(super) fn tombstones_frozen_until_ms(&self) -> u64 {
         let annex = self.area.segment().annex();
         let is_writing = annex.snapshot.writing.load(Ordering::Relaxed) != 0;
-        if is_writing { u64::MAX } else { annex.history.frozen_until_ms.load(Ordering::Relaxed) }
+        if is_writing { u64::MAX } else { annex.position.frozen_until_ms.load(Ordering::Relaxed) }
     }
 
     /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.

@@ -133,7 +133,7 @@ fn a_share_counts_once_however_often_its_snapshot_is_loaded() {
 fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
     for (expired, expected, lost) in [(false, [Some("2"), Some("12"), None], 0), (true, [None; 3], 2)] {
         let store = restored(FORMAT_1, 2_000, true);
-        let origins = store.segment().annex().history.predecessors();
+        let origins = store.segment().annex().position.predecessors();
         let (inherited, mut page) = (Inherited { origins, expired, loaded_at: 2_000 << 16, leased_at: 0 }, Some(0));
         while let Some(from) = page {
             page = store.forget_copies(from, &inherited);

@@ -13,7 +13,7 @@ use super::dial::SimulatedDialer;
 use super::host::{Answers, submit};
 use crate::caller::{direct_owner, estimate, keep_answer};
 use crate::dataplane::link::{Dialer, LinkTarget, PeerLink};
-use crate::node::parts::Node;
+use crate::node::Node;
 use crate::node::serve::deadline_of;
 use crate::placement;
 use crate::segment::table::MemberCell;

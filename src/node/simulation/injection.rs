@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::history::{Counted, OwnerLog};
 use super::network::HostIndex;
 use crate::dataplane::{Answer, Handler, Peer};
-use crate::node::parts::Node;
+use crate::node::Node;
 use crate::node::serve::PeerHandler;
 use crate::placement;
 use crate::record::{Body, KeyBuf, KeyState, term_after};

@@ -3,7 +3,7 @@
 use super::super::network::HostIndex;
 use super::super::run::Run;
 use crate::record::State;
-use crate::segment::history::WakeState;
+use crate::segment::position::WakeState;
 use crate::store::Revision;
 
 /// An entry as it was last read.
@@ -37,7 +37,7 @@ impl Copies {
                 *mirror = origin.map(|origin| (origin, vec![Entry::default(); run.workload.keys.len()]));
             }
             let (Some(machine), Some((_, entries))) = (&host.machine, mirror) else { continue };
-            let is_waking = machine.segment.annex().history.wake() != WakeState::Awake;
+            let is_waking = machine.segment.annex().position.wake() != WakeState::Awake;
             for (key, (usage, entry)) in run.workload.keys.iter().zip(entries).enumerate() {
                 let name = usage.key.as_key();
                 let revision = machine.store.revision(name, entry.revision);

@@ -1,4 +1,4 @@
-//! A host's place in the history of its cluster. The node keeps it current, and a snapshot carries it over a stop.
+//! A host's position in the history of its cluster. The node keeps it current, and a snapshot carries it over a stop.
 //! See `docs/design/snapshots.md`.
 
 use std::collections::BTreeSet;
@@ -37,9 +37,9 @@ impl WakeState {
     }
 }
 
-/// Zero is a host without a history.
+/// Zero is a host without a position.
 #[repr(C)]
-pub struct History {
+pub struct ClusterPosition {
     /// The cluster time up to which this host has all writes. It counts milliseconds in which the cluster has a quorum.
     pub cluster_time: AtomicU64,
     /// This host has the tombstones of so many milliseconds before `cluster_time`.
@@ -60,7 +60,7 @@ pub struct History {
     voters: Text<10_240>,
 }
 
-impl History {
+impl ClusterPosition {
     /// How far this host has come since it loaded a snapshot.
     pub fn wake(&self) -> WakeState {
         WakeState::of(self.wake.load(Ordering::Acquire))

@@ -1,14 +1,14 @@
-//! Keeps the host's [`History`] current, and exchanges it by gossip. See `docs/design/snapshots.md`.
+//! Keeps the host's [`ClusterPosition`] current, and exchanges it by gossip. See `docs/design/snapshots.md`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::Node;
 use super::gossip_numbers::number_of;
 use super::isolation::{grace_margin_ms, grace_short_ms};
-use super::parts::Node;
 use super::status::awaited;
 use crate::cluster::{GossipHandle, GossipState, Phase, View};
-use crate::segment::history::{History, NEVER_JOINED, WakeState};
+use crate::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
 use crate::store::TOMBSTONE_GRACE_MS;
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
@@ -16,7 +16,7 @@ const NUMBERS: [&str; 4] = ["wake", "runs", "tombstones", "time"];
 /// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
 const FOUNDING_SHIFT: u32 = 20;
 
-/// What another member says about its history.
+/// What another member says about its position.
 pub(super) struct Report<'a> {
     pub node_id: &'a str,
     pub is_ready: bool,
@@ -48,7 +48,7 @@ pub(super) fn reports<'a>(gossip_state: &GossipState, view: &'a View) -> Vec<Rep
         .collect()
 }
 
-/// Updates the history of a member. Times are coarse monotonic milliseconds.
+/// Updates the position of a member. Times are coarse monotonic milliseconds.
 pub(super) struct Recorder {
     ticked_ms: u64,
     /// The node holds the lease, or held it when it began to leave.
@@ -89,7 +89,7 @@ impl Recorder {
         if !leaving {
             self.is_current = node.segment.table().holds_lease(now);
         }
-        self.freeze_tombstones(node.history(), was_current, elapsed_ms);
+        self.freeze_tombstones(node.position(), was_current, elapsed_ms);
         if self.is_current {
             let has_jumped = self.advance(node, view, others, elapsed_ms.min(self.precision_ms));
             if self.record_voters(node, view, leaving) && !leaving || has_jumped {
@@ -100,24 +100,24 @@ impl Recorder {
     }
 
     /// Tombstones must last for a span of cluster time. So they get back the time in which that stood still.
-    fn freeze_tombstones(&mut self, history: &History, was_current: bool, elapsed_ms: u64) {
+    fn freeze_tombstones(&mut self, position: &ClusterPosition, was_current: bool, elapsed_ms: u64) {
         if self.is_current {
             self.frozen_for_ms = self.frozen_for_ms.saturating_sub(elapsed_ms);
             if self.frozen_for_ms == 0 {
-                history.frozen_until_ms.store(0, Relaxed);
+                position.frozen_until_ms.store(0, Relaxed);
             }
             return;
         }
-        if was_current || self.frozen_for_ms == 0 || history.wake() != WakeState::Awake {
-            history.frozen_until_ms.store(self.ticked_ms + TOMBSTONE_GRACE_MS, Relaxed);
+        if was_current || self.frozen_for_ms == 0 || position.wake() != WakeState::Awake {
+            position.frozen_until_ms.store(self.ticked_ms + TOMBSTONE_GRACE_MS, Relaxed);
         }
         self.frozen_for_ms = (self.frozen_for_ms + elapsed_ms).min(self.grace_ms);
     }
 
     /// Advances the cluster time, and catches up with members whose keys this host has. Returns whether it jumped.
     fn advance(&self, node: &Node, view: &View, others: &[Report<'_>], elapsed_ms: u64) -> bool {
-        let (history, clock) = (node.history(), node.store.clock());
-        let before = history.cluster_time.load(Relaxed);
+        let (position, clock) = (node.position(), node.store.clock());
+        let before = position.cluster_time.load(Relaxed);
         let (is_new, in_sync) = (before <= NEVER_JOINED, awaited(node, view).next().is_none());
         let theirs = others
             .iter()
@@ -125,12 +125,12 @@ impl Recorder {
             .map(|other| other.cluster_time)
             .max()
             .unwrap_or(0);
-        let founds = history.forced.swap(0, Relaxed) != 0 || is_new && theirs <= NEVER_JOINED;
+        let founds = position.forced.swap(0, Relaxed) != 0 || is_new && theirs <= NEVER_JOINED;
         let time =
             before.saturating_add(elapsed_ms).max(if founds { clock.wall_ms() << FOUNDING_SHIFT } else { theirs });
-        history.cluster_time.store(time, Relaxed);
-        history.tombstones_ms.store(self.grace_ms - 3 * self.precision_ms, Relaxed);
-        history.leased_at.store(node.segment.hlc(clock), Relaxed);
+        position.cluster_time.store(time, Relaxed);
+        position.tombstones_ms.store(self.grace_ms - 3 * self.precision_ms, Relaxed);
+        position.leased_at.store(node.segment.hlc(clock), Relaxed);
         time - before > self.precision_ms
     }
 
@@ -153,13 +153,13 @@ impl Recorder {
         } else {
             voters.clone_from(&self.voters);
         }
-        node.history().set_voters(&voters);
+        node.position().set_voters(&voters);
         true
     }
 
     async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) {
-        let (history, runs) = (node.history(), self.is_current && node.ownership.holds_any());
-        let mut time = history.cluster_time.load(Relaxed);
+        let (position, runs) = (node.position(), self.is_current && node.ownership.holds_any());
+        let mut time = position.cluster_time.load(Relaxed);
         let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
         if let [.., Some(last)] = self.published
             && !is_news
@@ -167,7 +167,7 @@ impl Recorder {
         {
             time = last;
         }
-        let values = [history.wake() as u64, runs.into(), history.tombstones_ms.load(Relaxed), time];
+        let values = [position.wake() as u64, runs.into(), position.tombstones_ms.load(Relaxed), time];
         for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
             if published.replace(value) != Some(value) {
                 gossip.set_number(name, value).await;
