@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::family::Family;
-use super::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
-use super::follow::{Follower, is_in_cluster};
-use super::fork::{CHILD_HOOK, close_pipe_in_daemon};
-use super::identity::local_sockets;
-use super::launcher::NodeLauncher;
-use super::sapi::Sapi;
-use super::snapshot::open_file;
-use super::socket::NodeSocket;
-use super::thread_stats;
+use super::calls::thread_stats;
+use super::lifecycle::family::Family;
+use super::lifecycle::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
+use super::lifecycle::follow::{Follower, is_in_cluster};
+use super::lifecycle::fork::{CHILD_HOOK, close_pipe_in_daemon};
+use super::lifecycle::identity::local_sockets;
+use super::lifecycle::launcher::NodeLauncher;
+use super::lifecycle::sapi::Sapi;
+use super::lifecycle::snapshot::open_file;
+use super::transport::socket::NodeSocket;
 use crate::clock::Clock;
 use crate::config::secret::Keyring;
 use crate::config::{Config, LogTarget, Runtime, SnapshotPath, SocketName};
@@ -41,7 +41,7 @@ struct EnabledHost {
 }
 
 /// What this process needs to work on one segment: its store, the way to its node, and its snapshots.
-pub(super) struct SegmentAccess {
+pub(crate) struct SegmentAccess {
     pub(super) config: Config,
     pub(super) segment: Arc<Segment>,
     pub(super) store: Store,

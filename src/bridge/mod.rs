@@ -4,35 +4,15 @@
 //! a queue when it is a thread of this process, over the host's socket when another process of the segment runs it. An owner
 //! that is often asked is asked directly.
 
-mod backlog;
-mod channel;
-mod combine;
-mod direct;
-mod family;
-mod find_segment;
-mod follow;
-mod forget;
-mod fork;
+mod calls;
 mod host;
-mod identity;
-mod info;
-mod launcher;
-mod limit;
-mod ops;
-mod overview;
-mod process;
-mod sapi;
-mod session;
-mod session_user;
-mod snapshot;
-mod socket;
-mod thread_stats;
-mod wait;
-mod walk;
+mod lifecycle;
+mod operator;
+mod transport;
 
+pub use calls::session_user::USER_LEN_MAX;
 pub use host::Host;
-pub use info::{Info, MemberInfo};
-pub use overview::HostReport;
-pub use sapi::Sapi;
-pub use session_user::USER_LEN_MAX;
-pub use walk::{Cursor, Scope};
+pub use lifecycle::sapi::Sapi;
+pub use operator::info::{Info, MemberInfo};
+pub use operator::overview::HostReport;
+pub use operator::walk::{Cursor, Scope};

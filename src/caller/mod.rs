@@ -22,11 +22,6 @@ mod group;
 mod route;
 mod why;
 
-use crate::record::{KeyState, RequestId};
-use crate::segment::Segment;
-use crate::store::Store;
-use crate::wire::message::{Call, Reply, Request};
-
 pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
 pub use group::{Group, part_of};
 pub use route::{
@@ -34,6 +29,11 @@ pub use route::{
     still_holds_lease,
 };
 pub use why::Why;
+
+use crate::record::{KeyState, RequestId};
+use crate::segment::Segment;
+use crate::store::Store;
+use crate::wire::message::{Call, Reply, Request};
 
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
 /// call returns.

@@ -9,11 +9,10 @@ mod pattern;
 mod redact;
 mod usage;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-
 pub use page::{Action, Found, Page, PageQuery, Selection};
 pub use redact::{MASK, redact};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 pub use usage::{Group, usage};
 
 use crate::error::Refusal;

@@ -28,7 +28,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+pub use host_socket::{calls_address, host_address};
+pub use inspect::INSPECT_TIMEOUT;
+pub use lifecycle::{seals_of, settings_of};
+pub use log::LogSink;
 use parking_lot::Mutex;
+pub use shutdown::stop_signals;
+pub use start::{Job, LAST_CALLS, NO_CLUSTER, NodeRole, RunsAs, Start, run};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -53,13 +59,6 @@ use crate::store::{Op, Store};
 use crate::wire::codec::decode_unanswered;
 use crate::wire::message::{Call, Reply, Request, Response};
 use crate::wire::{decode_frame, decode_request};
-
-pub use host_socket::{calls_address, host_address};
-pub use inspect::INSPECT_TIMEOUT;
-pub use lifecycle::{seals_of, settings_of};
-pub use log::LogSink;
-pub use shutdown::stop_signals;
-pub use start::{Job, LAST_CALLS, NO_CLUSTER, NodeRole, RunsAs, Start, run};
 
 /// A running node: the parts that its tasks and handlers share.
 struct Node {

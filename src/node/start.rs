@@ -6,6 +6,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
+use super::log::LogSink;
+use super::snapshots::Writer;
+use super::{lifecycle, standalone};
 use crate::config::Config;
 use crate::dataplane::UnixAddr;
 use crate::error::SetupError;
@@ -19,10 +22,6 @@ use crate::segment::descriptors::Descriptors;
 use crate::segment::table::NodeState;
 use crate::snapshot::Snapshots;
 use crate::wire::message::Call;
-
-use super::log::LogSink;
-use super::snapshots::Writer;
-use super::{lifecycle, standalone};
 
 /// How long another process may hold the node mutex that runs no node, in milliseconds.
 const NODE_MUTEX_TIMEOUT_MS: u64 = 10;

@@ -10,7 +10,6 @@ use super::Node;
 use super::isolation::{away_max_ms, end_unconfirmed, enter_quarantine, forget_copies};
 use super::position::Report;
 use crate::cluster::{GossipHandle, Phase, View, Voters};
-
 use crate::ownership::TERMS_UNSEEN;
 use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::segment::table::{Owner, SLOTS};

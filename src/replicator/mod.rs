@@ -21,7 +21,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub use pages::Keeps;
 use parking_lot::Mutex;
+pub use receivers::BATCH_BYTES_MAX;
+use receivers::Receiver;
+use scope::{Rules, Scope, Wanted};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -32,11 +36,6 @@ use crate::placement;
 use crate::record::{Body, KeyState};
 use crate::store::{Applied, Drained, Joined, Store};
 use crate::wire::message::{Batch, Request, Response, SlotRange, Wants};
-use receivers::Receiver;
-use scope::{Rules, Scope, Wanted};
-
-pub use pages::Keeps;
-pub use receivers::BATCH_BYTES_MAX;
 
 /// Most entries taken from the store at a time.
 const DRAIN_MAX: usize = 1_024;

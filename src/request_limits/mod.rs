@@ -9,12 +9,12 @@ pub mod fields;
 pub mod location;
 pub mod settings;
 
-use sha2::{Digest, Sha256};
-
-use crate::ratelimit::{Policy, Rule};
 use client::Client;
 use location::Location;
 use settings::{Part, RequestLimitSettings};
+use sha2::{Digest, Sha256};
+
+use crate::ratelimit::{Policy, Rule};
 
 /// The limit that applies to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! The settings of `ephpm_ratelimit.` in php.ini.
 
+use super::client::Networks;
 use crate::config::parse;
 use crate::config::settings::{Setting, put, settings};
 use crate::ratelimit::{LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
-
-use super::client::Networks;
 
 /// One part of a client's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+pub use undo::is_unlock;
 
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
@@ -35,8 +36,6 @@ use crate::replicator::{Keeps, Replicator};
 use crate::segment::table::Owner;
 use crate::store::{Op, Outcome, Store, WriteRole};
 use crate::wire::message::{Call, Reply, Request, Response};
-
-pub use undo::is_unlock;
 
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;

@@ -21,18 +21,18 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::mm::{Advice, MapFlags, ProtFlags};
-
-use crate::clock::Clock;
-use crate::error::SetupError;
-use crate::metrics::Metrics;
 use annex::Annex;
 use calls::Calls;
 use descriptors::Descriptors;
 use mailbox::Mailbox;
 use mutex::RobustMutex;
 use published::Text;
+use rustix::mm::{Advice, MapFlags, ProtFlags};
 use table::Table;
+
+use crate::clock::Clock;
+use crate::error::SetupError;
+use crate::metrics::Metrics;
 
 /// Says that a mapping is a host segment.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");

@@ -9,12 +9,12 @@ mod lock;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use lock::Lock;
 
 use crate::config::Config;
 use crate::error::{Refusal, SessionRefusal};
 use crate::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use crate::store::{Store, WriteRole};
-use lock::Lock;
 
 /// Longest id, as in PHP's `files` handler.
 const ID_LEN_MAX: usize = 256;

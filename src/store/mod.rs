@@ -8,60 +8,34 @@
 //! current incarnation, lies in the entry. The others lie in a chain of pieces (`slab`). An entry is *pending* while it
 //! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
 
-mod applied;
-mod bitfields;
-mod buffer;
-mod change;
-mod compaction;
-mod conditional;
-mod denied;
-mod digest;
-mod drain;
-mod item;
-mod layout;
-mod limit;
-mod lock_free;
-mod merge;
-mod op;
-mod placeholders;
-mod replaced;
-mod replay;
-mod rescue;
-mod reset;
-mod saved;
-mod session;
-mod shard;
-mod slab;
-mod sweep;
-mod verify;
-mod version;
-mod walk;
+mod copies;
+mod memory;
+mod ops;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
+pub use copies::compaction::COMPACTION_KEPT_S;
+pub use copies::digest::Digests;
+pub use copies::merge::counter_value;
+pub use copies::placeholders::Held;
+pub use copies::reset::Inherited;
+pub use copies::saved::{SavedEntry, Source};
+use memory::layout::{Area, SHARDS};
+pub use ops::buffer::{Buffered, SentAs};
+pub use ops::denied::Ask;
+#[cfg(test)]
+pub(crate) use ops::lock_free::Revision;
+pub use ops::op::{Op, Outcome};
+pub use ops::version::Versioned;
+pub use ops::walk::Walked;
 use parking_lot::Mutex;
 
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
+pub use crate::record::RequestId;
 use crate::record::{Incarnation, KeyState, State};
 use crate::segment::Segment;
-use layout::{Area, SHARDS};
-
-pub use crate::record::RequestId;
-pub use buffer::{Buffered, SentAs};
-pub use compaction::COMPACTION_KEPT_S;
-pub use denied::Ask;
-pub use digest::Digests;
-#[cfg(test)]
-pub(crate) use lock_free::Revision;
-pub use merge::counter_value;
-pub use op::{Op, Outcome};
-pub use placeholders::Held;
-pub use reset::Inherited;
-pub use saved::{SavedEntry, Source};
-pub use version::Versioned;
-pub use walk::Walked;
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
 /// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).
@@ -212,7 +186,7 @@ pub struct Stats {
 
 /// Why an attempt under the lock ended without a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fail {
+pub(crate) enum Fail {
     /// No room for an object of this class; a retry makes sense with this many pages in the pool.
     Need { class: usize, pages: usize },
     /// Refused.
@@ -221,14 +195,14 @@ enum Fail {
     Handled,
 }
 
-struct StoreCore {
+pub(crate) struct StoreCore {
     area: Area,
     clock: Clock,
     options: StoreOptions,
     /// Per shard the requests applied since the last drain; pushed under the shard's lock.
     applied: [Mutex<Vec<(u64, u64)>>; SHARDS],
-    drain: Mutex<drain::DrainPass>,
-    replaced: Mutex<replaced::Replaced>,
+    drain: Mutex<copies::drain::DrainPass>,
+    replaced: Mutex<copies::replaced::Replaced>,
     /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
     streams_seen: [AtomicU32; 64],
     /// By shard: until when this process does not search for expired entries, in coarse monotonic milliseconds.
@@ -259,7 +233,7 @@ impl Store {
             clock,
             options,
             applied: std::array::from_fn(|_| Mutex::new(Vec::new())),
-            drain: Mutex::new(drain::DrainPass::default()),
+            drain: Mutex::new(copies::drain::DrainPass::default()),
             replaced: Mutex::default(),
             streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
             no_search_until_ms: std::array::from_fn(|_| AtomicU64::new(0)),
@@ -270,7 +244,7 @@ impl Store {
     /// Holds the lock of the key's shard, as a paused process may.
     #[cfg(test)]
     pub(crate) fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
-        self.inner.lock(layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
+        self.inner.lock(memory::layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
     }
 
     /// The segment.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ephpm_kv::placement;
-
 use tempfile::TempDir;
 
 use crate::support::accounts::{after_kill, reconcile};

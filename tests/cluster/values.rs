@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use tempfile::TempDir;
+
 use crate::support::cluster::{Cluster, specs};
 use crate::support::host::{Host, Spec, Value};
 use crate::support::{poll, seed};
-use tempfile::TempDir;
 
 /// How long copies may take to agree when nothing is wrong, on a busy machine.
 const SOON: Duration = Duration::from_secs(5);

@@ -5,12 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tempfile::TempDir;
+
 use crate::shared::host::root;
 use crate::shared::poll;
 use crate::support::client::{Client, Request};
 use crate::support::fpm::Fpm;
 use crate::support::{plans, ready, start_all};
-use tempfile::TempDir;
 
 /// Starts three hosts whose OPcache never revalidates files. Copies the examples to a directory that workers can read.
 fn three_hosts() -> (Vec<Fpm>, Vec<Client>, TempDir) {

@@ -1,10 +1,9 @@
 //! What was called, what came back, and what owners counted.
 
+use super::network::HostIndex;
 use crate::error::Refusal;
 use crate::record::{Incarnation, KeyBuf};
 use crate::store::Op;
-
-use super::network::HostIndex;
 
 /// What a key is used for: decides the calls made on it, and what must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

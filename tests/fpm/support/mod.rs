@@ -9,9 +9,10 @@ pub mod random;
 
 use std::time::Duration;
 
-use crate::shared::{number, poll, ports};
 use client::{Client, Info};
 use fpm::{Fpm, Plan};
+
+use crate::shared::{number, poll, ports};
 
 /// How long most loads last.
 pub fn test_time() -> Duration {

@@ -4,10 +4,11 @@ pub mod facts;
 pub mod http;
 pub mod server;
 
+use server::{Kind, WebServer};
+
 use crate::hosts::client::Client;
 use crate::hosts::fpm::Plan;
 use crate::hosts::ready;
-use server::{Kind, WebServer};
 
 /// Starts a server of this kind for each plan and waits until each host is ready and sees all.
 pub fn start_all(kind: Kind, plans: &[Plan]) -> Vec<WebServer> {

@@ -1,0 +1,93 @@
+//! The writes that a script makes while its standalone server is away.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use crate::bridge::Host;
+use crate::bridge::lifecycle::fork::OfProcess;
+use crate::caller::apply_degraded;
+use crate::clock::Clock;
+use crate::error::Refusal;
+use crate::record::KeyBuf;
+use crate::store::{Op, Outcome, Store, Ttl};
+use crate::wire::message::{Call, Reply};
+
+/// Most keys in a backlog. Writes to further keys are refused.
+const KEYS_MAX: usize = 100_000;
+
+/// The net effect of a script's writes to one key.
+#[derive(Default)]
+struct Writes {
+    /// The last set or delete.
+    replaced: Option<Op>,
+    /// The sum of the increments since.
+    added: Option<i64>,
+    /// The script has set a new expiry.
+    has_expiry: bool,
+    /// When the key ends, in coarse monotonic milliseconds.
+    expires_at: Option<u64>,
+}
+
+/// The writes of this process, by key.
+#[derive(Default)]
+pub(crate) struct Backlog(Mutex<Option<OfProcess<BTreeMap<KeyBuf, Writes>>>>);
+
+impl Backlog {
+    /// Applies a call to the old segment, degraded, and records it. Hits on limits count only there.
+    pub(crate) fn apply(&self, store: &Store, call: &Call) -> Reply {
+        let mut held = self.0.lock();
+        let mut keys = held.take().and_then(OfProcess::into_inner).unwrap_or_default();
+        let reply = if keys.len() < KEYS_MAX || keys.contains_key(&call.key) {
+            apply_degraded(store, call)
+        } else {
+            Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
+        };
+        if matches!(reply.outcome, Outcome::Values(_) | Outcome::Done(_)) {
+            keys.entry(call.key.clone()).or_default().record(store, call, &reply.outcome);
+        }
+        *held = Some(OfProcess::new(keys));
+        reply
+    }
+
+    /// Repeats the writes in the host's current segment.
+    pub(crate) fn repeat(&self, host: &Host) {
+        let keys = self.0.lock().take().and_then(OfProcess::into_inner).unwrap_or_default();
+        for (key, Writes { replaced, added, has_expiry, expires_at }) in keys {
+            let ttl_ms = expires_at.map(|at| at.saturating_sub(Clock::System.now_ms()));
+            let steps = if ttl_ms == Some(0) {
+                [(replaced.is_some() || has_expiry).then_some(Op::Del), None, None]
+            } else {
+                let replaced =
+                    replaced.map(|op| if let Op::Set { value, .. } = op { Op::Set { value, ttl_ms } } else { op });
+                [
+                    replaced,
+                    added.map(|sum| Op::Incr { deltas: vec![sum], ttl_ms }),
+                    has_expiry.then_some(Op::Expire { ttl_ms }),
+                ]
+            };
+            steps.into_iter().flatten().for_each(|op| drop(host.call(key.as_key(), op)));
+        }
+    }
+}
+
+impl Writes {
+    fn record(&mut self, store: &Store, call: &Call, outcome: &Outcome) {
+        let now_ms = store.clock().now_ms();
+        if self.expires_at.is_some_and(|at| at <= now_ms) {
+            *self =
+                Self { replaced: (self.replaced.is_some() || self.has_expiry).then_some(Op::Del), ..Self::default() };
+        }
+        match (&call.op, outcome) {
+            (Op::Incr { deltas, .. }, Outcome::Values(values)) => {
+                for (delta, _) in deltas.iter().zip(values).filter(|(_, value)| value.is_ok()) {
+                    self.added = Some(self.added.unwrap_or(0).saturating_add(*delta));
+                }
+            }
+            (Op::Expire { .. }, Outcome::Done(true)) => self.has_expiry = true,
+            (Op::Set { .. } | Op::Del, _) => *self = Self { replaced: Some(call.op.clone()), ..Self::default() },
+            _ => {}
+        }
+        self.expires_at = if let Ok(Ttl::Ms(left)) = store.ttl(call.key.as_key()) { Some(now_ms + left) } else { None };
+    }
+}

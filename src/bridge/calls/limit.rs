@@ -1,0 +1,147 @@
+//! Rate limits: decided here where this host owns the key or an owner has already said no, by the owner otherwise.
+
+use std::sync::atomic::Ordering;
+
+use super::thread_stats;
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::caller::{Route, role_of_hit};
+use crate::error::Refusal;
+use crate::metrics::OpKind;
+use crate::placement;
+use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use crate::record::{Key, Limited};
+use crate::store::{Ask, Op, Outcome};
+
+/// For how long an owner's no is believed, in milliseconds: news of the key may be missed.
+const DENIED_MS: u64 = 1_000;
+
+/// The same on a host that does not have every copy, and so may never hear of news.
+const DENIED_UNHEARD_MS: u64 = 100;
+
+impl Host {
+    /// Decides a hit by a rate limit and counts it, if it is allowed.
+    pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
+        let access = self.access()?;
+        let decision = access.limit(key, rule, hit)?;
+        if hit.counts {
+            access.count_decision(key, rule, &decision);
+        }
+        Ok(decision)
+    }
+
+    /// The same for a request whose script has not begun. Also returns whether it was degraded; the script does not see
+    /// that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
+    pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
+        let mut decision = self.limit(key, rule, Hit { cost: 1, counts: true });
+        let degraded = self.degraded();
+        if let (Ok(last @ Decision { allowed: true, remaining: 0, .. }), Policy::Sliding) = (&mut decision, rule.policy)
+        {
+            last.retry_ms = self.limit(key, rule, Hit { cost: 1, counts: false }).map_or(0, |next| next.retry_ms);
+        }
+        thread_stats::set_degraded(false);
+        Ok((decision?, degraded))
+    }
+
+    /// Decides several hits and counts all of them or none; whether any was decided without its owner. Keys of one slot
+    /// are one step at their owner. Others are asked one after the other, and earlier hits are refunded if a later one
+    /// is denied.
+    pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
+        let access = self.access()?;
+        let slot = |call: &Limited| placement::slot(call.key.as_key().name);
+        let decisions = match calls.first() {
+            None => return Ok((Vec::new(), false)),
+            Some(first) if calls.iter().all(|call| slot(call) == slot(first)) => {
+                let decisions = access.limit_slot(calls)?;
+                (decisions, self.degraded())
+            }
+            Some(_) => {
+                let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
+                let mut degraded = false;
+                let decisions = all_or_none(&hits, |index, hit| {
+                    let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
+                    degraded |= self.degraded();
+                    decision
+                })?;
+                (decisions, degraded)
+            }
+        };
+        for (call, decision) in calls.iter().zip(&decisions.0).filter(|(call, _)| call.hit.counts) {
+            access.count_decision(call.key.as_key(), &call.rule, decision);
+        }
+        Ok(decisions)
+    }
+
+    /// Resets the limit of a key. Returns whether it had a count.
+    pub fn reset_limit(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        let was_there = self.del(key);
+        if let Ok(access) = self.access() {
+            access.store.forget_denied(key);
+        }
+        was_there
+    }
+}
+
+impl SegmentAccess {
+    fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
+        self.segment.metrics().decide(rule.policy, decision.allowed);
+        if !decision.allowed {
+            self.segment.annex().refusals.record(key, rule, decision, self.store.clock().now_ms());
+        }
+    }
+
+    /// Decides a hit here, if this host can, or has the owner do it.
+    pub(crate) fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
+        match self.route(key) {
+            Route::Here(role, holds_lease) => {
+                let role = role_of_hit(rule, role, holds_lease);
+                self.sweep();
+                let decision = self.store.limit(key, rule, hit, role);
+                self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
+                decision
+            }
+            Route::Node => match self.store.denied(key, rule, hit) {
+                Ok(decision) => {
+                    self.record(Some(key), OpKind::Limit, true);
+                    self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
+                    Ok(decision)
+                }
+                Err(ask) => self.ask_limit(key, rule, hit, ask),
+            },
+        }
+    }
+
+    /// Decides hits on keys of one slot.
+    fn limit_slot(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
+        let key = calls[0].key.as_key();
+        match self.route(key) {
+            Route::Here(role, holds_lease) => {
+                let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
+                self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
+                decisions
+            }
+            Route::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {
+                Outcome::DecidedAll(decisions) if decisions.len() == calls.len() => Ok(decisions),
+                Outcome::Refused(refusal) => Err(refusal),
+                _ => Err(Refusal::NoOwner),
+            },
+        }
+    }
+
+    /// Has the owner decide a hit, and remembers a no.
+    fn ask_limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, ask: Ask) -> Result<Decision, Refusal> {
+        let reply = self.ask(key, Op::Limit { rule: *rule, hit });
+        match reply.outcome {
+            Outcome::Decided(decision) => {
+                if !decision.allowed && !reply.degraded {
+                    let most_ms = if self.segment.table().is_complete() { DENIED_MS } else { DENIED_UNHEARD_MS };
+                    self.store.remember_denied(ask, key, rule, hit, &decision, most_ms);
+                } else if hit.cost < 0 {
+                    self.store.forget_denied(key);
+                }
+                Ok(decision)
+            }
+            Outcome::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::NoOwner),
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The calls of a script: keys, limits, sessions and waits. Start with `ops`.
+
+pub(super) mod backlog;
+pub(super) mod limit;
+pub(super) mod ops;
+pub(super) mod session;
+pub(super) mod session_user;
+pub(super) mod thread_stats;
+pub(super) mod wait;

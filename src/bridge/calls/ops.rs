@@ -1,0 +1,477 @@
+//! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`crate::caller`] decides where.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::thread_stats;
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::bridge::lifecycle::launcher::NodeLauncher;
+use crate::caller::{
+    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
+    route_read, still_holds_lease,
+};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{Cause, Refusal};
+use crate::metrics::{Lost, OpKind, Path};
+use crate::node::Job;
+use crate::placement;
+use crate::reason::Reason;
+use crate::record::{Body, Incarnation, Key, KeyBuf, State};
+use crate::segment::damage::guard;
+use crate::segment::holder::Holder;
+use crate::segment::table::NodeState;
+use crate::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
+use crate::wire::message::{Call, Reply, Request, Response};
+
+/// How long a flush of all owners may take, in deadlines of one operation.
+const FLUSH_TIMEOUTS: u32 = 20;
+
+thread_local! {
+    static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: 0, origin: 0 }) };
+}
+
+impl Host {
+    /// Runs a write where its key's route leads. Increments, limits and reads have methods of their own.
+    pub fn call(&self, key: Key<'_>, op: Op) -> Outcome {
+        let outcome = self.access().and_then(|access| {
+            if op.is_conditional() {
+                return Ok(access.conditional(key, op));
+            }
+            let inline = |store: &Store, role| match store.execute(key, &op, role) {
+                Outcome::Refused(refusal) => Err(refusal),
+                outcome => Ok(outcome),
+            };
+            access.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+        });
+        outcome.unwrap_or_else(Outcome::Refused)
+    }
+
+    /// Adds `by`; a counter that is created gets `ttl_ms`. The new value.
+    #[inline(always)]
+    pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
+        self.access()?.incr(key, by, ttl_ms, false)
+    }
+
+    /// Like [`Self::incr`], but does not wait for another host. A refusal there goes to the node's log.
+    #[inline(always)]
+    pub fn incr_async(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        self.access()?.incr(key, by, ttl_ms, true).map(drop)
+    }
+
+    /// Replaces the value.
+    pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        let access = self.access()?;
+        if value.len() > access.config.value_max as usize {
+            return Err(Refusal::ValueTooLarge);
+        }
+        let inline = |store: &Store, role| store.set(key, value, ttl_ms, role);
+        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms };
+        access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
+    }
+
+    /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
+    pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        Ok(self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms }).into_bool()?
+            || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?)
+    }
+
+    /// Replaces the value (`None`: deletes it) if it is the expected one (`None`: absent); whether it was. Without an
+    /// owner: [`Refusal::NoOwner`], nothing changed.
+    pub fn cas(
+        &self,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+    ) -> Result<bool, Refusal> {
+        let (expected, new) = (expected.map(Bytes::copy_from_slice), new.map(Bytes::copy_from_slice));
+        self.call(key, Op::Cas { expected, new, ttl_ms }).into_bool()
+    }
+
+    /// Deletes the key; whether it was there.
+    pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        let inline = |store: &Store, role| store.del(key, role);
+        let asked = |reply: Reply, was_there: Option<bool>| {
+            reply.outcome.into_bool().map(|there| there || was_there == Some(true))
+        };
+        self.access()?.write(key, OpKind::Del, inline, || Op::Del, asked)
+    }
+
+    /// Sets the deadline (`None` removes it); whether the key is there.
+    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        self.call(key, Op::Expire { ttl_ms }).into_bool()
+    }
+
+    /// Hands the value to `f`, outside of every lock; `None`: no such key.
+    pub fn get<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
+        self.read(key, false, f)
+    }
+
+    /// Like [`Self::get`]. A `fresh` read asks the owner although this host has a copy.
+    #[inline]
+    pub(crate) fn read<R>(
+        &self,
+        key: Key<'_>,
+        fresh: bool,
+        f: impl FnOnce(Value<'_>) -> R,
+    ) -> Result<Option<R>, Refusal> {
+        let access = self.access()?;
+        let mut f = Some(f);
+        let mut whole = |value: Value<'_>| match value {
+            Value::Placeholder(_) => None,
+            value => f.take().map(|f| f(value)),
+        };
+        if let ReadRoute::Here { holds_lease } = access.route_read(key)
+            && !(fresh && access.clustered && matches!(access.route(key), Route::Node))
+        {
+            match access.store.read(key, &mut whole)? {
+                Some(None) if access.can_ask() => {}
+                Some(None) => {
+                    access.record(Some(key), OpKind::Get, false);
+                    return Ok(None);
+                }
+                found => {
+                    access.record(Some(key), OpKind::Get, holds_lease);
+                    return Ok(found.flatten());
+                }
+            }
+        }
+        let reply = access.ask(key, Op::Get { bytes: true });
+        match reply.state {
+            Some(State { body: Body::Bytes(bytes), .. }) => Ok(whole(Value::Bytes(bytes[..].into()))),
+            Some(state) => Ok(counter_value(&state).and_then(|value| whole(Value::Int(value)))),
+            None if reply.degraded => Ok(access.store.read(key, whole)?.flatten()),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether the key is there.
+    pub fn exists(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        Ok(self.ttl(key)? != Ttl::NoKey)
+    }
+
+    /// The remaining time to live.
+    pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
+        let access = self.access()?;
+        if let ReadRoute::Here { holds_lease } = access.route_read(key) {
+            access.record(Some(key), OpKind::Get, holds_lease);
+            return access.store.ttl(key);
+        }
+        let reply = access.ask(key, Op::Get { bytes: false });
+        match reply.state {
+            Some(State { body: Body::Tombstone(_), .. }) => Ok(Ttl::NoKey),
+            Some(state) => Ok(state.ttl_ms.map_or(Ttl::NoExpiry, |left| Ttl::Ms(left.max(1)))),
+            None if reply.degraded => access.store.ttl(key),
+            None => Ok(Ttl::NoKey),
+        }
+    }
+
+    /// Ends every incarnation of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
+    pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
+        let access = self.access()?;
+        if !access.clustered && !access.is_orphan() {
+            access.record(None, OpKind::Del, true);
+            let flushed = guard(|| access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
+            return if flushed.is_err() || access.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
+        }
+        let now = access.store.clock().now_ms();
+        if !access.segment.table().holds_lease(now) {
+            access.ensure_node(now);
+        }
+        let deadline = Instant::now() + FLUSH_TIMEOUTS * Duration::from_millis(access.config.timeout_ms);
+        let flushed = match access.launcher.as_ref().map(NodeLauncher::channel) {
+            Some(Some(channel)) => {
+                let namespace = namespace.to_vec();
+                matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
+            }
+            Some(None) | None => {
+                let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
+                matches!(access.socket.ask(&request, deadline), Ok(Response::Done))
+            }
+        };
+        if !flushed {
+            access.explain(None, false);
+        }
+        let path = if flushed { Path::Remote } else { Path::Degraded };
+        thread_stats::record(access.segment.metrics(), OpKind::Del, path);
+        Ok(flushed)
+    }
+
+    /// Whether this thread's last operation was answered without the owner.
+    pub fn degraded(&self) -> bool {
+        thread_stats::degraded()
+    }
+
+    /// Why this thread's last operation was degraded; empty if it was not.
+    pub fn degraded_reason(&self) -> String {
+        thread_stats::why()
+            .zip(self.current().ok())
+            .map(|(why, access)| why.describe(&access.segment))
+            .unwrap_or_default()
+    }
+
+    /// Incarnation of this thread's last increment: stamp and origin.
+    #[cfg(feature = "testing")]
+    pub fn last_incarnation(&self) -> (u64, u64) {
+        let incarnation = INCARNATION.get();
+        (incarnation.stamp, incarnation.origin)
+    }
+}
+
+impl SegmentAccess {
+    /// Runs an increment. If it `may_buffer` and does, the result is 0.
+    #[inline(always)]
+    fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, may_buffer: bool) -> Result<i64, Refusal> {
+        let table = self.segment.table();
+        let slot = self.clustered.then(|| placement::slot(key.name));
+        // Most increments are for own keys. They read the slot before, and the slot and the clock after.
+        let owner = match slot {
+            Some(slot) => as_owner(table, slot),
+            None => (!self.is_orphan()).then_some(WriteRole::Owner { term: 0 }),
+        };
+        let Some(role) = owner else {
+            let route = slot.map_or(Route::Node, |slot| self.route_slot(slot));
+            if may_buffer && slot.is_some() && route == Route::Node && self.store.buffer(key, by, ttl_ms) {
+                self.record(Some(key), OpKind::Incr, true);
+                return Ok(0);
+            }
+            return self.incr_on(route, key, by, ttl_ms);
+        };
+        let value = match self.store.try_incr(key, by, role) {
+            Some(counted) => self.counted(Ok(counted)),
+            None => self.incr_locked(key, by, ttl_ms, role),
+        };
+        let mut holds_lease = true;
+        if let Some(slot) = slot {
+            let now = self.store.clock().now_ms();
+            holds_lease = still_holds_lease(table, slot, role, now);
+            if !holds_lease {
+                self.ensure_node(now);
+            }
+        }
+        self.record(Some(key), OpKind::Incr, holds_lease);
+        value
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<i64, Refusal> {
+        self.counted(self.store.incr_locked(key, by, ttl_ms, role))
+    }
+
+    #[inline(never)]
+    fn incr_on(&self, route: Route, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
+        let Route::Here(role, holds_lease) = route else {
+            let reply = self.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
+            remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
+            return reply.outcome.into_int();
+        };
+        let done = self.store.incr(key, by, ttl_ms, role);
+        self.record(Some(key), OpKind::Incr, holds_lease && self.still_holds_lease(key, role));
+        self.counted(done)
+    }
+
+    #[inline(always)]
+    fn counted(&self, counted: Result<Counted, Refusal>) -> Result<i64, Refusal> {
+        let Counted { value, incarnation, created, .. } = counted?;
+        if created {
+            self.sweep();
+        }
+        remember(incarnation);
+        Ok(value)
+    }
+
+    /// Whether this host holds the lease. Without a cluster it always does.
+    pub(crate) fn holds_lease(&self) -> bool {
+        if !self.clustered {
+            return true;
+        }
+        let now = self.store.clock().now_ms();
+        let holds_lease = self.segment.table().holds_lease(now);
+        if !holds_lease {
+            self.ensure_node(now);
+        }
+        holds_lease
+    }
+
+    /// Where a read of `key` runs.
+    #[inline]
+    fn route_read(&self, key: Key<'_>) -> ReadRoute {
+        if !self.clustered {
+            return ReadRoute::Here { holds_lease: !self.is_orphan() };
+        }
+        let now = self.store.clock().now_ms();
+        let table = self.segment.table();
+        if !table.holds_lease(now) {
+            self.ensure_node(now);
+        }
+        route_read(table, placement::slot(key.name), now)
+    }
+
+    /// Whether a node runs that can fetch a value from another host.
+    pub(crate) fn can_ask(&self) -> bool {
+        let table = self.segment.table();
+        self.clustered && table.state() != NodeState::Alone && !table.node_is_silent(self.store.clock().now_ms())
+    }
+
+    #[inline]
+    pub(crate) fn route(&self, key: Key<'_>) -> Route {
+        if !self.clustered {
+            return if self.is_orphan() { Route::Node } else { Route::Here(WriteRole::Owner { term: 0 }, true) };
+        }
+        self.route_slot(placement::slot(key.name))
+    }
+
+    #[inline(always)]
+    fn route_slot(&self, slot: u16) -> Route {
+        let now = self.store.clock().now_ms();
+        let table = self.segment.table();
+        if !table.holds_lease(now) {
+            self.ensure_node(now);
+        }
+        route(table, slot, now)
+    }
+
+    /// Whether the slot moved while this thread wrote the key as its owner. Then the thread repeats the write at the
+    /// new owner. An increment is not repeated: hinted handoff delivers its share.
+    fn has_moved(&self, key: Key<'_>, role: WriteRole) -> bool {
+        self.clustered && has_moved(self.segment.table(), placement::slot(key.name), role)
+    }
+
+    /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
+    fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
+        match self.route(key) {
+            Route::Here(role, holds_lease) if !self.clustered => {
+                self.record(Some(key), op.kind(), holds_lease);
+                self.store.execute(key, &op, role)
+            }
+            Route::Here(_, false) => {
+                self.record(Some(key), op.kind(), false);
+                Outcome::Refused(Refusal::NoOwner)
+            }
+            Route::Here(_, true) | Route::Node => self.ask(key, op).outcome,
+        }
+    }
+
+    /// Runs a set, a delete or a new expiry. `asked` builds the result from the node's reply and from an earlier local
+    /// attempt, if any.
+    fn write<T>(
+        &self,
+        key: Key<'_>,
+        kind: OpKind,
+        inline: impl FnOnce(&Store, WriteRole) -> Result<T, Refusal>,
+        op: impl FnOnce() -> Op,
+        asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let Route::Here(role, holds_lease) = self.route(key) else { return asked(self.ask(key, op()), None) };
+        self.sweep();
+        let dropped = if matches!(kind, OpKind::Set | OpKind::Del) { self.store.end_buffered(key) } else { 0 };
+        let role = role_of_write(role, holds_lease);
+        let done = inline(&self.store, role);
+        if done.is_err() && dropped != 0 {
+            self.segment.metrics().lose(Lost::IncarnationEnded, dropped);
+        }
+        if done.is_ok() && self.has_moved(key, role) {
+            return asked(self.ask(key, op()), Some(done?));
+        }
+        self.record(Some(key), kind, holds_lease && self.still_holds_lease(key, role));
+        done
+    }
+
+    /// Whether this host has owned the key under a lease since the call was routed.
+    pub(crate) fn still_holds_lease(&self, key: Key<'_>, role: WriteRole) -> bool {
+        let holds_lease = |now_ms| still_holds_lease(self.segment.table(), placement::slot(key.name), role, now_ms);
+        !self.clustered || holds_lease(self.store.clock().now_ms())
+    }
+
+    /// Records why the current call is degraded.
+    #[cold]
+    fn explain(&self, key: Option<Key<'_>>, timed_out: bool) {
+        let why =
+            Why::of(&self.segment, key.map(|key| placement::slot(key.name)), timed_out, self.store.clock().now_ms());
+        thread_stats::record_why(
+            &self.segment,
+            if self.is_orphan() { Why { reason: Reason::NoNode, ..why } } else { why },
+        );
+    }
+
+    #[inline(always)]
+    pub(crate) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
+        if !holds_lease {
+            self.explain(key, false);
+        }
+        thread_stats::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
+    }
+
+    /// Asks the owner, or the node.
+    pub(crate) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
+        let call = Call { key: KeyBuf::new(key), op };
+        let begun = Instant::now();
+        let deadline = begun + Duration::from_millis(self.config.timeout_ms);
+        let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
+            Some(follower) => follower.backlog.apply(&self.store, &call),
+            None => self.ask_owner(&call, begun, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
+        };
+        if reply.degraded {
+            self.explain(Some(key), Instant::now() >= node_deadline(deadline, self.config.timeout_ms));
+        }
+        thread_stats::record(
+            self.segment.metrics(),
+            call.op.kind(),
+            if reply.degraded { Path::Degraded } else { Path::Remote },
+        );
+        reply
+    }
+
+    /// Asks the node, and answers for it when it cannot.
+    fn ask_node(&self, call: &Call, deadline: Instant) -> Reply {
+        let asked = match self.launcher.as_ref().and_then(NodeLauncher::channel) {
+            Some(channel) => {
+                let (job, node_deadline) = (call.clone(), node_deadline(deadline, self.config.timeout_ms));
+                let ticket = channel.ticket();
+                let asked =
+                    channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
+                if matches!(asked, Err(Unknown(Cause::TimedOut))) {
+                    abandon(&self.segment, ticket, call);
+                }
+                asked
+            }
+            None => match self.socket.ask(&Request::Call(call.clone()), deadline) {
+                Ok(Response::Reply(reply)) => Ok(reply),
+                // The node is ending: it has decided nothing.
+                Ok(_) => Err(NotApplied(Cause::Rejected)),
+                Err(no_reply) => Err(no_reply),
+            },
+        };
+        match asked {
+            Ok(reply) => reply,
+            Err(NotApplied(_)) => {
+                self.ensure_node(self.store.clock().now_ms());
+                apply_degraded(&self.store, call)
+            }
+            // The node has the call, and will decide it.
+            Err(Unknown(Cause::TimedOut)) => estimate(&self.store, call),
+            // The node has died with the call.
+            Err(Unknown(_)) => {
+                self.segment.metrics().lose(Lost::Unresolved, amount(call));
+                estimate(&self.store, call)
+            }
+        }
+    }
+}
+
+/// Keeps the incarnation of an increment for the test build.
+#[inline]
+fn remember(incarnation: Incarnation) {
+    if cfg!(feature = "testing") {
+        INCARNATION.set(incarnation);
+    }
+}
+
+/// The node answers a little before its caller gives up.
+pub(crate) fn node_deadline(deadline: Instant, timeout_ms: u64) -> Instant {
+    let margin = Duration::from_millis(5).min(Duration::from_millis(timeout_ms) / 2);
+    deadline - margin
+}

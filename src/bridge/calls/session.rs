@@ -1,0 +1,131 @@
+//! Runs the steps of a session in a PHP thread, and names the holders of scripts' own locks.
+
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::config::Config;
+use crate::error::{Refusal, SessionRefusal};
+use crate::record::{Body, Key, KeyBuf};
+use crate::segment::holder::Holder;
+use crate::session::{Session, SessionHost, newer_version};
+use crate::store::{Store, Value};
+use crate::wire::message::Request;
+
+/// The calls of a session as a PHP thread makes them: each blocks until it has its answer.
+pub struct BlockingCalls<'a> {
+    host: &'a Host,
+    access: &'a SegmentAccess,
+}
+
+impl Host {
+    /// Runs `steps` of a session to their end. Errors: theirs, or the extension is disabled.
+    pub fn run_session<T>(
+        &self,
+        steps: impl AsyncFnOnce(&BlockingCalls<'_>) -> Result<T, SessionRefusal>,
+    ) -> Result<T, SessionRefusal> {
+        let calls = BlockingCalls { host: self, access: self.access()? };
+        match std::pin::pin!(steps(&calls)).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => result,
+            Poll::Pending => unreachable!("every call blocks"),
+        }
+    }
+
+    /// Reads at the key's owner. During a fault it asks the other members for a session, too.
+    pub fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        let owners = self.read(key, true, bytes_of)?;
+        Ok(match key.is_session().then(|| self.run_session(async |calls| Ok(newer_version(calls, key).await))) {
+            Some(Ok(Some(Body::Bytes(bytes)))) => Some(bytes),
+            Some(Ok(Some(Body::Tombstone(_)))) => None,
+            _ => owners,
+        })
+    }
+
+    /// Lets the next request have the session.
+    pub fn close_session(&self, session: Session) {
+        #[cfg(feature = "testing")]
+        if crate::node::fault_injection::keeps_lock() {
+            return;
+        }
+        let _ = self.run_session(async |calls| {
+            session.close(calls).await;
+            Ok(())
+        });
+    }
+
+    /// See [`Store::evicted_sessions`].
+    pub fn evicted_sessions(&self) -> Option<[u64; 2]> {
+        self.current().ok()?.store.evicted_sessions()
+    }
+
+    /// A new value for a lock that ends with this process. Where the kernel does not name the process it is only unique.
+    pub fn lock_token(&self) -> String {
+        Holder::token(self.access().map_or(0, |access| access.segment.origin()))
+    }
+
+    /// Replaces a lock of a process of this host that has ended by the lock `value`; whether it did.
+    pub(crate) fn take_over(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        let segment = self.access()?.segment.origin();
+        let is_dead =
+            |held: &Bytes| Holder::parse(held).is_some_and(|held| held.is_of(segment) && held.process.is_gone());
+        match self.get(key, bytes_of)?.filter(is_dead) {
+            Some(held) => self.cas(key, Some(&held), Some(value), ttl_ms),
+            None => Ok(false),
+        }
+    }
+}
+
+pub(crate) fn bytes_of(value: Value<'_>) -> Bytes {
+    match value {
+        Value::Bytes(bytes) => bytes.into_owned().into(),
+        Value::Int(number) => number.to_string().into(),
+        Value::Placeholder(_) => Bytes::new(),
+    }
+}
+
+impl SessionHost for BlockingCalls<'_> {
+    fn store(&self) -> &Store {
+        &self.access.store
+    }
+
+    fn config(&self) -> &Config {
+        &self.access.config
+    }
+
+    fn degraded(&self) -> bool {
+        self.host.degraded()
+    }
+
+    async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        self.host.get(key, bytes_of)
+    }
+
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+        self.host.set(key, value, Some(ttl_ms))
+    }
+
+    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {
+        self.host.cas(key, from, to, Some(ttl_ms))
+    }
+
+    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {
+        self.host.expire(key, Some(ttl_ms))
+    }
+
+    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        self.host.del(key)
+    }
+
+    async fn reconcile(&self, key: &KeyBuf) {
+        if self.access.can_ask() {
+            let deadline = Instant::now() + Duration::from_millis(self.access.config.timeout_ms);
+            let _ = self.access.socket.ask(&Request::Reconcile(key.clone()), deadline);
+        }
+    }
+
+    async fn sleep(&self, ms: u64) {
+        std::thread::sleep(Duration::from_millis(ms));
+    }
+}

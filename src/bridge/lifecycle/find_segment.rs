@@ -1,0 +1,176 @@
+//! Finds the segment of this process: its previous one, one inherited over `exec`, that of the host's node, or a new
+//! one.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::identity::local_sockets;
+use super::sapi::Sapi;
+use super::snapshot::{move_entries, open_file};
+use crate::clock::Clock;
+use crate::config::{Config, SnapshotPath};
+use crate::dataplane::attach::{Attached, attach};
+use crate::dataplane::{UnixAddr, is_served};
+use crate::error::SetupError;
+use crate::node::host_address;
+use crate::segment::Segment;
+use crate::segment::cgroup::memory_limit;
+use crate::segment::descriptors::{Descriptors, Notice};
+use crate::store::{Store, StoreOptions};
+
+/// The environment variable that names the segment's descriptors over php-fpm's `exec`.
+pub(crate) const SEGMENT_VARIABLE: &str = "EPHPM_KV_SEGMENT";
+
+/// How long the host's node may take to hand its segment out.
+const ATTACH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The segment of the last start of the module in this process: it outlives the module (Apache's graceful restart,
+/// a reload of FrankenPHP).
+static KEPT: Mutex<Option<Arc<Segment>>> = Mutex::new(None);
+
+/// Where the segment comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SegmentSource {
+    /// Made here, and empty.
+    Fresh,
+    /// Made here, with the entries of this process's previous segment, which had another size.
+    Resized,
+    /// This process had it before a reload. The settings may have changed since.
+    Former,
+    /// That of the host's node.
+    Node,
+}
+
+/// The segment for this start of the module. `warn` gets the reason if an existing segment cannot be kept. Errors: a
+/// fresh segment cannot be made.
+pub(crate) fn find(
+    config: &Config,
+    sapi: &Sapi,
+    warn: &mut dyn FnMut(&str),
+) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
+    let (segment, source) = match former(config, sapi, warn) {
+        Some(segment) if segment.size() == Segment::size_of(config.memory) => (segment, SegmentSource::Former),
+        Some(segment) => resize(&segment, config, sapi, warn)?,
+        None => match attach_to_node(config, sapi) {
+            AttachResult::Attached(segment) => (segment, SegmentSource::Node),
+            AttachResult::NoListener | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
+        },
+    };
+    *KEPT.lock() = Some(segment.clone());
+    Ok((segment, source))
+}
+
+fn fresh(config: &Config, warn: &mut dyn FnMut(&str)) -> Result<Arc<Segment>, SetupError> {
+    if let Some(limit) = memory_limit().filter(|limit| *limit < config.memory) {
+        let memory = config.memory;
+        warn(&format!(
+            "ephpm_kv.memory is {memory} bytes, but the processes here may have {limit} bytes of memory together (cgroup): \
+             before the segment is full, the kernel will kill some of them"
+        ));
+    }
+    Segment::create(config.memory)
+}
+
+fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {
+    let kept = KEPT.lock().take();
+    let handed_on = sapi.executes_itself().then(|| std::env::var(SEGMENT_VARIABLE).ok()).flatten();
+    let segment = match (kept, handed_on) {
+        (Some(segment), _) => segment,
+        (None, Some(text)) => {
+            let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why));
+            let again = inherited.as_ref().ok().and_then(|descriptors| descriptors.duplicate().ok());
+            match inherited.and_then(Segment::join) {
+                Ok(segment) => segment,
+                Err(error) => {
+                    again.inspect(|descriptors| abandon(descriptors, config));
+                    warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
+                    return None;
+                }
+            }
+        }
+        (None, None) => return None,
+    };
+    if segment.is_damaged() {
+        abandon(segment.descriptors(), config);
+        warn(&format!("the host's shared memory was damaged: {}", fallback(config)));
+        return None;
+    }
+
+    Some(segment)
+}
+
+fn fallback(config: &Config) -> &'static str {
+    if config.snapshot == SnapshotPath::Off { "starting with an empty store" } else { "starting from the snapshot" }
+}
+
+/// Has the node of a segment that this module cannot read write its snapshot and exit. Waits for its host socket.
+fn abandon(descriptors: &Descriptors, config: &Config) {
+    descriptors.notify(Notice::Abandoned);
+    let begun = Instant::now();
+    while host_address(config).is_some_and(|address| is_served(&address)) && begun.elapsed() < 4 * ATTACH_TIMEOUT {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// A segment of the configured size, with the entries of `old`.
+fn resize(
+    old: &Arc<Segment>,
+    config: &Config,
+    sapi: &Sapi,
+    warn: &mut dyn FnMut(&str),
+) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
+    let segment = fresh(config, warn)?;
+    if old.annex().snapshot.must_load.load(Ordering::Acquire) != 0 {
+        return Ok((segment, SegmentSource::Fresh));
+    }
+    segment.table().set_keyring(&old.table().keyring());
+    let options = StoreOptions { clustered: config.wants_cluster(), value_max: config.value_max };
+    match move_entries(old, &Store::try_open(segment.clone(), Clock::System, options)?, config) {
+        Ok((0, _)) => {}
+        Ok((left_out, whole)) => {
+            let file = open_file(config, sapi, false, &mut |_| ());
+            let kept = match file.map(|file| file.keep_rejected(Clock::System.wall_ms(), &whole)) {
+                Some(Ok(path)) => format!("all keys are in {}", path.display()),
+                Some(Err(error)) => format!("cannot keep them in a file: {error}"),
+                None => "no file has them".to_owned(),
+            };
+            warn(&format!("ephpm_kv.memory has become too small: {left_out} keys are left out; {kept}"));
+        }
+        Err(error) => {
+            warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
+            return Ok((segment, SegmentSource::Fresh));
+        }
+    }
+    Ok((segment, SegmentSource::Resized))
+}
+
+/// The result of asking the host's node for its segment.
+pub(crate) enum AttachResult {
+    /// This is it.
+    Attached(Arc<Segment>),
+    /// The host has no node, or its processes do not meet.
+    NoListener,
+    /// There is a node, but its segment is not for this process; in words for an operator.
+    Refused(String),
+}
+
+/// Asks the node of this host, if one serves, for its segment. Without a cluster only scripts ask: each server is a host.
+pub(crate) fn attach_to_node(config: &Config, sapi: &Sapi) -> AttachResult {
+    let local = if sapi.is_cli() { local_sockets(config, sapi) } else { Vec::new() };
+    let mut results = host_address(config).into_iter().chain(local).map(|address| attach_at(&address));
+    results.find(|result| !matches!(result, AttachResult::NoListener)).unwrap_or(AttachResult::NoListener)
+}
+
+fn attach_at(address: &UnixAddr) -> AttachResult {
+    match attach(address, ATTACH_TIMEOUT) {
+        Attached::Segment(descriptors) => match Segment::join(descriptors) {
+            Ok(segment) => AttachResult::Attached(segment),
+            Err(error) => AttachResult::Refused(error.to_string()),
+        },
+        Attached::NoListener => AttachResult::NoListener,
+        Attached::Refused(why) => AttachResult::Refused(why),
+    }
+}

@@ -1,0 +1,167 @@
+//! Keeps a long-running script, such as a queue worker, on the segment of its host's server.
+//!
+//! A restart or a new `ephpm_kv.memory` gives the server another segment, which scripts can get after its first request.
+//! Until then a script in a cluster is a client. A script of a standalone host is an *orphan*: it goes on with the old
+//! segment, degraded, and repeats its writes in the new one.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use super::find_segment::{AttachResult, attach_to_node};
+use crate::bridge::calls::backlog::Backlog;
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::inspect;
+use crate::reason::Reason;
+use crate::record::Body;
+use crate::segment::Segment;
+use crate::segment::annex::Usage;
+use crate::segment::table::NodeState;
+use crate::snapshot::WRITE_TIMEOUT;
+use crate::store::{Store, Value, WriteRole};
+
+/// Time between two checks of the server, in milliseconds.
+const LOOK_EVERY_MS: u64 = 100;
+/// The same after the server has refused this script.
+const REFUSED_LOOK_EVERY_MS: u64 = 30_000;
+/// The last snapshot is written when the node mutex has been free for this long. A master may write it after the node.
+const QUIET: Duration = Duration::from_millis(100);
+
+/// The state of a script on one segment.
+pub(crate) struct Follower {
+    /// The segment is a server's. Otherwise the script has found no server yet, and made its own.
+    attached: bool,
+    next_look_ms: AtomicU64,
+    orphan: AtomicBool,
+    pub(crate) backlog: Backlog,
+}
+
+impl Follower {
+    pub(crate) fn new(attached: bool, now_ms: u64) -> Self {
+        let next_look_ms = AtomicU64::new(now_ms + LOOK_EVERY_MS);
+        Self { attached, next_look_ms, orphan: AtomicBool::new(false), backlog: Backlog::default() }
+    }
+}
+
+/// Whether the server of this segment has a cluster, even one that must not start.
+pub(crate) fn is_in_cluster(segment: &Segment) -> bool {
+    segment.annex().standalone_hash.load(Ordering::Acquire) == 0
+        || segment.annex().host_reason.get() == Some(Reason::Settings)
+}
+
+impl SegmentAccess {
+    /// Whether the next call must run [`Host::follow`] first.
+    #[inline]
+    pub(crate) fn must_follow(&self) -> bool {
+        self.follower.as_ref().is_some_and(|follower| {
+            self.store.clock().now_ms() >= follower.next_look_ms.load(Ordering::Relaxed)
+                || self.segment.annex().usage() != Usage::Open && !self.clustered && !self.is_orphan()
+        })
+    }
+
+    /// Whether this script has lost its standalone server.
+    #[inline]
+    pub(crate) fn is_orphan(&self) -> bool {
+        self.follower.as_ref().is_some_and(|follower| follower.orphan.load(Ordering::Relaxed))
+    }
+
+    /// A write of an orphan would count twice if the last snapshot had it too.
+    fn wait_for_last_snapshot(&self) {
+        let (begun, mut busy_at) = (Instant::now(), Instant::now());
+        while self.segment.annex().usage() != Usage::Closed
+            && busy_at.elapsed() < QUIET
+            && begun.elapsed() < WRITE_TIMEOUT
+        {
+            if self.segment.node_mutex().try_lock().is_none() {
+                busy_at = Instant::now();
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        self.segment.annex().advance_to(Usage::Closed);
+        self.segment
+            .table()
+            .reason
+            .set("the server has stopped, or had no request since its start: answers are degraded");
+    }
+}
+
+impl Host {
+    /// Moves this script to the server's segment, if that is another one by now. Returns the segment to use.
+    #[cold]
+    pub(crate) fn follow<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
+        let Some(follower) = &access.follower else { return access };
+        let (segment, now_ms) = (&access.segment, access.store.clock().now_ms());
+        follower.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
+        inspect::sample_if_due(&access.store);
+        if access.config.wants_cluster() {
+            if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
+                return access;
+            }
+        } else if follower.attached && segment.annex().usage() == Usage::Open && !segment.descriptors().is_hung_up() {
+            if access.clustered != is_in_cluster(segment) {
+                // A reload has added or removed `ephpm_kv.bind`.
+                self.move_to(access, segment.clone());
+            }
+            return self.current().unwrap_or(access);
+        } else if follower.attached && !access.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
+            access.wait_for_last_snapshot();
+        }
+        match attach_to_node(&access.config, &access.sapi) {
+            AttachResult::Attached(found) if found.origin() != segment.origin() => {
+                if let Some(launcher) = &access.launcher {
+                    if found.table().state() != NodeState::Ready {
+                        return access;
+                    }
+                    // Only a node of the old segment can deliver what waits there.
+                    access.store.close_buffer();
+                    if access.store.has_buffered() || access.store.stats().pending != 0 {
+                        launcher.ensure(now_ms);
+                        return access;
+                    }
+                    launcher.stop();
+                }
+                if self.move_to(access, found) {
+                    if follower.attached {
+                        follower.backlog.repeat(self)
+                    } else {
+                        self.move_keys(&access.store)
+                    }
+                    self.release_before(access);
+                }
+            }
+            AttachResult::Refused(_) if !follower.attached => {
+                follower.next_look_ms.store(now_ms + REFUSED_LOOK_EVERY_MS, Ordering::Relaxed)
+            }
+            _ => {}
+        }
+        self.current().unwrap_or(access)
+    }
+
+    /// Moves the keys of a segment that only this family has used into the current one. Counters add up. Of two
+    /// values, that of the current segment stays.
+    pub(crate) fn move_keys(&self, from: &Store) {
+        let mut cursor = Some(0);
+        while let Some(at) = cursor {
+            let (copies, next) = from.scan(at, 256 * 1024, &|_| true);
+            for copy in copies {
+                let key = copy.key.as_key();
+                if let Body::Bytes(value) = &copy.state.body
+                    && self.set_nx(key, value, copy.state.ttl_ms).is_ok()
+                {
+                    let _ = from.del(key, WriteRole::Degraded);
+                }
+                let counted = from.read(key, |value| match value {
+                    Value::Int(amount) => amount,
+                    Value::Bytes(_) | Value::Placeholder(_) => 0,
+                });
+                let amount = counted.ok().flatten().unwrap_or(0);
+                // Other processes may still count there, so subtract exactly the amount that moves.
+                let taken = amount != 0
+                    && amount.checked_neg().is_some_and(|by| from.incr(key, by, None, WriteRole::Degraded).is_ok());
+                if taken && self.incr(key, amount, copy.state.ttl_ms).is_err() {
+                    let _ = from.incr(key, amount, None, WriteRole::Degraded);
+                }
+            }
+            cursor = next;
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Keeps the bridge correct over a fork.
+//!
+//! - prepare: nothing. PHP forks on the thread that calls the extension, so that thread holds none of its locks, and
+//!   the node's thread has a descriptor table of its own, of which a child inherits nothing.
+//! - parent: nothing. It keeps its node.
+//! - child: the segment is shared and stays. The node's thread does not exist here: its handle is forgotten, not
+//!   dropped (a join would wait for ever), and the child reaches the node over a connection of its own. The parent
+//!   reports the thread's unflushed statistics.
+
+use std::os::fd::RawFd;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
+
+/// A value that belongs to the process that made it.
+pub(crate) struct OfProcess<T> {
+    pid: u32,
+    value: T,
+}
+
+impl<T> OfProcess<T> {
+    /// `value`, of this process.
+    pub(crate) fn new(value: T) -> Self {
+        Self { pid: pid(), value }
+    }
+
+    /// The value, in the process that made it.
+    pub(crate) fn get(&self) -> Option<&T> {
+        (self.pid == pid()).then_some(&self.value)
+    }
+
+    /// The same, to change.
+    pub(crate) fn get_mut(&mut self) -> Option<&mut T> {
+        (self.pid == pid()).then_some(&mut self.value)
+    }
+
+    /// Takes the value out, or forgets it in a child of the process that made it.
+    pub(crate) fn into_inner(self) -> Option<T> {
+        if self.pid == pid() {
+            return Some(self.value);
+        }
+        std::mem::forget(self.value);
+        None
+    }
+}
+
+static PID: AtomicU32 = AtomicU32::new(0);
+
+/// Runs in the child after a fork. It may touch only atomics and cells of its own thread.
+pub(crate) static CHILD_HOOK: OnceLock<fn()> = OnceLock::new();
+
+/// This process's id, read from the kernel once per process.
+#[inline]
+pub(crate) fn pid() -> u32 {
+    match PID.load(Ordering::Relaxed) {
+        0 => learn_pid(),
+        pid => pid,
+    }
+}
+
+#[cold]
+fn learn_pid() -> u32 {
+    static WATCHING: std::sync::Once = std::sync::Once::new();
+    WATCHING.call_once(|| {
+        // SAFETY: the handler only stores to an atomic and to cells of its own thread, which is safe in a child of a process
+        // with many threads.
+        unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+    });
+    let pid = std::process::id();
+    PID.store(pid, Ordering::Relaxed);
+    pid
+}
+
+extern "C" fn in_child() {
+    PID.store(0, Ordering::Relaxed);
+    if let Some(hook) = CHILD_HOOK.get() {
+        hook();
+    }
+}
+
+/// Has php-fpm close `log` if that is a pipe and php-fpm puts itself into the background. The program that started it
+/// may wait for the end of the pipe.
+pub(crate) fn close_pipe_in_daemon(log: RawFd) {
+    static LOG: AtomicI32 = AtomicI32::new(-1);
+    extern "C" fn in_child() {
+        let log = LOG.swap(-1, Ordering::Relaxed);
+        // SAFETY: these calls are allowed after a fork, and write only to the zeroed structs. `log` stays open.
+        unsafe {
+            let (mut action, mut stat): (libc::sigaction, libc::stat) = std::mem::zeroed();
+            libc::sigaction(libc::SIGCHLD, std::ptr::null(), &mut action);
+            // The master handles SIGCHLD before it forks workers, but not yet when it forks the daemon.
+            if action.sa_sigaction == libc::SIG_DFL
+                && libc::fstat(log, &mut stat) == 0
+                && stat.st_mode & libc::S_IFMT == libc::S_IFIFO
+            {
+                let null = libc::open(c"/dev/null".as_ptr(), libc::O_WRONLY);
+                libc::dup3(null, log, libc::O_CLOEXEC);
+                libc::close(null);
+            }
+        }
+    }
+    LOG.store(log, Ordering::Relaxed);
+    // SAFETY: see the handler.
+    unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+}
+
+/// Runs `run` with every signal blocked on this thread: new threads and processes inherit the mask, and PHP's handlers
+/// wait.
+pub(crate) fn with_signals_blocked<T>(run: impl FnOnce() -> T) -> T {
+    let mut before = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
+    // SAFETY: both sets are valid to write to; `before` is only read after pthread_sigmask has filled it.
+    unsafe {
+        let mut all = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
+        libc::sigfillset(all.as_mut_ptr());
+        libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
+    }
+    let result = run();
+    // SAFETY: `before` was filled above.
+    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), std::ptr::null_mut()) };
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_gone_in_a_child_and_stays_in_the_parent() {
+        let value = OfProcess::new(7);
+        assert_eq!(value.get(), Some(&7));
+        // SAFETY: the child only compares and ends without running anything of the parent's.
+        match unsafe { libc::fork() } {
+            0 => {
+                let forgotten = value.get().is_none() && value.into_inner().is_none();
+                // SAFETY: ends the child at once.
+                unsafe { libc::_exit(i32::from(!forgotten)) }
+            }
+            child => {
+                let mut status = -1;
+                // SAFETY: `status` is valid to write to and `child` is a child of this process.
+                unsafe { libc::waitpid(child, &mut status, 0) };
+                assert_eq!(status, 0);
+                assert_eq!(value.into_inner(), Some(7));
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Names that tell the servers of one machine apart, and stay the same over restarts and updates.
+
+use std::ffi::{CStr, OsStr};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::bridge::Sapi;
+use crate::config::{Config, SocketName};
+use crate::dataplane::UnixAddr;
+
+/// The name of this server's state directory. It follows from the program, its user and its configuration files.
+pub(crate) fn server_name(sapi: &Sapi) -> String {
+    // A server may overwrite its arguments with a title before the module restarts.
+    static ARGUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let all = std::fs::read("/proc/self/cmdline").unwrap_or_default();
+        String::from_utf8_lossy(&all).split('\0').map(str::to_owned).collect()
+    });
+    let options: &[&str] = match sapi.name.as_str() {
+        "fpm-fcgi" => &["-y", "--fpm-config", "-p", "--prefix"],
+        "apache2handler" => &["-f", "-d"],
+        "frankenphp" => &["-c", "--config", "-r", "--root"],
+        _ => &["-b"],
+    };
+    let program = ARGUMENTS.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+    let files = option_values(&ARGUMENTS, options).filter_map(|path| std::path::absolute(path).ok());
+    let files: String = files.map(|path| format!("{}\n", path.display())).collect();
+    // PHP resolves links in the path of php.ini, so that path may change with each deployment.
+    let files = if files.is_empty() { &sapi.ini_file } else { &files };
+    format!("{program}-{:016x}", xxh3_64(format!("{}\n{files}", rustix::process::geteuid().as_raw()).as_bytes()))
+}
+
+/// The values of these options, written as `-y value`, `-yvalue` or `--name=value`.
+fn option_values<'a>(arguments: &'a [String], options: &'a [&str]) -> impl Iterator<Item = &'a str> {
+    arguments.iter().enumerate().filter_map(|(at, argument)| {
+        match options.iter().find_map(|option| argument.strip_prefix(option))? {
+            "" => arguments.get(at + 1).map(String::as_str),
+            value => Some(value.trim_start_matches('=')),
+        }
+    })
+}
+
+/// Where scripts find a standalone server: first one with their php.ini, then any with their module file.
+pub(crate) fn local_sockets(config: &Config, sapi: &Sapi) -> Vec<UnixAddr> {
+    match &config.socket {
+        _ if config.starts_cluster() || config.wants_cluster() && sapi.is_cli() => Vec::new(),
+        SocketName::Off => Vec::new(),
+        SocketName::Abstract(name) => vec![UnixAddr::Abstract(name.clone().into())],
+        SocketName::Path(path) => vec![UnixAddr::Path(path.clone())],
+        SocketName::Auto => {
+            let module = module_file().map(|path| path.canonicalize().unwrap_or(path)).unwrap_or_default();
+            let names = [Path::new(&sapi.ini_file), &module].map(|path| path.as_os_str().as_bytes());
+            let address = |name| {
+                UnixAddr::Abstract(format!("ephpm_kv/{}/{:016x}", config.cluster_id, xxh3_64(name)).into_bytes())
+            };
+            names.into_iter().filter(|name| !name.is_empty()).map(address).collect()
+        }
+    }
+}
+
+/// Hash of everything that a node is started with: its settings, and which file the module is.
+pub(crate) fn config_hash(config: &Config) -> u64 {
+    let file = module_file().and_then(|path| path.metadata().ok());
+    let file = file.map(|file| (file.dev(), file.ino(), file.size(), file.mtime(), file.mtime_nsec()));
+    xxh3_64(format!("{config:?} {file:?}").as_bytes())
+}
+
+fn module_file() -> Option<PathBuf> {
+    let mut info = std::mem::MaybeUninit::<libc::Dl_info>::zeroed();
+    // SAFETY: the address is one of this module's functions, and `info` is zeroed and writable. The name is the loader's.
+    unsafe {
+        libc::dladdr(module_file as *const libc::c_void, info.as_mut_ptr());
+        let name = info.assume_init().dli_fname;
+        (!name.is_null()).then(|| OsStr::from_bytes(CStr::from_ptr(name).to_bytes()).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_option_has_one_value_however_it_is_written() {
+        for line in ["fpm -F -y /a", "fpm -y/a --pid /b", "fpm --fpm-config=/a", "fpm --daemonize --fpm-config /a"] {
+            let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(super::option_values(&arguments, &["-y", "--fpm-config", "-p"]).collect::<Vec<_>>(), ["/a"]);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The part that PHP's processes have in snapshots: they open the file, load it, and write it if no node does.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::identity::server_name;
+use super::launcher::LEAVE_SLACK;
+use crate::bridge::Sapi;
+use crate::bridge::host::SegmentAccess;
+use crate::clock::Clock;
+use crate::config::{Config, Role, SnapshotPath};
+use crate::dataplane::is_served;
+use crate::node::{LAST_CALLS, LogSink, host_address};
+use crate::segment::Segment;
+use crate::segment::annex::Usage;
+use crate::segment::damage::guard;
+use crate::segment::descriptors::Notice;
+use crate::snapshot::{self, SnapshotFile, Snapshots, WRITE_TIMEOUT};
+use crate::store::{Store, StoreOptions};
+
+/// Time between two checks of whether another process has finished.
+const POLL: Duration = Duration::from_millis(2);
+
+/// The snapshot file of this server; `None`: it has none, or `warn` has got the reason.
+pub(crate) fn open_file(
+    config: &Config,
+    sapi: &Sapi,
+    will_load: bool,
+    warn: &mut dyn FnMut(&str),
+) -> Option<Arc<SnapshotFile>> {
+    // If the module restarts in this process, it must keep the descriptor that holds the lock.
+    static KEPT: Mutex<Option<Arc<SnapshotFile>>> = Mutex::new(None);
+    let path = match &config.snapshot {
+        SnapshotPath::Auto if sapi.is_production_server() => snapshot::default_path(&server_name(sapi)),
+        SnapshotPath::Path(path) if sapi.is_server() || config.role == Role::Member => Ok(path.clone()),
+        _ => return None,
+    };
+    let mut kept = KEPT.lock();
+    let opened = path.and_then(|path| match kept.take().filter(|file| file.path() == path) {
+        Some(file) => Ok(file),
+        None => SnapshotFile::open(path, will_load).map(Arc::new),
+    });
+    *kept = opened.map_err(|error| warn(&format!("ephpm_kv.snapshot: no snapshot is loaded or written: {error}"))).ok();
+    kept.clone()
+}
+
+impl SegmentAccess {
+    /// Returns when the segment has its snapshot. One process loads it. If that one is killed, the next one goes on.
+    pub(crate) fn load_snapshot(&self) {
+        let must_load = &self.segment.annex().snapshot.must_load;
+        while must_load.load(Ordering::Acquire) != 0 && !self.segment.is_damaged() {
+            let Some(_node_mutex) = self.segment.node_mutex().try_lock() else {
+                std::thread::sleep(POLL);
+                continue;
+            };
+            // If another server runs this host's node, it has newer data than any file.
+            let is_first = !host_address(&self.config).is_some_and(|address| is_served(&address));
+            if let Some(snapshots) =
+                self.snapshots.as_ref().filter(|_| is_first && must_load.load(Ordering::Acquire) != 0)
+            {
+                let _here = self.log.as_ref().map(LogSink::install);
+                snapshots.load();
+            }
+            must_load.store(0, Ordering::Release);
+        }
+    }
+}
+
+/// Writes the changes that no node has written, unless a node runs. It may have been killed, or not started since a reload.
+pub(crate) fn save_without_node(snapshots: &Snapshots, log: &LogSink) {
+    let segment = snapshots.store.segment();
+    let is_due = segment.table().users().next().is_some() && !segment.has_node();
+    // A node that has just finished holds the mutex until its process has ended.
+    if is_due && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100) {
+        let _ = guard(|| snapshots.store.empty_buffer());
+        if !snapshots.is_current() {
+            let _here = log.install();
+            snapshots.save(true, &mut || Ok(()));
+        }
+    }
+}
+
+/// Waits for a node that is leaving, and then for its snapshot.
+pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration) {
+    let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
+    while segment.has_node() && begun.elapsed() < patience {
+        if segment.annex().snapshot.writing.load(Ordering::Acquire) != 0 {
+            patience = patience.max(begun.elapsed() + LEAVE_SLACK).min(leave_timeout + WRITE_TIMEOUT);
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// Ends the node of `old`, and copies its entries to `new` by a snapshot in memory. Returns how many did not fit,
+/// and that snapshot.
+pub(crate) fn move_entries(
+    old: &Arc<Segment>,
+    new: &Store,
+    config: &Config,
+) -> Result<(u64, File), Box<dyn std::error::Error>> {
+    old.annex().advance_to(Usage::Closing);
+    old.table().retire();
+    old.descriptors().notify(Notice::Abandoned);
+    wait_for_node(old, Duration::from_millis(config.leave_timeout_ms));
+    let node_mutex = old.node_mutex().lock_timeout(100);
+    std::thread::sleep(LAST_CALLS);
+
+    let store = Store::try_open(
+        old.clone(),
+        Clock::System,
+        StoreOptions { clustered: old.table().has_had_node(), ..new.options() },
+    )?;
+    if node_mutex.is_ok() {
+        let _ = guard(|| store.empty_buffer());
+    }
+    let memory = File::from(rustix::fs::memfd_create("ephpm_kv snapshot", rustix::fs::MemfdFlags::CLOEXEC)?);
+    let written = snapshot::write(&store, config, true, &memory, &mut || Ok(()));
+    old.annex().advance_to(Usage::Closed);
+    written?;
+    old.table().users().for_each(|user| new.segment().table().add_user(user));
+    Ok((snapshot::load(new, config, &memory)?.left_out, memory))
+}

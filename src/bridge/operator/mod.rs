@@ -1,0 +1,6 @@
+//! What an operator asks for: state, metrics, lists of keys, and the removal of dead hosts.
+
+pub(super) mod forget;
+pub(super) mod info;
+pub(super) mod overview;
+pub(super) mod walk;

@@ -1,0 +1,129 @@
+//! Gathers what an operator asks for: the hosts' reports, the most refused clients, and the use of memory.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use super::walk::{NoAnswer, Scope, query};
+use crate::bridge::calls::thread_stats;
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::error::Refusal;
+use crate::inspect::{self, Action, Answer, Group, Query, Report, Selection, redact};
+use crate::metrics::OpKind;
+use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use crate::reason::Reason;
+use crate::record::Key;
+use crate::segment::refusals::Refused;
+
+/// The only release that answers no query.
+const FIRST_RELEASE: &str = "0.1.0";
+
+/// A host of the view.
+pub struct HostReport {
+    /// Its node id.
+    pub node_id: String,
+    /// What it says, or what this host knows in its place.
+    pub report: Report,
+}
+
+impl SegmentAccess {
+    /// The answers of this host and of all others in the view, the latter with their index in the table.
+    fn ask_all(&self, query: &Query) -> Vec<(Option<usize>, Result<Answer, NoAnswer>)> {
+        let mut answers = vec![(None, inspect::answer(&self.store, query).map_err(|_| NoAnswer::Unreachable))];
+        for (index, member) in self.segment.table().members.iter().enumerate().filter(|_| self.clustered) {
+            let origin = member.origin.load(Ordering::Relaxed);
+            if member.is_present() && origin != self.segment.origin() {
+                answers.push((Some(index), self.inspect_by_node(origin, query)));
+            }
+        }
+        answers
+    }
+
+    /// Replaces the numbers of the last refusal with those of now, and masks the key.
+    fn refresh(&self, refused: &mut Refused) {
+        let key = Key { namespace: &refused.namespace, name: &refused.name };
+        let (limit, window_ms) = (refused.limit, refused.window_ms);
+        let is_valid = !refused.is_cut && (1..=LIMIT_MAX).contains(&limit) && (1..=WINDOW_MS_MAX).contains(&window_ms);
+        let rule =
+            Policy::from_code(refused.policy).filter(|_| is_valid).map(|policy| Rule { limit, window_ms, policy });
+        if let Some(Ok(now)) = rule.map(|rule| self.limit(key, &rule, Hit { cost: 1, counts: false })) {
+            (refused.remaining, refused.retry_ms) = (now.remaining, now.retry_ms);
+        }
+        // The last word of a cut key could be most of a session id.
+        let cut =
+            key.name.iter().rev().take(40).take_while(|byte| refused.is_cut && byte.is_ascii_alphanumeric()).count();
+        let name = redact(Some(&self.store), Key { name: &key.name[..key.name.len() - cut], ..key }, &mut 0);
+        refused.name = [&*name, if refused.is_cut { &b"..."[..] } else { b"" }].concat();
+    }
+}
+
+impl Host {
+    /// The reports of all hosts in the view, by node id. It does not wait for a join.
+    pub fn hosts(&self) -> Vec<HostReport> {
+        let Ok(access) = self.current() else { return Vec::new() };
+        thread_stats::flush(access.segment.metrics());
+        let describe = |(index, answer): (Option<usize>, _)| {
+            let reason =
+                index.and_then(|index| access.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
+            let report = match answer {
+                Ok(Answer::Report(report)) => report,
+                Err(NoAnswer::EarlierRelease) => {
+                    Report { version: FIRST_RELEASE.into(), state: "live".into(), ..Report::default() }
+                }
+                _ if !access.can_ask() => Report { state: "unknown".into(), ..Report::default() },
+                _ => Report { state: "unknown".into(), reason: format!("it {}", reason.words()), ..Report::default() },
+            };
+            HostReport {
+                node_id: index
+                    .map_or_else(|| self.node_id(), |index| access.segment.table().members[index].node_id.get()),
+                report,
+            }
+        };
+        let mut hosts: Vec<HostReport> = access.ask_all(&Query::Report).into_iter().map(describe).collect();
+        hosts.sort_by(|a, b| a.node_id.cmp(&b.node_id));
+        hosts
+    }
+
+    /// The `count` limits with most refusals on all hosts, in this namespace of limits or in all.
+    pub fn most_refused(&self, namespace: Option<&[u8]>, count: usize) -> Result<Vec<Refused>, Refusal> {
+        let access = self.access()?;
+        let (mut by_key, mut has_all) = (BTreeMap::<_, Refused>::new(), access.holds_lease());
+        for (_, answer) in access.ask_all(&Query::Refusals) {
+            has_all &= answer != Err(NoAnswer::Unreachable);
+            let Ok(Answer::Refusals(refusals)) = answer else { continue };
+            for one in refusals.into_iter().filter(|one| namespace.is_none_or(|namespace| one.namespace == namespace)) {
+                let add = |sum: &mut Refused| {
+                    (sum.refused, sum.recent) = (sum.refused + one.refused, sum.recent + one.recent)
+                };
+                by_key.entry((one.namespace.clone(), one.name.clone())).and_modify(add).or_insert(one);
+            }
+        }
+        let mut top: Vec<Refused> = by_key.into_values().collect();
+        top.sort_by_key(|one| Reverse((one.recent, one.refused)));
+        top.truncate(count);
+        top.iter_mut().for_each(|one| access.refresh(one));
+        access.record(None, OpKind::Get, has_all);
+        Ok(top)
+    }
+
+    /// Resets every limit of `client`, in this namespace of limits or in all. Returns their number.
+    pub fn unblock(&self, namespace: Option<&[u8]>, client: &[u8]) -> Result<u64, Refusal> {
+        let found = self
+            .access()?
+            .walk(&query(namespace, Selection::Client(client.to_vec()), Action::List), Scope::Owners)?
+            .found;
+        self.for_each(&found, |found| {
+            self.reset_limit(Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name })
+        })
+    }
+
+    /// See [`inspect::usage`].
+    pub fn usage(&self) -> Result<Vec<Group>, Refusal> {
+        inspect::usage(&self.access()?.store)
+    }
+
+    /// The name of a key for a message, with session ids masked.
+    pub fn redact(&self, key: Key<'_>) -> Vec<u8> {
+        redact(self.current().ok().map(|access| &access.store), key, &mut 0).into_owned()
+    }
+}

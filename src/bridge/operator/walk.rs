@@ -1,0 +1,241 @@
+//! Walks over the keys of a cluster, page by page: over this host's copies if it has all, otherwise owner by owner.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::error::Refusal;
+use crate::inspect::{self, Action, Answer, Found, Page, PageQuery, Query, Selection};
+use crate::metrics::OpKind;
+use crate::node::INSPECT_TIMEOUT;
+use crate::record::Key;
+use crate::segment::table::{Owner, SLOTS};
+use crate::wire::message::{Request, Response};
+
+/// Keys in a page that a function reads for itself.
+const PAGE_KEYS: u32 = 1_000;
+/// Keys that an owner deletes at a time. Its node answers no call meanwhile.
+const DELETE_KEYS: u32 = 32;
+/// How often a whole walk may start again because slots have moved. Then it uses this host's copies.
+const RESTARTS_MAX: u32 = 3;
+
+/// Where a walk looks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// At all keys of the cluster.
+    Cluster,
+    /// At the keys that this host holds.
+    Local,
+    /// At each owner, so that no write of the last moments is missed.
+    Owners,
+}
+
+/// A position in a walk. Any host of the cluster can go on from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// The segment that is being walked.
+    origin: u64,
+    position: u64,
+    /// A hash of all slots' terms in a walk over the owners; 0: the walk covers one segment.
+    owners: u64,
+}
+
+impl Cursor {
+    /// Parses the output of `Display`.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let mut words = str::from_utf8(text).ok()?.splitn(3, '.').map(|word| u64::from_str_radix(word, 16).ok());
+        Some(Self { origin: words.next()??, position: words.next()??, owners: words.next()?? })
+    }
+}
+
+impl std::fmt::Display for Cursor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:x}.{:x}.{:x}", self.origin, self.position, self.owners)
+    }
+}
+
+pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection, action: Action) -> PageQuery {
+    PageQuery {
+        namespace: namespace.map(<[u8]>::to_vec),
+        selection,
+        action,
+        owned: false,
+        position: 0,
+        keys_max: PAGE_KEYS,
+    }
+}
+
+impl Host {
+    /// Up to `keys_max` keys that match `pattern`, and the next cursor. If the cursor's host is gone or slots have moved,
+    /// the walk starts again.
+    pub fn scan(
+        &self,
+        pattern: Key<'_>,
+        cursor: Option<Cursor>,
+        keys_max: u32,
+        scope: Scope,
+    ) -> Result<(Vec<Found>, Option<Cursor>), Refusal> {
+        let access = self.access()?;
+        let query = PageQuery {
+            keys_max,
+            ..query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List)
+        };
+        let cursor = cursor.unwrap_or_else(|| access.start(scope));
+        let walked = access.page(&query, cursor)?;
+        access.record_walk(cursor, scope);
+        Ok(walked.map_or_else(|| (Vec::new(), Some(access.restart(cursor, scope))), |(page, next)| (page.found, next)))
+    }
+
+    /// All keys that match `pattern`.
+    pub fn keys(&self, pattern: Key<'_>, scope: Scope) -> Result<Vec<Found>, Refusal> {
+        Ok(self
+            .access()?
+            .walk(&query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List), scope)?
+            .found)
+    }
+
+    /// The number of keys with this prefix.
+    pub fn count_prefix(&self, prefix: Key<'_>, scope: Scope) -> Result<u64, Refusal> {
+        Ok(self
+            .access()?
+            .walk(&query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::Count), scope)?
+            .count)
+    }
+
+    /// Deletes the keys with this prefix on all hosts, and returns their number.
+    pub fn del_prefix(&self, prefix: Key<'_>) -> Result<u64, Refusal> {
+        let access = self.access()?;
+        let list = query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::List);
+        let delete = PageQuery { action: Action::Delete, keys_max: DELETE_KEYS, ..list.clone() };
+        let (mut cursor, mut deleted) = (access.start(Scope::Owners), 0);
+        while (cursor.owners != 0 || !access.clustered && !access.is_orphan())
+            && let Some((page, next)) = access.page(&delete, cursor)?
+        {
+            deleted += page.count;
+            let Some(next) = next else {
+                access.record(None, OpKind::Del, true);
+                return Ok(deleted);
+            };
+            cursor = next;
+        }
+        // An owner is unreachable or of an earlier release, or slots have moved. Single deletes cope with all that.
+        let found = access.walk(&list, Scope::Cluster)?.found;
+        Ok(deleted + self.for_each(&found, |found| self.del(Key { name: &found.name, ..prefix }))?)
+    }
+
+    /// Runs `call` for each key of a walk, and counts its successes. The result is degraded if the walk or any call was.
+    pub(crate) fn for_each(
+        &self,
+        found: &[Found],
+        call: impl Fn(&Found) -> Result<bool, Refusal>,
+    ) -> Result<u64, Refusal> {
+        let (mut done, mut degraded) = (0, self.degraded());
+        for found in found {
+            done += u64::from(call(found)?);
+            degraded |= self.degraded();
+        }
+        crate::bridge::calls::thread_stats::set_degraded(degraded);
+        Ok(done)
+    }
+}
+
+impl SegmentAccess {
+    /// All pages as one.
+    pub(crate) fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
+        let (mut cursor, mut all, mut restarts) = (self.start(scope), Page::default(), 0);
+        loop {
+            let Some((mut page, next)) = self.page(query, cursor)? else {
+                (all, restarts) = (Page::default(), restarts + 1);
+                cursor = self.restart(cursor, if restarts > RESTARTS_MAX { Scope::Local } else { scope });
+                continue;
+            };
+            all.found.append(&mut page.found);
+            all.count += page.count;
+            let Some(next) = next else { break };
+            cursor = next;
+        }
+        self.record_walk(cursor, scope);
+        Ok(all)
+    }
+
+    fn record_walk(&self, cursor: Cursor, scope: Scope) {
+        let has_all = || cursor.owners != 0 || self.segment.table().is_complete() && self.owners().is_some();
+        self.record(
+            None,
+            OpKind::Get,
+            !self.is_orphan() && (!self.clustered || scope == Scope::Local || self.holds_lease() && has_all()),
+        );
+    }
+
+    fn start(&self, scope: Scope) -> Cursor {
+        let asks = self.can_ask()
+            && (scope == Scope::Owners || scope == Scope::Cluster && !self.segment.table().is_complete());
+        let (origin, owners) =
+            asks.then(|| self.owner_after(0).zip(self.owners())).flatten().unwrap_or((self.segment.origin(), 0));
+        Cursor { origin, position: 0, owners }
+    }
+
+    /// The start after `failed`. With the same owners it would fail again.
+    fn restart(&self, failed: Cursor, scope: Scope) -> Cursor {
+        Some(self.start(scope))
+            .filter(|start| start.owners != failed.owners)
+            .unwrap_or_else(|| self.start(Scope::Local))
+    }
+
+    /// A hash of the slots' terms; `None`: a slot has no reachable owner.
+    fn owners(&self) -> Option<u64> {
+        let table = self.segment.table();
+        let reachable = table.members.each_ref().map(|member| member.takes_calls());
+        let term = |slot| {
+            matches!(table.owner(slot), Owner::Member(index) if reachable[usize::from(index)]).then(|| table.term(slot))
+        };
+        Some((0..SLOTS as u16).try_fold(0_u64, |sum, slot| Some(sum.wrapping_add(term(slot)?)))? | 1)
+    }
+
+    fn owner_after(&self, origin: u64) -> Option<u64> {
+        let members =
+            self.segment.table().members.iter().filter(|it| it.takes_calls() && it.client.load(Ordering::Relaxed) == 0);
+        members.map(|member| member.origin.load(Ordering::Relaxed)).filter(|other| *other > origin).min()
+    }
+
+    /// The page at `cursor`, and the next cursor. `None`: the walk must start again.
+    fn page(&self, query: &PageQuery, cursor: Cursor) -> Result<Option<(Page, Option<Cursor>)>, Refusal> {
+        let (owned, deletes) = (cursor.owners != 0, query.action == Action::Delete);
+        let query = Query::Page(PageQuery { owned, position: cursor.position, ..query.clone() });
+        let is_inline = cursor.origin == self.segment.origin() && !(owned && deletes);
+        let answer = if is_inline {
+            Ok(inspect::answer(&self.store, &query)?)
+        } else {
+            self.inspect_by_node(cursor.origin, &query)
+        };
+        let Ok(Answer::Page(page)) = answer else { return Ok(None) };
+        let next = match page.next {
+            Some(position) => Some(Cursor { position, ..cursor }),
+            None if !owned => None,
+            None if self.owners() != Some(cursor.owners) => return Ok(None),
+            None => self.owner_after(cursor.origin).map(|origin| Cursor { origin, position: 0, ..cursor }),
+        };
+        Ok(Some((page, next)))
+    }
+
+    /// Has the node ask the host with this origin.
+    pub(crate) fn inspect_by_node(&self, origin: u64, query: &Query) -> Result<Answer, NoAnswer> {
+        self.inspect_within(origin, query, 2 * INSPECT_TIMEOUT)
+    }
+
+    pub(crate) fn inspect_within(&self, origin: u64, query: &Query, timeout: Duration) -> Result<Answer, NoAnswer> {
+        let ask = || self.socket.ask(&Request::Inspect(origin, inspect::encode(query)), Instant::now() + timeout);
+        match self.can_ask().then(ask) {
+            Some(Ok(Response::Inspected(bytes))) => inspect::decode(&bytes).ok_or(NoAnswer::Unreachable),
+            Some(Ok(Response::Error(_))) => Err(NoAnswer::EarlierRelease),
+            _ => Err(NoAnswer::Unreachable),
+        }
+    }
+}
+
+/// Why a host has not answered a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoAnswer {
+    Unreachable,
+    EarlierRelease,
+}

@@ -1,0 +1,276 @@
+//! Threads that ask one owner at the same moment ask together: one of them writes all requests at once, increments of one key as
+//! one, and hands out the answers.
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BufMut, BytesMut};
+
+use super::direct::OwnerConnection;
+use crate::bridge::host::SegmentAccess;
+use crate::caller::{Group, keep_answer, part_of};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
+use crate::record::RequestId;
+use crate::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
+use crate::store::Op;
+use crate::wire::message::{Call, Reply, Request, Response};
+use crate::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
+
+/// How often a thread lets others run before it sleeps, at most.
+const YIELDS_MAX: u32 = 100;
+
+/// A yield that takes longer means that other processes are CPU-bound.
+const CPU_BOUND: Duration = Duration::from_millis(2);
+
+/// How a call waits among many that are made at the same moment: it lets others run, which costs less than to fall asleep and to be
+/// woken, and has their requests travel together.
+struct Spinner {
+    spinning: bool,
+    yields: u32,
+    /// Other processes are CPU-bound.
+    late: bool,
+    /// When the clock was last looked at.
+    now: Instant,
+}
+
+impl Spinner {
+    fn yield_once(&mut self) {
+        std::thread::yield_now();
+        let before = std::mem::replace(&mut self.now, Instant::now());
+        self.yields += 1;
+        self.late = self.now.saturating_duration_since(before) >= CPU_BOUND;
+        self.spinning = self.yields < YIELDS_MAX && !self.late;
+    }
+
+    /// Waits until no more requests come.
+    fn gather(&mut self, calls: &Calls, caller: &CellGuard<'_>) {
+        let mut before = 0;
+        while self.spinning && caller.progress() == CellState::Waiting {
+            self.yield_once();
+            if calls.waiting() <= before {
+                return;
+            }
+            before = calls.waiting();
+        }
+    }
+
+    /// Waits until the call has ended, or gives it up; how far it was.
+    fn wait(&mut self, caller: &CellGuard<'_>, until: Instant) -> CellState {
+        loop {
+            match caller.progress() {
+                CellState::Taken | CellState::Sent => {}
+                ended => return ended,
+            }
+            match until.saturating_duration_since(self.now) {
+                Duration::ZERO => return caller.give_up(),
+                _ if self.spinning => self.yield_once(),
+                left => {
+                    caller.sleep(left);
+                    self.now = Instant::now();
+                }
+            }
+        }
+    }
+}
+
+/// A request, and the calls that are in it: one for each delta of an increment.
+struct CombinedRequest {
+    request: Request,
+    group: Option<Group>,
+    waiting: Vec<Ticket>,
+}
+
+impl SegmentAccess {
+    /// Has the owner at the other end of `connection` decide `call`. Another thread may ask for this one, or this one for
+    /// others. Requests have to fit into [`REQUEST_MAX`]. If the result is unknown, `sent` gets the request's id.
+    pub(crate) fn ask_together(
+        &self,
+        caller: Option<&CellGuard<'_>>,
+        connection: &mut OwnerConnection,
+        call: &Call,
+        sent: &mut Option<RequestId>,
+        until: Instant,
+    ) -> CallResult<Reply> {
+        let calls = self.segment.calls();
+        let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
+        connection.cell = caller.cell();
+        if calls.asking() as usize <= processors() || !calls.may_spin(self.store.clock().now_ms()) {
+            return self.ask_alone(connection, call, sent, until);
+        }
+        let mut request = BytesMut::new();
+        encode_request(0, &Request::Call(call.clone()), &mut request);
+        if request.len() > REQUEST_MAX {
+            return Err(NotApplied(Cause::TooLarge));
+        }
+        let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
+        let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
+        let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
+        caller.ask(connection.of.1, now_ms + left_ms, &request);
+        spinner.gather(calls, caller);
+        // A thread with little time left does not send for others, which may have more.
+        let in_time = until.saturating_duration_since(spinner.now) > until.saturating_duration_since(begun) / 2;
+        let progress = match caller.progress() {
+            CellState::Waiting if !in_time => caller.give_up(),
+            CellState::Waiting => {
+                self.combine(connection, caller, until);
+                spinner.wait(caller, until)
+            }
+            _ => spinner.wait(caller, until),
+        };
+        if spinner.late {
+            calls.suspend_spinning(self.store.clock().now_ms());
+        }
+        let response = if progress == CellState::Answered { caller.response() } else { None };
+        match (progress, response) {
+            (CellState::Waiting | CellState::Taken, _) => Err(NotApplied(Cause::TimedOut)),
+            (_, Some(response)) => self.read_reply(&response).ok_or(NotApplied(Cause::Rejected)),
+            (_, None) => {
+                let (stream, id) = caller.name();
+                *sent = Some(RequestId { stream, id });
+                Err(Unknown(Cause::TimedOut))
+            }
+        }
+    }
+
+    /// Like [`Self::ask_together`], when no request waits to be taken along: each asking thread has a processor, or they
+    /// do not spin. Also when all cells are in use.
+    fn ask_alone(
+        &self,
+        connection: &mut OwnerConnection,
+        call: &Call,
+        sent: &mut Option<RequestId>,
+        until: Instant,
+    ) -> CallResult<Reply> {
+        let blocking = &mut connection.blocking;
+        let request = RequestId { stream: blocking.stream(), id: blocking.id_last() + 1 };
+        match blocking.call(&Request::Call(call.clone()), until) {
+            Ok(Response::Reply(reply)) => {
+                if !reply.degraded {
+                    self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+                }
+                Ok(reply)
+            }
+            Ok(_) => Err(NotApplied(Cause::Rejected)),
+            Err(no_reply) => {
+                *sent = matches!(no_reply, Unknown(_)).then_some(request);
+                // The owner remembers the result only if no more requests follow.
+                blocking.give_up();
+                Err(no_reply)
+            }
+        }
+    }
+
+    /// Sends all that waits for the owner, and hands out the answers.
+    fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Instant) {
+        let (calls, started) = (self.segment.calls(), Instant::now());
+        let mut frames = Vec::new();
+        caller.take(connection.of.1, self.store.clock().now_ms(), |ticket, request| join(&mut frames, ticket, request));
+        let (stream, mut id) = (connection.blocking.stream(), connection.blocking.id_last());
+        frames.retain_mut(|frame| {
+            let wanted = frame.name(calls, stream, id + 1);
+            id += u64::from(wanted);
+            wanted
+        });
+        if frames.is_empty() {
+            return;
+        }
+        let mut all_wait = true;
+        let requests = frames.iter().map(|frame| &frame.request);
+        let asked = connection.blocking.call_all(requests, true, until, |place, response| {
+            all_wait &= self.hand_out(&frames[place], &response, started);
+        });
+        let tickets = || frames.iter().flat_map(|frame| frame.waiting.iter().copied());
+        match asked {
+            Ok(()) if all_wait => return,
+            // A caller has given up, and will ask for its result. The owner remembers that only if no more requests
+            // follow.
+            Ok(()) => {}
+            Err(NotApplied(_)) => tickets().for_each(|ticket| _ = calls.answer(ticket, &[])),
+            Err(_) => tickets().for_each(|ticket| calls.lose(ticket)),
+        }
+        connection.blocking.give_up();
+    }
+
+    /// Gives each call of a frame its part of the answer; whether all still wait for it.
+    fn hand_out(&self, frame: &CombinedRequest, response: &Response, started: Instant) -> bool {
+        let calls = self.segment.calls();
+        // Not the owner any more, or asked too late: the node knows better, or will.
+        let (Response::Reply(reply), Request::Call(call)) = (response, &frame.request) else {
+            return frame.waiting.iter().fold(true, |all, ticket| all & calls.answer(*ticket, &[]));
+        };
+        if !reply.degraded {
+            self.segment.metrics().remote(started.elapsed().as_micros() as u64);
+        }
+        let bytes = self.written(response);
+        if let [ticket] = &frame.waiting[..]
+            && bytes.len() <= RESPONSE_MAX
+        {
+            return calls.answer(*ticket, &bytes);
+        }
+        keep_answer(&self.store, call, reply);
+        frame.waiting.iter().enumerate().fold(true, |all, (index, ticket)| {
+            let part = part_of(reply, index);
+            let mut bytes = self.written(&Response::Reply(part.clone()));
+            if bytes.len() > RESPONSE_MAX {
+                bytes = self.written(&Response::Reply(Reply { state: None, ..part }));
+            }
+            all & calls.answer(*ticket, &bytes)
+        })
+    }
+
+    /// Encodes a response with the current time, because its caller may be paused before it reads it.
+    fn written(&self, response: &Response) -> BytesMut {
+        let mut bytes = BytesMut::new();
+        bytes.put_u64_le(self.store.clock().now_ms());
+        encode_response(0, response, &mut bytes);
+        bytes
+    }
+
+    /// Decodes the reply in a cell. An empty response means that the call was not applied.
+    fn read_reply(&self, mut response: &[u8]) -> Option<Reply> {
+        let written_ms = response.try_get_u64_le().ok()?;
+        let frame = decode_frame(&mut BytesMut::from(response), RESPONSE_MAX).ok()??;
+        let (_, mut response) = decode_response(frame).ok()?;
+        response.shorten_ttls(self.store.clock().now_ms().saturating_sub(written_ms));
+        if let Response::Reply(reply) = response { Some(reply) } else { None }
+    }
+}
+
+/// More threads than these that ask are many.
+fn processors() -> usize {
+    static COUNT: OnceLock<usize> = OnceLock::new();
+    *COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
+}
+
+/// Adds a call to a request of its group, or starts a new request.
+fn join(frames: &mut Vec<CombinedRequest>, ticket: Ticket, request: &[u8]) {
+    let frame = decode_frame(&mut BytesMut::from(request), REQUEST_MAX);
+    let Some(Ok((_, request))) = frame.ok().flatten().map(decode_request) else { return };
+    let Request::Call(call) = &request else { return };
+    let group = Group::of(call);
+    if let Op::Incr { deltas: more, .. } = &call.op
+        && let Some(frame) = frames.iter_mut().find(|frame| group.is_some() && frame.group == group)
+        && let Request::Call(Call { op: Op::Incr { deltas, .. }, .. }) = &mut frame.request
+    {
+        deltas.extend(more);
+        return frame.waiting.push(ticket);
+    }
+    frames.push(CombinedRequest { request, group, waiting: vec![ticket] });
+}
+
+impl CombinedRequest {
+    /// Gives the request id to every caller that still waits; `false`: none does.
+    fn name(&mut self, calls: &Calls, stream: u64, id: u64) -> bool {
+        let wait: Vec<bool> = self.waiting.iter().map(|ticket| calls.name(*ticket, stream, id)).collect();
+        if wait.contains(&false) {
+            let mut stays = wait.iter();
+            self.waiting.retain(|_| stays.next() == Some(&true));
+            if let Request::Call(Call { op: Op::Incr { deltas, .. }, .. }) = &mut self.request {
+                let mut stays = wait.iter();
+                deltas.retain(|_| stays.next() == Some(&true));
+            }
+        }
+        !self.waiting.is_empty()
+    }
+}

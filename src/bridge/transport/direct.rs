@@ -1,0 +1,246 @@
+//! Direct connections from a PHP thread to the owners that it often calls. They save the detour through the node. A
+//! call that is not applied there goes to the node, and the node resolves calls with an unknown result.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+
+use crate::bridge::calls::ops::node_deadline;
+use crate::bridge::host::SegmentAccess;
+use crate::bridge::lifecycle::fork::{OfProcess, pid};
+use crate::caller::{amount, direct_owner, estimate, keep_answer};
+use crate::dataplane::Limits;
+use crate::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
+use crate::metrics::Lost;
+use crate::node::{seals_of, settings_of};
+use crate::placement;
+use crate::record::RequestId;
+use crate::segment::table::{MemberCell, Table};
+use crate::store::Op;
+use crate::wire::codec::encode_unanswered;
+use crate::wire::hello::LocalHello;
+use crate::wire::message::{Call, Reply, Unanswered};
+
+/// Calls of a thread to one owner before it connects to it: a short script is done sooner without.
+const CALLS_FIRST: u32 = 8;
+
+/// How long a thread goes through its node after an owner has not answered or could not be reached, doubling from the first to
+/// the second.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+
+/// Part of a caller's time that connecting may take at most.
+const CONNECT_PART: u32 = 4;
+
+/// Most connections of one process, however many threads it has: PHP needs descriptors, too.
+const LINKS_MAX: usize = 128;
+
+/// Longest key for a direct call, with its namespace. An unanswered call must fit into the node's mailbox.
+const KEY_MAX: usize = 128;
+
+thread_local! {
+    static LINKS: RefCell<Option<OfProcess<DirectLinks>>> = const { RefCell::new(None) };
+}
+
+/// Connections of this process.
+static OPEN: AtomicUsize = AtomicUsize::new(0);
+
+/// The links of one thread.
+struct DirectLinks {
+    /// The segment whose table numbers the lines.
+    origin: u64,
+    /// By the owner's index in the table.
+    links: Vec<DirectLink>,
+}
+
+/// A link to one generation of one node.
+#[derive(Default)]
+struct DirectLink {
+    generation: u64,
+    calls: u32,
+    connection: Option<OwnerConnection>,
+    /// Until then the node is asked.
+    not_before: Option<Instant>,
+    pause: Duration,
+}
+
+/// To one owner.
+pub(crate) struct OwnerConnection {
+    pub(crate) blocking: Blocking,
+    /// The node id and the origin of the owner.
+    pub(crate) of: (String, u64),
+    /// The thread's last cell, which is probably still free.
+    pub(crate) cell: usize,
+}
+
+impl Drop for OwnerConnection {
+    fn drop(&mut self) {
+        OPEN.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl SegmentAccess {
+    /// Has the owner decide `call`, which has just `begun`, if this thread may ask it. `None`: nothing was applied, the
+    /// node is to be asked.
+    pub(crate) fn ask_owner(&self, call: &Call, begun: Instant, deadline: Instant) -> Option<Reply> {
+        // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
+        if self.launcher.is_none()
+            || !matches!(call.op, Op::Incr { .. } | Op::Limit { .. })
+            || call.key.as_bytes().len() > KEY_MAX
+        {
+            return None;
+        }
+        let table = self.segment.table();
+        let index = direct_owner(table, placement::slot(call.key.as_key().name))?;
+        // A thread that is being torn down has no connections any more.
+        LINKS
+            .try_with(|links| {
+                let mut links = links.try_borrow_mut().ok()?;
+                let link = DirectLinks::link(&mut links, self.segment.origin(), index, table);
+                self.ask_on(link, table.member(index), call, begun, deadline)
+            })
+            .ok()?
+    }
+
+    fn ask_on(
+        &self,
+        link: &mut DirectLink,
+        member: &MemberCell,
+        call: &Call,
+        begun: Instant,
+        deadline: Instant,
+    ) -> Option<Reply> {
+        let connection = self.connection(link, member, begun, deadline)?;
+        let sent_ms = self.store.clock().since_boot_ms();
+        let until = node_deadline(deadline, self.config.timeout_ms);
+        let mut sent = None;
+        // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
+        let caller = self.segment.calls().enter(connection.cell);
+        let result = self.ask_together(caller.as_ref(), connection, call, &mut sent, until);
+        let unanswered = sent.map(|request| (request, connection.of.clone()));
+        if connection.blocking.is_lost() {
+            link.rest(Instant::now());
+        } else if result.is_ok() {
+            link.pause = Duration::ZERO;
+        }
+        if let Some((RequestId { stream, id }, of)) = unanswered {
+            let told = self.segment.hlc(self.store.clock());
+            self.leave_unanswered(&Unanswered { call: call.clone(), of, stream, id, sent_ms, told });
+            return Some(estimate(&self.store, call));
+        }
+        drop(caller);
+        let reply = result.ok()?;
+        if member.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
+            member.timeouts_in_a_row.store(0, Ordering::Relaxed);
+        }
+        keep_answer(&self.store, call, &reply);
+        Some(reply)
+    }
+
+    /// The thread's connection to `member`; connects if that is due. `None`: the call must go through the node.
+    fn connection<'a>(
+        &self,
+        link: &'a mut DirectLink,
+        member: &MemberCell,
+        now: Instant,
+        deadline: Instant,
+    ) -> Option<&'a mut OwnerConnection> {
+        if link.not_before.is_some_and(|at| now < at) {
+            return None;
+        }
+        if link.connection.as_mut().is_some_and(|connection| !connection.blocking.is_open(now)) {
+            // A thread that calls rarely needs no connection.
+            (link.connection, link.calls) = (None, 0);
+        }
+        if link.connection.is_none() {
+            link.calls += 1;
+            if link.calls <= CALLS_FIRST || OPEN.load(Ordering::Relaxed) >= LINKS_MAX {
+                return None;
+            }
+            match self.connect(member, deadline.saturating_duration_since(now) / CONNECT_PART)? {
+                Ok(connection) => link.connection = Some(connection),
+                Err(error) => {
+                    if let ConnectError::Refused(_) = error {
+                        // It will be in a moment, too.
+                        link.pause = PAUSE.1;
+                    }
+                    link.rest(now);
+                }
+            }
+        }
+        link.connection.as_mut()
+    }
+
+    /// `None`: this host or that one is not in the table as it should be.
+    fn connect(&self, member: &MemberCell, timeout: Duration) -> Option<Result<OwnerConnection, ConnectError>> {
+        let table = self.segment.table();
+        let seals = seals_of(&self.segment, self.config.secret);
+        let far = RemoteNode {
+            address: member.address.get().parse().ok()?,
+            node_id: member.node_id.get(),
+            key: seals.and_then(|seals| seals.now().channel.first().cloned()),
+        };
+        let hello = LocalHello {
+            cluster_id: self.config.cluster_id.clone(),
+            node_id: table.member(table.self_index()?).node_id.get(),
+            generation: 0,
+            origin: self.segment.origin(),
+            address: None,
+            client: true,
+            settings: settings_of(&self.config),
+            token: [0; 16],
+        };
+        let connected = Blocking::connect_remote(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
+        Some(connected.map(|(blocking, peer)| {
+            OPEN.fetch_add(1, Ordering::Relaxed);
+            OwnerConnection { blocking, of: (peer.node_id, peer.origin), cell: pid() as usize }
+        }))
+    }
+
+    /// Reports an owner's timeout to the node, which resolves an increment later. A hit on a limit is not resolved.
+    fn leave_unanswered(&self, unanswered: &Unanswered) {
+        let mut message = BytesMut::new();
+        encode_unanswered(unanswered, &mut message);
+        if !self.segment.leave_mail(&message) {
+            self.segment.metrics().lose(Lost::Unresolved, amount(&unanswered.call));
+        }
+    }
+}
+
+impl DirectLinks {
+    /// The link to the member at `index`. Drops links of another segment or process, and links to nodes that have
+    /// ended.
+    fn link<'a>(links: &'a mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> &'a mut DirectLink {
+        let usable = links.as_ref().and_then(OfProcess::get).is_some_and(|links| links.origin == origin);
+        if !usable {
+            // In a child this closes the child's ends, and takes nothing from the parent.
+            *links = None;
+        }
+        let links = links.get_or_insert_with(|| OfProcess::new(Self { origin, links: Vec::new() }));
+        let Some(Self { links, .. }) = links.get_mut() else { unreachable!("made by this process") };
+        let index = usize::from(index);
+        if links.len() <= index {
+            links.resize_with(index + 1, DirectLink::default);
+        }
+        if !links[index].leads_to(&table.members[index]) {
+            for (link, member) in links.iter_mut().zip(&table.members).filter(|(link, member)| !link.leads_to(member)) {
+                *link = DirectLink { generation: member.generation.load(Ordering::Acquire), ..DirectLink::default() };
+            }
+        }
+        &mut links[index]
+    }
+}
+
+impl DirectLink {
+    fn leads_to(&self, member: &MemberCell) -> bool {
+        self.generation == member.generation.load(Ordering::Acquire)
+    }
+
+    /// Hangs up, and leaves the owner to the node for a while.
+    fn rest(&mut self, now: Instant) {
+        self.connection = None;
+        self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
+        self.not_before = Some(now + self.pause);
+    }
+}

@@ -1,0 +1,98 @@
+//! To a node in another process of the segment: the host's socket, one connection per thread.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use crate::bridge::lifecycle::fork::OfProcess;
+use crate::caller::abandon;
+use crate::config::Config;
+use crate::dataplane::client_blocking::Blocking;
+use crate::dataplane::{Limits, UnixAddr};
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::{CallResult, Cause};
+use crate::node::{calls_address, settings_of};
+use crate::record::RequestId;
+use crate::segment::Segment;
+use crate::wire::hello::LocalHello;
+use crate::wire::message::{Request, Response};
+
+thread_local! {
+    static CONNECTION: RefCell<Option<OfProcess<NodeConnection>>> = const { RefCell::new(None) };
+}
+
+struct NodeConnection {
+    origin: u64,
+    node_pid: u32,
+    blocking: Blocking,
+}
+
+/// The way to the node of a segment.
+pub(crate) struct NodeSocket {
+    segment: Arc<Segment>,
+    address: UnixAddr,
+    hello: LocalHello,
+    frame_max: usize,
+}
+
+impl NodeSocket {
+    /// Connects to nothing yet.
+    pub(crate) fn new(config: &Config, segment: &Arc<Segment>) -> Self {
+        Self {
+            segment: segment.clone(),
+            address: calls_address(segment),
+            hello: LocalHello {
+                cluster_id: config.cluster_id.clone(),
+                node_id: String::new(),
+                generation: 0,
+                origin: segment.origin(),
+                address: None,
+                client: true,
+                settings: settings_of(config),
+                token: segment.token(),
+            },
+            frame_max: Limits::new(config.value_max).frame_max,
+        }
+    }
+
+    /// Asks the segment's node and waits until `deadline`.
+    pub(crate) fn ask(&self, request: &Request, deadline: Instant) -> CallResult<Response> {
+        // A thread that is being torn down has no connection any more: it counts for itself.
+        CONNECTION
+            .try_with(|connection| self.ask_on(connection, request, deadline))
+            .unwrap_or(Err(NotApplied(Cause::Disconnected)))
+    }
+
+    fn ask_on(
+        &self,
+        connection: &RefCell<Option<OfProcess<NodeConnection>>>,
+        request: &Request,
+        deadline: Instant,
+    ) -> CallResult<Response> {
+        let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
+        // A missing node refuses at once. A busy one gets the call's whole timeout.
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
+        let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);
+        let usable = connection.as_ref().and_then(OfProcess::get);
+        if !usable.is_some_and(|held| leads_there(held) && !held.blocking.is_lost()) {
+            // In a child this closes the child's end of the parent's connection, and takes nothing from the parent.
+            *connection = None;
+            if node_pid == 0 {
+                return Err(NotApplied(Cause::Disconnected));
+            }
+            let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout);
+            let Ok(blocking) = blocking else { return Err(NotApplied(Cause::Disconnected)) };
+            *connection = Some(OfProcess::new(NodeConnection { origin, node_pid, blocking }));
+        }
+        let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else {
+            return Err(NotApplied(Cause::Disconnected));
+        };
+        let result = held.blocking.call(request, deadline);
+        if let (Err(Unknown(Cause::TimedOut)), Request::Call(call)) = (&result, request) {
+            abandon(&self.segment, RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() }, call);
+        }
+        result
+    }
+}

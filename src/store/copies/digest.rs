@@ -1,0 +1,227 @@
+//! The store's part of anti-entropy: one digest per slot, and comparisons of a local copy with the owner's.
+//!
+//! A digest is the sum of one hash per live entry, so the order of entries does not matter. The hash covers the fields
+//! that all copies have in common: key, value, whether there is an expiry, term, stamp and incarnation. A counter
+//! contributes its total. A large value contributes only its length, because some hosts have placeholders.
+//!
+//! Tombstones are left out, because hosts drop them at different times. If a missing tombstone matters, the copy that
+//! it should have ended changes the digest.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::drain::Stuck;
+use crate::placement;
+use crate::record::{Body, Key, KeyBuf, KeyState, Share, State};
+use crate::segment::table::SLOTS;
+use crate::store::Store;
+use crate::store::memory::item::{Kind, is_end_marker};
+use crate::store::memory::layout::{Meta, shard_of, unpair};
+use crate::store::memory::shard::Locked;
+
+/// Most counters with shares of unknown segments that a pass lists.
+pub const SHARED_MAX: usize = 4_096;
+
+/// A pass over all entries, in steps.
+pub struct Digests {
+    page: usize,
+    small_max: u32,
+    sums: Vec<u64>,
+    remembered: BTreeSet<u64>,
+    shared: Vec<(KeyBuf, Vec<u64>)>,
+    missed: bool,
+}
+
+impl Digests {
+    /// A new pass that hashes values of up to `small_max` bytes. `remembered` has the origins of known members.
+    pub fn new(small_max: u32, remembered: BTreeSet<u64>) -> Self {
+        Self { page: 0, small_max, sums: vec![0; SLOTS], remembered, shared: Vec::new(), missed: false }
+    }
+
+    /// The digest of a slot, once the pass has ended.
+    pub fn of(&self, slot: u16) -> u64 {
+        self.sums.get(slot as usize).copied().unwrap_or(0)
+    }
+
+    /// Candidates for compaction, at most [`SHARED_MAX`]: counters that this host owns, each with the origins of its
+    /// shares that are not remembered. An empty list means that the counter only has old compaction records.
+    pub fn shared(&self) -> &[(KeyBuf, Vec<u64>)] {
+        &self.shared
+    }
+
+    /// Whether the pass skipped a shard that a paused process held. The digests are then invalid.
+    pub fn missed(&self) -> bool {
+        self.missed
+    }
+
+    /// The longest value whose bytes are hashed.
+    pub fn small_max(&self) -> u32 {
+        self.small_max
+    }
+}
+
+impl Locked<'_> {
+    /// The slot and the hash of an entry, unless it has ended. `key` is scratch space.
+    fn digest(&self, reference: u32, pass: &mut Digests, now_ms: u64, key: &mut Vec<u8>) -> Option<(u16, u64)> {
+        let item = self.load(reference);
+        if !item.is_live(now_ms) {
+            return None;
+        }
+        let small_max = pass.small_max;
+        let namespace_len = self.area.read_key(reference, key);
+        let unknown =
+            item.shares.iter().filter(|share| !is_end_marker(share) && !pass.remembered.contains(&share.origin));
+        let origins: Vec<u64> = unknown.map(|share| share.origin).collect();
+        let slot = placement::slot(&key[namespace_len..]);
+        let table = self.area.segment().table();
+        let mine = || table.owns(slot);
+        let now_s = self.inner.clock.wall_ms() / 1_000;
+        if (!origins.is_empty() || item.has_old_compactions(now_s)) && pass.shared.len() < SHARED_MAX && mine() {
+            let (namespace, name) = key.split_at(namespace_len);
+            pass.shared.push((KeyBuf::new(Key { namespace, name }), origins));
+        }
+        let value = match item.kind {
+            Kind::Counter => item.total(self.inner.origin()) as u64,
+            Kind::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
+            Kind::Bytes(len) | Kind::Placeholder(len) => u64::from(len),
+            Kind::Tombstone => return None,
+        };
+        let words = [
+            namespace_len as u64,
+            u64::from(item.kind == Kind::Counter),
+            value,
+            u64::from(item.expires_at != 0),
+            item.term,
+            item.stamp,
+            item.incarnation.stamp,
+            item.incarnation.origin,
+        ];
+        words.iter().for_each(|word| key.extend_from_slice(&word.to_le_bytes()));
+        Some((slot, xxh3_64(key)))
+    }
+}
+
+impl Store {
+    /// Hashes the next `pages` pages of entries. `true`: the pass has ended.
+    pub fn digest(&self, pass: &mut Digests, pages: usize) -> bool {
+        let (area, now_ms) = (&self.inner.area, self.inner.clock.now_ms());
+        let (mut stuck, mut key, mut left) = (Stuck::default(), Vec::new(), pages);
+        while pass.page < area.page_count && left > 0 {
+            let page = pass.page;
+            pass.page += 1;
+            let Some(shard) = area.page_state(page).entries_of() else { continue };
+            left -= 1;
+            let Some(locked) = stuck.lock(&self.inner, shard) else {
+                pass.missed = true;
+                continue;
+            };
+            let state = area.page_state(page);
+            for index in 0..state.carved as usize {
+                let reference = area.reference(page, state.class as usize, index);
+                let (_, meta) = unpair(area.pair(reference).load(Ordering::Acquire));
+                if !meta.has(Meta::LIVE) {
+                    continue;
+                }
+                if let Some((slot, hash)) = locked.digest(reference, pass, now_ms, &mut key) {
+                    let sum = &mut pass.sums[slot as usize];
+                    *sum = sum.wrapping_add(hash);
+                }
+            }
+        }
+        pass.page >= area.page_count
+    }
+
+    /// Whether the local copy has the term, stamp and incarnation of `copy` but other content. A merge cannot repair
+    /// that. `copy` comes from the segment `owner`.
+    pub fn contradicts(&self, copy: &KeyState, owner: u64) -> bool {
+        let Some(mine) = self.state_up_to(copy.key.as_key(), u32::MAX) else { return false };
+        let theirs = &copy.state;
+        (mine.term, mine.stamp, mine.incarnation) == (theirs.term, theirs.stamp, theirs.incarnation)
+            && differ(&mine, theirs, self.segment().origin(), owner)
+    }
+
+    /// The local state of a counter, if it has a later share than the owner's `copy`. Such a share comes from a
+    /// departed host that reached only this one. Shares of the segments `live_origins` are ignored: they send their
+    /// own.
+    pub fn beyond(&self, copy: &KeyState, live_origins: &[u64]) -> Option<State> {
+        let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key())?) else { return None };
+        let Body::Counter(shares) = &mine.body else { return None };
+        let later = |share: &Share| {
+            let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
+            let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
+            !live_origins.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
+        };
+        let counts = |share: &&Share| !is_end_marker(share) && !share.is_compaction();
+        (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
+    }
+
+    /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
+    /// `term`. A local state of `term` itself does not count: the owner wrote it after it sent `copy`.
+    pub fn outranks(&self, copy: &KeyState, term: u64) -> Option<State> {
+        let mine = self.state(copy.key.as_key())?;
+        let is_news = mine.term < term && mine.comes_after(&copy.state);
+        (is_news && !self.is_pending(copy.key.as_key())).then_some(mine)
+    }
+
+    /// Whether the key has a share or a diverged write that no owner has acknowledged; also `true` if its shard is
+    /// busy.
+    pub fn is_pending(&self, key: Key<'_>) -> bool {
+        let hash = self.inner.area.hash(key);
+        let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
+        let Some(reference) = locked.find(key, hash) else { return false };
+        let item = locked.load(reference);
+        item.diverged.is_some() || item.has(Meta::PENDING)
+    }
+
+    /// Whether the key was created or written within the last `ms` milliseconds of the hybrid logical clock. Later
+    /// increments do not count.
+    pub fn changed_within(&self, state: &State, ms: u64) -> bool {
+        state.stamp >> 16 >= (self.inner.hlc() >> 16).saturating_sub(ms)
+    }
+
+    /// Drops the local copy without a tombstone. If it has an unacknowledged share or a diverged write, it stays and
+    /// the result is `false`.
+    pub fn drop_copy(&self, key: Key<'_>) -> bool {
+        let hash = self.inner.area.hash(key);
+        let dropped = self.attempt(hash, |locked| {
+            let Some(reference) = locked.find(key, hash) else { return Ok(false) };
+            locked.pin(reference);
+            let item = locked.load(reference);
+            if item.diverged.is_some() || item.has(Meta::PENDING) {
+                locked.unpin();
+                return Ok(false);
+            }
+            locked.free_entry(reference);
+            Ok(true)
+        });
+        dropped.unwrap_or(false)
+    }
+}
+
+fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
+    let incarnation = theirs.incarnation;
+    match (&mine.body, &theirs.body) {
+        (Body::Counter(mine), Body::Counter(theirs)) => {
+            // A share that arrived after `theirs` was read is newer, not wrong. The own share is always the latest.
+            let newer = |share: &Share| {
+                let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
+                // The owner never counts in a former incarnation. So its own share there is final, and if the owner
+                // lacks that share, it has ended.
+                let former = share.origin == owner && share.incarnation != incarnation;
+                // A sender gives its own share a fresh sequence even if the amount is unchanged.
+                let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
+                share.origin != me && !former && theirs.iter().find(same).is_none_or(older)
+            };
+            if mine.iter().chain(theirs).any(Share::is_compaction) || mine.iter().any(newer) {
+                return false;
+            }
+            let sum = |shares: &[Share]| shares.iter().map(|share| i128::from(share.amount)).sum::<i128>();
+            sum(mine) != sum(theirs)
+        }
+        (Body::Tombstone(_), Body::Tombstone(_)) => false,
+        (Body::Placeholder { .. }, Body::Bytes(_)) | (Body::Bytes(_), Body::Placeholder { .. }) => false,
+        (mine, theirs) => mine != theirs,
+    }
+}

@@ -1,0 +1,12 @@
+//! States that leave or enter the store: replication, hinted handoff, anti-entropy and snapshots. Start with `merge`.
+
+pub(super) mod compaction;
+pub(super) mod digest;
+pub(super) mod drain;
+pub(super) mod merge;
+pub(super) mod placeholders;
+pub(super) mod replaced;
+pub(super) mod replay;
+pub(super) mod rescue;
+pub(super) mod reset;
+pub(super) mod saved;

@@ -1,0 +1,129 @@
+//! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
+
+use std::sync::atomic::Ordering;
+
+use super::drain::Stuck;
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
+use crate::store::memory::item::{Content, Kind};
+use crate::store::memory::layout::{Meta, shard_of, unpair};
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store, WriteRole};
+
+/// Pages that one call of [`Store::values`] looks at.
+const PAGES_PER_CALL: usize = 256;
+
+/// A live byte value or placeholder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Held {
+    /// Its key.
+    pub key: KeyBuf,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// How many bytes it has.
+    pub len: u32,
+    /// Whether this host stores the bytes.
+    pub whole: bool,
+}
+
+impl Locked<'_> {
+    /// Turns a byte value into a placeholder. This needs no memory, because it drops the end markers, too. That is
+    /// safe: a late share cannot change a byte value.
+    pub fn make_placeholder(&mut self, reference: u32, key: Key<'_>, hash: u64) -> Result<(), Fail> {
+        let mut item = self.load(reference);
+        if let Kind::Bytes(len) = item.kind {
+            item.kind = Kind::Placeholder(len);
+            item.shares.clear();
+            self.save(key, hash, Some(reference), &item, Content::Drop, None)?;
+        }
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Turns the value into a placeholder, unless it has changed or diverged. Returns whether it is a placeholder now.
+    pub fn drop_bytes(&self, held: &Held) -> bool {
+        let key = held.key.as_key();
+        let hash = self.inner.area.hash(key);
+        let done = self.attempt(hash, |locked| {
+            let Some(reference) = locked.find(key, hash) else { return Ok(false) };
+            let item = locked.load(reference);
+            if item.incarnation != held.incarnation || item.kind.len() != Some(held.len) || item.diverged.is_some() {
+                return Ok(false);
+            }
+            locked.make_placeholder(reference, key, hash)?;
+            Ok(true)
+        });
+        done.unwrap_or(false)
+    }
+
+    /// Describes the local copy of a byte value; `None`: no such key, or a counter.
+    pub fn held(&self, key: Key<'_>) -> Option<Held> {
+        let hash = self.inner.area.hash(key);
+        let locked = self.inner.lock(shard_of(hash)).ok()?;
+        let reference = locked.find(key, hash)?;
+        let item = locked.load(reference);
+        let len = item.kind.len().filter(|_| item.is_live(self.inner.clock.now_ms()))?;
+        Some(Held {
+            key: KeyBuf::new(key),
+            incarnation: item.incarnation,
+            len,
+            whole: matches!(item.kind, Kind::Bytes(_)),
+        })
+    }
+
+    /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of
+    /// the two expiries; without one, deletes the key. Returns `false` if the key has changed or the write failed.
+    pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: u64) -> bool {
+        let key = held.key.as_key();
+        let change = self.change(key, WriteRole::Owner { term });
+        let done = self.attempt(change.hash, |locked| {
+            let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
+            let item = locked.load(reference);
+            if item.incarnation != held.incarnation || item.kind != Kind::Placeholder(held.len) {
+                return Ok(false);
+            }
+            match older.map(|older| &older.state.body) {
+                Some(Body::Bytes(bytes)) => {
+                    let (found, now_ms) = locked.open(&change);
+                    let expires_at = older.map_or(0, |older| locked.inner.expiry_after(now_ms, older.state.ttl_ms));
+                    // Take the earlier expiry; 0 means none.
+                    let expires_at = [expires_at, item.expires_at].into_iter().filter(|at| *at != 0).min().unwrap_or(0);
+                    locked.replace_at(&change, found, bytes, expires_at).map(|_| true)
+                }
+                _ => Ok(locked.remove(&change)?.0),
+            }
+        });
+        done.unwrap_or(false)
+    }
+
+    /// Returns the next live values and placeholders of more than `over` bytes, and the next cursor. A scan sees every
+    /// value that exists throughout, unless a paused process holds its shard.
+    pub fn values(&self, cursor: u64, over: u32) -> (Vec<Held>, Option<u64>) {
+        let area = &self.inner.area;
+        let (mut values, mut stuck) = (Vec::new(), Stuck::default());
+        let start = cursor as usize;
+        let end = area.page_count.min(start.saturating_add(PAGES_PER_CALL));
+        for page in start..end {
+            let Some(shard) = area.page_state(page).entries_of() else { continue };
+            let Some(locked) = stuck.lock(&self.inner, shard) else { continue };
+            let state = area.page_state(page);
+            let now_ms = self.inner.clock.now_ms();
+            for index in 0..state.carved as usize {
+                let reference = area.reference(page, state.class as usize, index);
+                let (value, meta) = unpair(area.pair(reference).load(Ordering::Acquire));
+                let is_value = meta.has(Meta::LIVE) && !meta.has(Meta::COUNTER);
+                if !is_value || value as u32 <= over || meta.expired(|| now_ms) {
+                    continue;
+                }
+                let mut bytes = Vec::new();
+                let namespace_len = area.read_key(reference, &mut bytes);
+                if let Some(key) = KeyBuf::from_parts(bytes.into(), namespace_len) {
+                    let (incarnation, whole) = (area.incarnation(reference), meta.has_bytes());
+                    values.push(Held { key, incarnation, len: value as u32, whole });
+                }
+            }
+            drop(locked);
+        }
+        (values, (end < area.page_count).then_some(end as u64))
+    }
+}

@@ -1,0 +1,114 @@
+//! Keeps values that a placeholder has replaced, for a while and in this process's memory.
+//!
+//! If no quorum confirmed a write, only its placeholder may survive: the hosts with the bytes are gone or have undone
+//! the write. The previous value is then the newest readable one, and this host may have had its only copy.
+
+use std::collections::BTreeMap;
+
+use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
+use crate::store::memory::item::{Item, Kind};
+use crate::store::memory::shard::Locked;
+use crate::store::{Store, StoreCore};
+
+/// How long a value is kept after it was replaced or last requested. An owner looks for the bytes of a placeholder for
+/// half a minute before it falls back to an older value.
+const KEPT_MS: u64 = 60_000;
+
+/// Most values, and most bytes in total. Above either limit the oldest values are dropped.
+const VALUES_MAX: usize = 1_024;
+const BYTES_MAX: usize = 16 << 20;
+
+struct Older {
+    /// Incarnation and length of the bytes that replaced it.
+    by: (Incarnation, u32),
+    at_ms: u64,
+    /// When it was last requested.
+    wanted_ms: u64,
+    state: State,
+}
+
+impl Older {
+    fn len(&self) -> usize {
+        self.state.byte_len().unwrap_or(0) as usize
+    }
+}
+
+/// The replaced values, by key.
+#[derive(Default)]
+pub(crate) struct Replaced {
+    values: BTreeMap<KeyBuf, Older>,
+    bytes: usize,
+}
+
+impl Replaced {
+    fn put(&mut self, key: KeyBuf, older: Older) {
+        self.drop_old(older.at_ms);
+        self.bytes += older.len();
+        if let Some(before) = self.values.insert(key, older) {
+            self.bytes -= before.len();
+        }
+        while self.values.len() > VALUES_MAX || self.bytes > BYTES_MAX {
+            let oldest = self.values.iter().min_by_key(|(_, older)| older.at_ms).map(|(key, _)| key.clone());
+            let Some(older) = oldest.and_then(|key| self.values.remove(&key)) else { return };
+            self.bytes -= older.len();
+        }
+    }
+
+    fn drop_old(&mut self, now_ms: u64) {
+        let bytes = &mut self.bytes;
+        self.values.retain(|_, older| {
+            let keep = now_ms < older.wanted_ms + KEPT_MS;
+            *bytes -= if keep { 0 } else { older.len() };
+            keep
+        });
+    }
+}
+
+impl StoreCore {
+    /// Drops the values that have been kept for [`KEPT_MS`].
+    pub(crate) fn forget_replaced(&self) {
+        self.replaced.lock().drop_old(self.clock.now_ms());
+    }
+}
+
+impl Locked<'_> {
+    /// The state that `placeholder` replaces, if it has bytes that an owner wrote.
+    pub fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item, now_ms: u64) -> Option<State> {
+        let replaces = matches!((local.kind, placeholder.kind), (Kind::Bytes(_), Kind::Placeholder(_)));
+        let state = replaces.then(|| self.state_of(reference, local, now_ms))??;
+        state.has_owners_bytes().then_some(State { diverged: None, ..state })
+    }
+
+    /// Keeps `replaced` after `placeholder` has overwritten `local`. If `local` was a placeholder, too, the value that
+    /// was kept for it stays: it is still the newest readable one.
+    pub fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
+        let Kind::Placeholder(len) = placeholder.kind else { return };
+        let (by, at_ms) = ((placeholder.incarnation, len), self.inner.clock.now_ms());
+        let mut kept = self.inner.replaced.lock();
+        if let Some(state) = replaced {
+            kept.put(KeyBuf::new(key), Older { by, at_ms, wanted_ms: at_ms, state });
+        } else if let Kind::Placeholder(len) = local.kind
+            && !kept.values.is_empty()
+            && let Some(older) =
+                kept.values.get_mut(&KeyBuf::new(key)).filter(|older| older.by == (local.incarnation, len))
+        {
+            older.by = by;
+        }
+    }
+}
+
+impl Store {
+    /// The value that the key's current placeholder replaced, if it is still kept. It is the newest value whose bytes
+    /// this host has; other hosts may have newer ones.
+    pub fn replaced(&self, key: Key<'_>) -> Option<KeyState> {
+        let held = self.held(key).filter(|held| !held.whole)?;
+        let mut kept = self.inner.replaced.lock();
+        let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.incarnation, held.len))?;
+        older.wanted_ms = self.inner.clock.now_ms();
+        let mut state = older.state.clone();
+        if let Some(ttl_ms) = &mut state.ttl_ms {
+            *ttl_ms = ttl_ms.checked_sub(older.wanted_ms - older.at_ms).filter(|left| *left > 0)?;
+        }
+        Some(KeyState { key: held.key, state })
+    }
+}

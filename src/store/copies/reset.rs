@@ -1,0 +1,138 @@
+//! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
+
+use super::drain::Stuck;
+use crate::record::{Key, KeyBuf};
+use crate::store::memory::item::{Content, Item, Kind, is_end_marker};
+use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store};
+
+/// Pages per call.
+const PAGES_PER_CALL: usize = 16;
+
+/// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
+const UNCONFIRMED: u64 = 1;
+
+/// The undelivered shares and diverged writes that a segment has from a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inherited {
+    /// The origins of these shares.
+    pub origins: Vec<u64>,
+    /// They are too old to deliver: an owner may have applied them and forgotten it.
+    pub expired: bool,
+    /// Diverged writes before this stamp come from the snapshot.
+    pub loaded_at: u64,
+    /// After this stamp the host had no lease. So no owner knew the incarnations that it began later.
+    pub leased_at: u64,
+}
+
+/// The action of a walk on each entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Walk<'a> {
+    /// Keeps only diverged writes and unacknowledged own shares.
+    Forget(&'a Inherited),
+    /// Drops the kept shares that no owner's state has confirmed since.
+    Confirm,
+}
+
+impl Locked<'_> {
+    fn forget_copy(&mut self, key: Key<'_>, hash: u64, inherited: &Inherited) -> Result<(), Fail> {
+        let Some(reference) = self.find(key, hash) else { return Ok(()) };
+        self.pin(reference);
+        let mut item = self.load(reference);
+        if item.diverged.take().is_some_and(|write| !inherited.expired || write.at > inherited.loaded_at) {
+            self.unpin();
+            return Ok(());
+        }
+        if item.kind != Kind::Counter || !item.has(Meta::PENDING) {
+            self.free_entry(reference);
+            return Ok(());
+        }
+        let origin = self.inner.origin();
+        // The other hosts send their shares and end markers again.
+        let is_inherited = |origin: u64| inherited.origins.contains(&origin);
+        item.shares.retain(|share| (share.origin == origin || is_inherited(share.origin)) && !is_end_marker(share));
+        item.compactions.clear();
+        if inherited.expired {
+            item.shares
+                .extract_if(.., |share| share.origin != origin)
+                .for_each(|share| self.inner.lose(share.amount.unsigned_abs()));
+            if item.own_amount(origin) == 0 {
+                self.free_entry(reference);
+                return Ok(());
+            }
+        }
+        let known =
+            item.term != 0 && !(is_inherited(item.incarnation.origin) && item.incarnation.stamp > inherited.leased_at);
+        (item.term, item.stamp) = (0, if known { UNCONFIRMED } else { 0 });
+        self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
+        Ok(())
+    }
+
+    fn confirm(&mut self, key: Key<'_>, hash: u64) {
+        let unconfirmed = |item: &Item| (item.term, item.stamp) == (0, UNCONFIRMED) && item.diverged.is_none();
+        let Some(reference) = self.find(key, hash) else { return };
+        if unconfirmed(&self.load(reference)) {
+            self.pin(reference);
+            let item = self.load(reference);
+            self.free_entry(reference);
+            self.inner.lose(item.own_amount(self.inner.origin()));
+        }
+    }
+}
+
+impl Store {
+    /// Drops entries, starting at page `from`. Diverged writes stay. A counter with an unacknowledged own share keeps
+    /// only that share. The work per call is bounded. Returns the next page; `None`: done.
+    pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Option<usize> {
+        self.walk(from, Walk::Forget(inherited))
+    }
+
+    /// Some of the keys that [`Store::end_unconfirmed`] would drop, and the next cursor, as for [`Store::scan`].
+    pub fn unconfirmed_keys(&self, cursor: u64) -> (Vec<KeyBuf>, Option<u64>) {
+        let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0));
+        (
+            copies
+                .into_iter()
+                .filter(|copy| (copy.state.term, copy.state.stamp) == (0, UNCONFIRMED))
+                .map(|copy| copy.key)
+                .collect(),
+            next,
+        )
+    }
+
+    /// Drops own shares of incarnations that an owner knew but no owner has sent since, and counts them as lost. Call
+    /// it after [`Store::forget_copies`] and a pull from every owner. Returns the next page; `None`: done.
+    pub fn end_unconfirmed(&self, from: usize) -> Option<usize> {
+        self.walk(from, Walk::Confirm)
+    }
+
+    fn walk(&self, from: usize, walk: Walk<'_>) -> Option<usize> {
+        let area = &self.inner.area;
+        let end = (from + PAGES_PER_CALL).min(area.page_count);
+        let mut stuck = Stuck::default();
+        for page in from..end {
+            if area.page_state(page).entries_of().is_none() {
+                continue;
+            }
+            for (_, key) in self.keys_of(page, 0, &mut stuck) {
+                self.walk_key(&key, walk);
+            }
+        }
+        (end < area.page_count).then_some(end)
+    }
+
+    fn walk_key(&self, key: &KeyBuf, walk: Walk<'_>) {
+        let key = key.as_key();
+        let hash = self.inner.area.hash(key);
+        // If a paused process holds the shard or memory is full, the entry stays as it is.
+        let _ = self.attempt(hash, |locked| {
+            debug_assert_eq!(shard_of(hash), locked.index);
+            match walk {
+                Walk::Forget(inherited) => locked.forget_copy(key, hash, inherited)?,
+                Walk::Confirm => locked.confirm(key, hash),
+            }
+            Ok(())
+        });
+    }
+}

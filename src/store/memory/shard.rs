@@ -1,0 +1,333 @@
+//! Locks a shard and runs its redo transactions.
+//!
+//! A transaction is a list of word writes in the shard's journal, in shared memory. One store of their number commits
+//! it. The writes are then applied in order and the journal is cleared. If a holder of the lock is killed or panics,
+//! the next holder first finishes its work. So a process may die at any instruction.
+//!
+//! Writes to words common to all shards (page pool, applied request ids, a pooled page's bookkeeping) are tagged. A
+//! transaction with such writes also holds the global lock, and stores its shard in `holder` before it commits. If a
+//! thread takes the global lock and finds `holder` set, it applies that shard's committed tagged writes. So the
+//! recovery of a shard takes the global lock first, and then applies only the untagged writes.
+
+use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
+
+use super::layout::{Area, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
+use crate::error::Refusal;
+use crate::segment::damage::Damaged;
+use crate::segment::mutex::{Busy, Guard, RobustMutex};
+use crate::segment::waits::Wakeup;
+use crate::store::{Fail, StoreCore};
+
+/// The timeout of one wait for a lock. A paused holder blocks other processes only this long.
+const LOCK_MS: u64 = 20;
+/// Most waits of [`LOCK_MS`] for a holder that is not paused, such as one that waits for a CPU.
+const LOCK_WAITS_MAX: usize = 10;
+
+const PAIR: u64 = 1;
+const GLOBAL: u64 = 2;
+const TAGS: u64 = 7;
+
+/// A locked and recovered shard, with the transaction being built.
+pub(crate) struct Locked<'s> {
+    pub inner: &'s StoreCore,
+    pub area: &'s Area,
+    pub shard: &'s Shard,
+    pub index: usize,
+    writes: usize,
+    global: Option<Guard<'s>>,
+    _guard: Guard<'s>,
+    /// It is dropped after the guard, so that the woken threads find the lock free.
+    changed: Option<WakeOnDrop<'s>>,
+}
+
+struct WakeOnDrop<'s>(&'s Wakeup);
+
+impl Drop for WakeOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.wake();
+    }
+}
+
+impl StoreCore {
+    fn take<'m>(&self, mutex: &'m RobustMutex) -> Result<(Guard<'m>, bool), Refusal> {
+        if self.area.segment().is_damaged() {
+            return Err(Refusal::Damaged);
+        }
+        self.area.expect(mutex.is_sound(), "a lock");
+        for _ in 0..LOCK_WAITS_MAX {
+            match mutex.lock_timeout(LOCK_MS) {
+                Ok(taken) => return Ok(taken),
+                Err(Busy) if mutex.is_worth_waiting_for() => {}
+                Err(Busy) => return Err(Refusal::Busy),
+            }
+        }
+        Err(Refusal::Busy)
+    }
+
+    /// Locks a shard and finishes the work of a dead holder. Errors: [`Refusal::Busy`], [`Refusal::Damaged`].
+    pub(crate) fn lock(&self, index: usize) -> Result<Locked<'_>, Refusal> {
+        let shard = self.area.shard(index);
+        let (guard, recovered) = self.take(&shard.lock)?;
+        if recovered {
+            self.area.segment().metrics().lock_recoveries.fetch_add(1, Ordering::Relaxed);
+        }
+        let area = &self.area;
+        let mut locked =
+            Locked { inner: self, area, shard, index, writes: 0, global: None, _guard: guard, changed: None };
+        let unfinished = shard.committed.load(Ordering::Acquire)
+            | shard.pinned.load(Ordering::Relaxed)
+            | shard.building.load(Ordering::Relaxed)
+            | shard.freeing.load(Ordering::Relaxed);
+        if unfinished != 0 {
+            locked.recover()?;
+        }
+        Ok(locked)
+    }
+
+    fn lock_global(&self) -> Result<Guard<'_>, Refusal> {
+        let global = self.area.global();
+        let (guard, _) = self.take(&global.lock)?;
+        let holder = global.holder.load(Ordering::Acquire) as usize;
+        if holder != 0 {
+            self.area.expect(holder <= SHARDS + 1, "the global lock's holder");
+            let shard = self.area.shard(holder - 1);
+            apply(&self.area, shard, shard.committed.load(Ordering::Acquire) as usize, |tags| tags & GLOBAL != 0);
+            global.holder.store(0, Ordering::Release);
+        }
+        Ok(guard)
+    }
+}
+
+fn apply(area: &Area, shard: &Shard, writes: usize, wanted: impl Fn(u64) -> bool) {
+    let mut i = 0;
+    while i < writes.min(JOURNAL_LEN) {
+        let tagged = shard.journal[i][0].load(Ordering::Relaxed);
+        let word = shard.journal[i][1].load(Ordering::Relaxed);
+        let offset = (tagged & !TAGS) as usize;
+        let paired = tagged & PAIR != 0;
+        if wanted(tagged & TAGS) {
+            if paired {
+                area.expect(i + 1 < JOURNAL_LEN, "a journal");
+                let meta = shard.journal[i + 1][1].load(Ordering::Relaxed);
+                area.pair_at(offset).store(pair(word as i64, Meta(meta)), Ordering::Release);
+            } else {
+                area.word_at(offset).store(word, Ordering::Release);
+            }
+        }
+        i += if paired { 2 } else { 1 };
+    }
+}
+
+impl Locked<'_> {
+    #[cold]
+    fn recover(&mut self) -> Result<(), Refusal> {
+        let writes = self.shard.committed.load(Ordering::Acquire) as usize;
+        if writes != 0 {
+            let global = self.inner.lock_global()?;
+            self.change_chains(|| apply(self.area, self.shard, writes, |tags| tags & GLOBAL == 0));
+            self.shard.committed.store(0, Ordering::Release);
+            drop(global);
+        }
+        self.unpin();
+        self.drain_freeing()?;
+        self.drop_building()
+    }
+
+    fn change_chains(&self, change: impl FnOnce()) {
+        let seq = self.shard.seq.load(Ordering::Relaxed) | 1;
+        self.shard.seq.store(seq, Ordering::Relaxed);
+        fence(Ordering::Release);
+        change();
+        self.shard.seq.store(seq.wrapping_add(1), Ordering::Release);
+    }
+
+    /// Takes the global lock for the transaction being built, if it does not have it yet. Errors: Busy.
+    pub fn take_global(&mut self) -> Result<(), Refusal> {
+        if self.global.is_none() {
+            self.global = Some(self.inner.lock_global()?);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, tagged: u64, word: u64) {
+        // A kill between these stores leaves an uncommitted write, which recovery ignores.
+        self.shard.journal[self.writes][0].store(tagged, Ordering::Relaxed);
+        self.shard.journal[self.writes][1].store(word, Ordering::Relaxed);
+        self.writes += 1;
+    }
+
+    fn written(&self, offset: u64) -> Option<usize> {
+        (0..self.writes).rev().find(|i| self.shard.journal[*i][0].load(Ordering::Relaxed) & !TAGS == offset)
+    }
+
+    fn put_tagged(&mut self, word: &AtomicU64, value: u64, tags: u64) {
+        let offset = self.area.offset_of(word) as u64;
+        match self.written(offset) {
+            Some(i) => {
+                self.shard.journal[i][0].fetch_or(tags, Ordering::Relaxed);
+                self.shard.journal[i][1].store(value, Ordering::Relaxed);
+            }
+            None => self.push(offset | tags, value),
+        }
+    }
+
+    /// Adds a word write.
+    pub fn put(&mut self, word: &AtomicU64, value: u64) {
+        self.put_tagged(word, value, 0);
+    }
+
+    /// Adds a write of a word that shards share; the global lock is held until the commit.
+    pub fn put_global(&mut self, word: &AtomicU64, value: u64) {
+        debug_assert!(self.global.is_some());
+        self.put_tagged(word, value, GLOBAL);
+    }
+
+    /// Reads a word, including the transaction's uncommitted writes.
+    pub fn get(&self, word: &AtomicU64) -> u64 {
+        match self.written(self.area.offset_of(word) as u64) {
+            Some(i) => self.shard.journal[i][1].load(Ordering::Relaxed),
+            None => word.load(Ordering::Acquire),
+        }
+    }
+
+    /// Adds the write of an entry's pair, once per transaction. A live counter stays CLAIMED until the journal is
+    /// cleared. Otherwise a recovery, which repeats the write, could undo a lock-free increment.
+    pub fn put_pair(&mut self, reference: u32, value: i64, mut meta: Meta) {
+        if meta.has(Meta::LIVE | Meta::COUNTER) {
+            self.shard.pinned.store(u64::from(reference), Ordering::Release);
+            compiler_fence(Ordering::SeqCst);
+            meta = Meta(meta.0 | Meta::PINNED);
+        }
+        let offset = reference as u64 * 16;
+        self.push(offset | PAIR, value as u64);
+        self.push((offset + 8) | PAIR, meta.0);
+    }
+
+    /// Wakes the threads that wait for the key with this hash, at the latest when the lock is released.
+    pub fn wake_later(&mut self, hash: u64) {
+        self.changed = Some(WakeOnDrop(self.inner.wakeup(hash)));
+    }
+
+    /// Commits and applies. A pin stays.
+    pub fn commit(&mut self) {
+        self.commit_then(|_| {});
+    }
+
+    /// Commits and applies the transaction, then releases the pin.
+    pub fn finish(&mut self) {
+        self.commit_then(|locked| locked.unpin());
+    }
+
+    fn commit_then(&mut self, then: impl FnOnce(&mut Self)) {
+        debug_assert!(self.writes <= JOURNAL_LEN);
+        let global = &self.area.global().holder;
+        if self.global.is_some() {
+            global.store(self.index as u64 + 1, Ordering::Release);
+            compiler_fence(Ordering::SeqCst);
+        }
+        self.shard.committed.store(self.writes as u64, Ordering::Release);
+        compiler_fence(Ordering::SeqCst);
+        let writes = self.writes;
+        self.change_chains(|| apply(self.area, self.shard, writes, |_| true));
+        if self.global.is_some() {
+            global.store(0, Ordering::Release);
+        }
+        compiler_fence(Ordering::SeqCst);
+        self.shard.committed.store(0, Ordering::Release);
+        compiler_fence(Ordering::SeqCst);
+        self.writes = 0;
+        self.global = None;
+        then(self);
+    }
+
+    /// Discards the transaction being built.
+    pub fn forget(&mut self) {
+        self.writes = 0;
+        self.global = None;
+    }
+
+    /// Discards the transaction being built, releases the pin and frees the unlinked chains.
+    pub fn abort(&mut self) {
+        self.forget();
+        self.unpin();
+        // If the global lock is busy, the shard's next holder frees the rest.
+        let _ = self.drain_freeing();
+        let _ = self.drop_building();
+    }
+
+    /// Stops lock-free increments of a live counter until the pin ends, and gives its pair (without the flag).
+    pub fn pin(&mut self, reference: u32) -> (i64, Meta) {
+        let cell = self.area.pair(reference);
+        let mut now = cell.load(Ordering::Acquire);
+        let (value, meta) = unpair(now);
+        if !meta.has(Meta::LIVE | Meta::COUNTER) {
+            return (value, meta);
+        }
+        self.shard.pinned.store(u64::from(reference), Ordering::Release);
+        compiler_fence(Ordering::SeqCst);
+        loop {
+            let (value, meta) = unpair(now);
+            let pinned = pair(value, Meta(meta.0 | Meta::PINNED));
+            match cell.compare_exchange(now, pinned, Ordering::AcqRel, Ordering::Acquire) {
+                Ok(_) => return (value, Meta(meta.0 & !Meta::PINNED)),
+                Err(other) => now = other,
+            }
+        }
+    }
+
+    /// Ends the pin, if there is one: clears the flag where it is still set.
+    pub fn unpin(&mut self) {
+        let reference = self.shard.pinned.load(Ordering::Relaxed) as u32;
+        if reference != 0 {
+            self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::PINNED))));
+            compiler_fence(Ordering::SeqCst);
+            self.shard.pinned.store(0, Ordering::Release);
+        }
+    }
+
+    /// Changes a pair atomically, safe against lock-free increments. If `change` returns `None`, the pair stays.
+    /// Returns the previous value and meta, and whether they were replaced.
+    pub fn change_pair(
+        &self,
+        reference: u32,
+        mut change: impl FnMut(i64, Meta) -> Option<(i64, Meta)>,
+    ) -> (i64, Meta, bool) {
+        let cell = self.area.pair(reference);
+        let mut now = cell.load(Ordering::Acquire);
+        loop {
+            let (value, meta) = unpair(now);
+            let Some((new_value, new_meta)) = change(value, meta) else { return (value, meta, false) };
+            match cell.compare_exchange(now, pair(new_value, new_meta), Ordering::AcqRel, Ordering::Acquire) {
+                Ok(_) => return (value, meta, true),
+                Err(other) => now = other,
+            }
+        }
+    }
+}
+
+impl Drop for Locked<'_> {
+    fn drop(&mut self) {
+        // After an early return or a panic, uncommitted writes need no cleanup, but the pin must be released.
+        if self.shard.committed.load(Ordering::Relaxed) == 0 && !self.area.segment().is_damaged() {
+            self.unpin();
+        }
+    }
+}
+
+impl From<Damaged> for Refusal {
+    fn from(_: Damaged) -> Self {
+        Self::Damaged
+    }
+}
+
+impl From<Damaged> for Fail {
+    fn from(damaged: Damaged) -> Self {
+        Self::Refused(damaged.into())
+    }
+}
+
+impl From<Refusal> for Fail {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}

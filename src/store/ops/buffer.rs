@@ -1,0 +1,387 @@
+//! The increment buffer: amounts of `ephpm_kv_incr_async()` wait here, by key, until the node sends them. See
+//! `docs/design/buffer.md`.
+//!
+//! A cell has the shape of an entry, but no shard knows it. Its amount and its state change together, by one
+//! compare-and-swap. So a process may be killed at any instruction.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+
+use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::Refusal;
+use crate::metrics::Lost;
+use crate::record::{Key, KeyBuf, PROCESS_STREAM};
+use crate::segment::annex::BufferStatus;
+use crate::store::memory::layout::{ENTRY_HEAD, EntryRef, Meta, SIDE_SHARD, Shape, pair, tag_of};
+use crate::store::{Op, Outcome, RequestId, Store, WriteRole};
+
+/// Longest key of a cell in bytes, with its namespace.
+const KEY_MAX: usize = 128;
+
+/// A segment has one cell for this many of its bytes, up to [`CELLS_MAX`].
+const BYTES_PER_CELL: usize = 32 << 10;
+
+/// Half of the request ids that an owner remembers, so that it still knows every request in flight.
+const CELLS_MAX: usize = 2_048;
+
+/// A key may use this many consecutive cells. With fewer, calls find no cell while half of the buffer is free.
+const WAYS: usize = 32;
+
+/// The lowest bits of a cell's state. A cell whose thread is killed in `WRITING` is never used again.
+const PHASE: u64 = 0b11;
+const FREE: u64 = 0;
+const WRITING: u64 = 1;
+const OPEN: u64 = 2;
+const TAKEN: u64 = 3;
+/// This host has set or deleted the key since the cell was taken.
+const ENDED: u64 = 0b100;
+/// The unit of the revision, which counts the uses of a cell. The upper half of the state is the key's tag.
+const REVISION: u64 = 0b1000;
+const REVISIONS: u64 = u32::MAX as u64 & !(REVISION - 1);
+
+/// The words of a cell between its state and its key. A TTL or an id of 0 means none.
+const TTL: usize = 2;
+const ID: usize = 3;
+const STREAM: usize = 4;
+const ORIGIN: usize = 5;
+const NODE: usize = 6;
+
+/// The values of [`BufferStatus::activity`] after 0.
+const QUIET: u32 = 1;
+const NEWS: u32 = 2;
+
+/// An amount that has been taken from the buffer. Its cell stays in use until [`Store::free_buffered`].
+#[derive(Debug)]
+pub struct Buffered {
+    /// Its cell.
+    pub reference: u32,
+    state: u64,
+    /// The counter.
+    pub key: KeyBuf,
+    /// The sum of the calls.
+    pub amount: i64,
+    /// The TTL of a new counter, in milliseconds.
+    pub ttl_ms: Option<u64>,
+}
+
+impl Buffered {
+    /// The increment.
+    pub fn op(&self) -> Op {
+        Op::Incr { deltas: vec![self.amount], ttl_ms: self.ttl_ms }
+    }
+}
+
+/// The request that carries an amount to another host.
+#[derive(Clone, Copy, Debug)]
+pub struct SentAs {
+    /// Its id.
+    pub request: RequestId,
+    /// The origin of the called segment.
+    pub origin: u64,
+    /// A hash of the called node's id.
+    pub node: u64,
+}
+
+const fn is_open_for(state: u64, hash: u64) -> bool {
+    state & !REVISIONS == (tag_of(hash) as u64) << 32 | OPEN
+}
+
+/// Replaces the amount and the state of `cell`, if both are unchanged.
+#[inline]
+fn swap(cell: EntryRef<'_>, from: (i64, u64), to: (i64, u64)) -> bool {
+    cell.pair.compare_exchange(pair(from.0, Meta(from.1)), pair(to.0, Meta(to.1)), SeqCst, Relaxed).is_ok()
+}
+
+impl Store {
+    #[inline]
+    fn buffer_status(&self) -> &BufferStatus {
+        &self.segment().annex().buffer
+    }
+
+    #[inline]
+    fn cell_count(&self) -> usize {
+        (self.segment().size() / BYTES_PER_CELL).min(CELLS_MAX)
+    }
+
+    /// The pages of the buffer. Empty: the segment has none.
+    pub(crate) fn buffer_pages(&self) -> Range<usize> {
+        self.first_buffer_page().map_or(0..0, |first| first..first + self.buffer_page_count())
+    }
+
+    #[inline]
+    fn first_buffer_page(&self) -> Option<usize> {
+        (self.buffer_status().page.load(Acquire) as usize).checked_sub(1)
+    }
+
+    fn buffer_page_count(&self) -> usize {
+        (self.cell_count() * (ENTRY_HEAD + KEY_MAX)).div_ceil(self.inner.area.page_size())
+    }
+
+    /// The cells at `indexes`, with their references.
+    #[inline]
+    fn cells(&self, indexes: Range<usize>) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
+        let area = &self.inner.area;
+        // Without a buffer the references lie before the arena.
+        let first = self.first_buffer_page().map_or(0, |page| area.reference(page, 0, 0));
+        indexes.filter(move |_| first != 0).filter_map(move |index| {
+            let reference = first.wrapping_add((index * (ENTRY_HEAD + KEY_MAX) / 16) as u32);
+            Some((reference, area.entry(reference)?))
+        })
+    }
+
+    /// The cells that a key with this hash may use.
+    #[inline]
+    fn cells_for(&self, hash: u64) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
+        let first = ((u64::from(hash as u32) * (self.cell_count() - WAYS + 1) as u64) >> 32) as usize;
+        self.cells(first..first + WAYS)
+    }
+
+    /// Lets threads use the buffer while the node of `generation` is the segment's. The first call takes pages that
+    /// were never used. `false`: there are too few, so the segment has no buffer.
+    pub fn open_buffer(&self, generation: u64) -> bool {
+        let status = self.buffer_status();
+        if status.page.load(Acquire) == 0 {
+            let taken =
+                self.inner.lock(SIDE_SHARD).ok().and_then(|mut locked| locked.take_pages(self.buffer_page_count()));
+            let Some(first) = taken else { return false };
+            status.page.store(first as u32 + 1, Release);
+        }
+        status.open_for.store(generation, Release);
+        true
+    }
+
+    /// Makes [`Self::buffer`] refuse.
+    pub fn close_buffer(&self) {
+        self.buffer_status().open_for.store(0, Release);
+    }
+
+    /// Whether any amount waits, or is on its way.
+    pub fn has_buffered(&self) -> bool {
+        self.cells(0..self.cell_count()).any(|(_, cell)| matches!(cell.meta().0 & PHASE, OPEN | TAKEN))
+    }
+
+    /// Adds `by` to the amount that waits for `key` with this TTL, in milliseconds. `false`: nothing changed, because
+    /// the buffer is closed or full, the key is too long, or the sum would overflow.
+    #[inline]
+    pub fn buffer(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> bool {
+        if self.buffer_status().open_for.load(Acquire) != self.segment().table().generation.load(Relaxed) {
+            return false;
+        }
+        let (hash, ttl_ms) = (self.inner.area.hash(key), ttl_ms.unwrap_or(0));
+        for (reference, cell) in self.cells_for(hash) {
+            loop {
+                let (amount, Meta(state)) = cell.halves();
+                if is_open_for(state, hash) && cell.words[TTL].load(Relaxed) == ttl_ms && cell.key_is(key) {
+                    let Some(sum) = amount.checked_add(by) else { return false };
+                    if swap(cell, (amount, state), (sum, state)) {
+                        return true;
+                    }
+                } else if state & PHASE != FREE {
+                    break;
+                } else if key.namespace.len() + key.name.len() > KEY_MAX {
+                    return false;
+                } else if swap(cell, (amount, state), (0, state | WRITING)) {
+                    self.open_cell((reference, state), key, hash, by, ttl_ms);
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Fills the cell that this thread has claimed in the state `free`.
+    #[cold]
+    fn open_cell(&self, (reference, free): (u32, u64), key: Key<'_>, hash: u64, by: i64, ttl_ms: u64) {
+        let area = &self.inner.area;
+        let (namespace_len, key_len) = (key.namespace.len() as _, (key.namespace.len() + key.name.len()) as _);
+        area.word(reference, TTL).store(ttl_ms, Relaxed);
+        area.word(reference, ID).store(0, Relaxed);
+        area.word(reference, 7).store(Shape { chain: 0, key_len, namespace_len, flags: 0 }.encode(), Relaxed);
+        area.write_key(reference, key);
+        let state = u64::from(tag_of(hash)) << 32 | (free + REVISION) & REVISIONS | OPEN;
+        area.pair(reference).store(pair(by, Meta(state)), SeqCst);
+        self.buffer_status().activity.store(NEWS, SeqCst);
+        self.segment().ring();
+    }
+
+    fn read_cell(&self, reference: u32, amount: i64, state: u64) -> Buffered {
+        let mut bytes = Vec::new();
+        let namespace_len = self.inner.area.read_key(reference, &mut bytes);
+        let (namespace, name) = bytes.split_at(namespace_len);
+        let ttl_ms = Some(self.inner.area.word(reference, TTL).load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
+        Buffered { reference, state: state & !ENDED, key: KeyBuf::new(Key { namespace, name }), amount, ttl_ms }
+    }
+
+    /// Takes `cell` if it is open and its key `is_wanted`. Later calls for that key open another.
+    fn take_cell(
+        &self,
+        (reference, cell): (u32, EntryRef<'_>),
+        is_wanted: impl Fn(Key<'_>) -> bool,
+    ) -> Option<Buffered> {
+        let (mut amount, Meta(state)) = cell.halves();
+        if state & PHASE != OPEN {
+            return None;
+        }
+        let buffered = self.read_cell(reference, 0, state | TAKEN);
+        if !is_wanted(buffered.key.as_key()) {
+            return None;
+        }
+        while !swap(cell, (amount, state), (amount, state | TAKEN)) {
+            let (now, meta) = cell.halves();
+            // Otherwise a set or a delete has freed the cell.
+            amount = (meta.0 == state).then_some(now)?;
+        }
+        Some(Buffered { amount, ..buffered })
+    }
+
+    /// Makes the next [`Self::take_buffered`] read all cells. A thread may be killed before it reports its cell.
+    pub fn rescan_buffer(&self) {
+        let _ = self.buffer_status().activity.compare_exchange(QUIET, NEWS, SeqCst, Relaxed);
+    }
+
+    /// Takes the amounts of the keys that are `due`. Only the holder of the node mutex may take amounts.
+    pub fn take_buffered(&self, due: impl Fn(Key<'_>) -> bool) -> Vec<Buffered> {
+        if self.buffer_status().activity.compare_exchange(NEWS, QUIET, SeqCst, Relaxed).is_err() {
+            return Vec::new();
+        }
+        let is_wanted = |key: Key<'_>| {
+            let is_due = due(key);
+            if !is_due {
+                self.rescan_buffer();
+            }
+            is_due
+        };
+        self.cells(0..self.cell_count()).filter_map(|cell| self.take_cell(cell, is_wanted)).collect()
+    }
+
+    /// Takes the amounts that wait for `key`.
+    pub fn take_buffered_of(&self, key: Key<'_>) -> Vec<Buffered> {
+        if self.buffer_status().activity.load(Acquire) != NEWS {
+            return Vec::new();
+        }
+        let cells = self.cells_for(self.inner.area.hash(key));
+        cells.filter_map(|cell| self.take_cell(cell, |found| found == key)).collect()
+    }
+
+    /// Finishes what a dead node was adding on this host. Returns the other amounts that it has taken and not delivered,
+    /// and the request of each that was sent to another host.
+    pub fn recover_buffered(&self) -> Vec<(Buffered, Option<SentAs>)> {
+        let mut found = Vec::new();
+        let used = if self.buffer_status().activity.load(Acquire) == 0 { 0 } else { self.cell_count() };
+        for (reference, cell) in self.cells(0..used) {
+            let (amount, Meta(state)) = cell.halves();
+            if state & PHASE != TAKEN {
+                continue;
+            }
+            let [id, stream, origin, node] = [ID, STREAM, ORIGIN, NODE].map(|word| cell.words[word].load(Acquire));
+            let buffered = self.read_cell(reference, amount, state);
+            if id == 0 || origin != self.segment().origin() {
+                found.push((buffered, (id != 0).then_some(SentAs { request: RequestId { stream, id }, origin, node })));
+                continue;
+            }
+            match self.resolve(stream, id) {
+                Ok(()) => self.free_buffered(&buffered),
+                Err(Unknown(_)) => self.lose_buffered(&buffered, Lost::Unresolved),
+                Err(NotApplied(_)) => {
+                    self.note_sent(&buffered, None);
+                    found.push((buffered, None));
+                }
+            }
+        }
+        found
+    }
+
+    /// Records the request of an amount, before it leaves this process. `None`: that request was not applied.
+    pub fn note_sent(&self, buffered: &Buffered, sent: Option<SentAs>) {
+        let word = |index| self.inner.area.word(buffered.reference, index);
+        word(ID).store(0, Release);
+        if let Some(SentAs { request, origin, node }) = sent {
+            for (index, value) in [(STREAM, request.stream), (ORIGIN, origin), (NODE, node), (ID, request.id)] {
+                word(index).store(value, Release);
+            }
+        }
+    }
+
+    /// Adds an amount on this host, and frees its cell. After a kill, the request id tells whether it was added.
+    /// Errors: those of [`Self::incr`]; after Busy the amount stays in its cell, otherwise it counts as lost.
+    pub fn apply_buffered(&self, buffered: &Buffered, role: WriteRole) -> Result<(), Refusal> {
+        let origin = self.segment().origin();
+        let id = self.buffer_status().last_id.fetch_add(1, Relaxed) + 1;
+        let request = RequestId { stream: origin & !PROCESS_STREAM, id };
+        self.note_sent(buffered, Some(SentAs { request, origin, node: 0 }));
+        let called = self.call(buffered.key.as_key(), &buffered.op(), role, request);
+        self.finish_buffered(buffered, called.map_or(Outcome::Refused(Refusal::Busy), |(outcome, _)| outcome))
+    }
+
+    /// Takes the outcome of an amount's increment. Errors: as for [`Self::apply_buffered`].
+    pub fn finish_buffered(&self, buffered: &Buffered, outcome: Outcome) -> Result<(), Refusal> {
+        let result = outcome.into_int().map(drop);
+        match result {
+            Ok(()) => self.free_buffered(buffered),
+            Err(Refusal::Busy) => self.note_sent(buffered, None),
+            Err(Refusal::MemoryFull) => self.lose_buffered(buffered, Lost::MemoryFull),
+            Err(_) => self.lose_buffered(buffered, Lost::IncarnationEnded),
+        }
+        result
+    }
+
+    /// Frees the cell of an amount, and counts the amount as lost.
+    pub fn lose_buffered(&self, buffered: &Buffered, reason: Lost) {
+        self.free_buffered(buffered);
+        self.segment().metrics().lose(reason, buffered.amount.unsigned_abs());
+    }
+
+    /// Frees the cell of an amount.
+    pub fn free_buffered(&self, buffered: &Buffered) {
+        let cell = self.inner.area.checked_entry(buffered.reference);
+        let free = |state| swap(cell, (buffered.amount, state), (0, state & REVISIONS));
+        let _ = free(buffered.state) || free(buffered.state | ENDED);
+    }
+
+    /// Whether this host has set or deleted the key since the amount was taken.
+    pub fn has_ended(&self, buffered: &Buffered) -> bool {
+        self.inner.area.checked_entry(buffered.reference).meta().0 & ENDED != 0
+    }
+
+    /// Drops the amounts that wait for `key`, before a set or a delete, and returns their absolute sum. Those in flight
+    /// will not be sent again.
+    pub fn end_buffered(&self, key: Key<'_>) -> u64 {
+        if self.buffer_status().activity.load(Acquire) == 0 {
+            return 0;
+        }
+        let mut dropped = 0_u64;
+        for (_, cell) in self.cells_for(self.inner.area.hash(key)) {
+            loop {
+                let (amount, Meta(state)) = cell.halves();
+                let next = match state & PHASE {
+                    OPEN if cell.key_is(key) => (0, state & REVISIONS),
+                    TAKEN if cell.key_is(key) => (amount, state | ENDED),
+                    _ => break,
+                };
+                if swap(cell, (amount, state), next) {
+                    dropped = dropped.saturating_add(amount.abs_diff(next.0));
+                    break;
+                }
+            }
+        }
+        dropped
+    }
+
+    /// Closes and empties the buffer, when no node will send from it. Amounts go into this host's share. Those that
+    /// were sent without a known result count as lost.
+    pub fn empty_buffer(&self) {
+        self.close_buffer();
+        self.rescan_buffer();
+        self.take_buffered(|_| true);
+        for (buffered, sent) in self.recover_buffered() {
+            if sent.is_some() {
+                self.lose_buffered(&buffered, Lost::Unresolved);
+            } else if self.has_ended(&buffered) {
+                self.free_buffered(&buffered);
+            } else {
+                let _ = self.apply_buffered(&buffered, WriteRole::Degraded);
+            }
+        }
+        self.buffer_status().unresolved.store(0, Relaxed);
+    }
+}

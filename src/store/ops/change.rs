@@ -1,0 +1,486 @@
+//! The basic reads and changes of one key: increment, replace, remove, set the expiry. `op` builds on them.
+
+use std::mem::MaybeUninit;
+use std::sync::atomic::Ordering;
+
+use super::lock_free::Quick;
+use super::session;
+use crate::error::Refusal;
+use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
+use crate::segment::damage::guard;
+use crate::store::memory::item::{Content, Item, Kind, clamped};
+use crate::store::memory::layout::{Meta, Shape, shard_of};
+use crate::store::memory::shard::Locked;
+use crate::store::memory::sweep::Room;
+use crate::store::{Counted, Fail, RequestId, Store, Ttl, Value, WriteRole};
+
+/// A reply has a placeholder for a longer value. The caller already has the bytes, or reads them when it needs them.
+const STATE_BYTES_MAX: u32 = 4096;
+/// Most attempts of one operation. It reclaims memory between them.
+const ATTEMPTS: usize = 4;
+
+/// One operation on one key, under the lock.
+#[derive(Clone, Copy)]
+pub(crate) struct Change<'a> {
+    pub key: Key<'a>,
+    pub hash: u64,
+    pub role: WriteRole,
+    pub request: Option<RequestId>,
+}
+
+impl Locked<'_> {
+    /// Pins and loads the key's entry, then reads the time.
+    pub fn open(&mut self, change: &Change<'_>) -> (Option<(u32, Item)>, u64) {
+        let found = self.find(change.key, change.hash).map(|reference| {
+            self.pin(reference);
+            (reference, self.load(reference))
+        });
+        (found, self.inner.clock.now_ms())
+    }
+
+    pub fn put_item(
+        &mut self,
+        change: &Change<'_>,
+        at: Option<u32>,
+        item: &Item,
+        content: Content<'_>,
+    ) -> Result<u32, Fail> {
+        self.save(change.key, change.hash, at, item, content, change.request)
+    }
+
+    /// An entry that begins a new incarnation after `old`, and the unacknowledged amount that is lost with `old`.
+    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, expires_at: u64) -> (Item, u64) {
+        let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
+        let (term, own_stamp, diverged) = match change.role {
+            WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
+            // The write is degraded, or this owner was replaced after it read the table.
+            WriteRole::Owner { .. } | WriteRole::Degraded => {
+                let at = |old: &Item| old.diverged.map(|_| Diverged { at: stamp, amount: 0, sets: true });
+                old.map_or((0, 0, None), |old| (old.term, old.stamp, at(old)))
+            }
+        };
+        let pending = old.is_some_and(|old| old.has(Meta::PENDING));
+        let lost = match (change.role, old) {
+            // No other host expects the counts of a provisional owner's expired counter.
+            (_, Some(old)) if old.has_expired(self.inner.clock.now_ms()) && self.inner.is_provisional(change.key) => 0,
+            (WriteRole::Degraded, Some(old)) if pending => old.own_amount(origin),
+            _ => 0,
+        };
+        let shares = match old {
+            Some(old) if self.inner.options.clustered => old.end_markers_for(origin, stamp),
+            _ => Vec::new(),
+        };
+        let incarnation = Incarnation { stamp, origin };
+        let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
+        let item = Item {
+            kind,
+            own: 0,
+            flags,
+            diverged,
+            expires_at,
+            incarnation,
+            stamp: own_stamp,
+            term,
+            shares,
+            compactions: Vec::new(),
+        };
+        (item, lost)
+    }
+
+    fn restamp(&self, change: &Change<'_>, item: &mut Item) {
+        match change.role {
+            WriteRole::Owner { term } if item.term <= term => {
+                (item.term, item.stamp) = (term, self.inner.hlc());
+                item.converge();
+                item.flags |= Meta::DIRTY;
+            }
+            // The write is degraded, or this owner was replaced after it read the table.
+            WriteRole::Owner { .. } | WriteRole::Degraded => {
+                let before = item.diverged.unwrap_or(Diverged { at: 0, amount: 0, sets: false });
+                item.diverge(Diverged { at: self.inner.hlc(), ..before });
+            }
+        }
+    }
+
+    /// Applies or refuses each delta separately and passes its result to `each`. Errors (nothing changed): the value is
+    /// not an integer, or memory is full.
+    pub fn increment(
+        &mut self,
+        change: &Change<'_>,
+        deltas: &[i64],
+        ttl_ms: Option<u64>,
+        mut each: impl FnMut(Result<i64, Refusal>),
+    ) -> Result<(Counted, Option<u32>), Fail> {
+        let (found, now_ms) = self.open(change);
+        let live = found.as_ref().is_some_and(|(_, item)| item.is_live(now_ms));
+        let at = found.as_ref().map(|(reference, _)| *reference);
+        let (mut item, lost) = match found {
+            Some((_, item)) if live => (item, 0),
+            found => {
+                let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Kind::Counter, expires_at)
+            }
+        };
+        if item.kind != Kind::Counter {
+            return Err(Fail::Refused(Refusal::NotAnInteger));
+        }
+        let foreign = item.foreign(self.inner.origin());
+        let mut any = false;
+        for by in deltas {
+            let sum = item.own.checked_add(*by);
+            let total = sum.and_then(|own| i64::try_from(foreign + i128::from(own)).ok());
+            if let (Some(own), Some(_)) = (sum, total) {
+                item.own = own;
+                any = true;
+            }
+            each(total.ok_or(Refusal::Overflow));
+        }
+        let value = clamped(foreign + i128::from(item.own));
+        let ttl_ms = (item.expires_at != 0).then(|| item.expires_at - now_ms);
+        let counted = Counted { value, incarnation: item.incarnation, created: !live, ttl_ms };
+        if !any {
+            self.unpin();
+            return Ok((counted, at.filter(|_| live)));
+        }
+        item.flags |= Meta::OWN | Meta::DIRTY;
+        // A pending share stays pending, because the slot may have moved since this thread chose its role.
+        if self.inner.makes_pending(change.role) {
+            item.flags |= Meta::PENDING;
+        }
+        let content = if live { Content::Keep } else { Content::Shares };
+        let reference = self.put_item(change, at, &item, content)?;
+        self.inner.lose(lost);
+        Ok((counted, Some(reference)))
+    }
+
+    /// One increment. Errors (nothing changed): those of `increment`, and overflow.
+    fn increment_by(&mut self, change: &Change<'_>, by: i64, ttl_ms: Option<u64>) -> Result<Counted, Fail> {
+        let mut result = Ok(0);
+        let (counted, _) = self.increment(change, &[by], ttl_ms, |each| result = each)?;
+        result?;
+        Ok(counted)
+    }
+
+    pub fn replace(&mut self, change: &Change<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<u32, Fail> {
+        let (found, now_ms) = self.open(change);
+        let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+        self.replace_at(change, found, value, expires_at)
+    }
+
+    /// Replaces the entry that [`Self::open`] found. `expires_at` is in coarse monotonic milliseconds.
+    pub fn replace_at(
+        &mut self,
+        change: &Change<'_>,
+        found: Option<(u32, Item)>,
+        value: &[u8],
+        expires_at: u64,
+    ) -> Result<u32, Fail> {
+        let incarnation = self.next_version(change.key, found.as_ref(), value);
+        self.replace_in(change, found, value, expires_at, incarnation)
+    }
+
+    /// Like [`Self::replace_at`], in the given incarnation; `None` begins a new one.
+    pub fn replace_in(
+        &mut self,
+        change: &Change<'_>,
+        found: Option<(u32, Item)>,
+        value: &[u8],
+        expires_at: u64,
+        incarnation: Option<Incarnation>,
+    ) -> Result<u32, Fail> {
+        if value.len() > self.inner.options.value_max as usize {
+            return Err(Fail::Refused(Refusal::ValueTooLarge));
+        }
+        let integer = canonical_integer(value);
+        let kind = integer.map_or(Kind::Bytes(value.len() as u32), |_| Kind::Counter);
+        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), kind, expires_at);
+        match (change.role, integer) {
+            (WriteRole::Owner { term }, integer) if item.term == term => {
+                if let Some(integer) = integer {
+                    item.own = integer;
+                    item.flags |= Meta::OWN;
+                }
+            }
+            (_, integer) => {
+                item.diverge(Diverged { at: item.incarnation.stamp, amount: integer.unwrap_or(0), sets: true });
+            }
+        }
+        if let Some(incarnation) = incarnation {
+            if session::is_version(incarnation) {
+                item.shares.clear();
+            } else if let Some((_, old)) = found.as_ref().filter(|_| incarnation.origin != item.incarnation.origin) {
+                item.shares = old.end_markers_for(incarnation.origin, item.incarnation.stamp);
+            }
+            item.incarnation = incarnation;
+        }
+        let content = if integer.is_some() { Content::Shares } else { Content::Bytes(value) };
+        let reference = self.put_item(change, found.map(|(reference, _)| reference), &item, content)?;
+        self.inner.lose(lost);
+        Ok(reference)
+    }
+
+    /// Deletes the key. Returns whether it existed, and the tombstone that was written, if any.
+    pub fn remove(&mut self, change: &Change<'_>) -> Result<(bool, Option<u32>), Fail> {
+        let (found, now_ms) = self.open(change);
+        let Some((reference, mut item)) = found else { return Ok((false, None)) };
+        if !item.is_live(now_ms) {
+            let owns = matches!(change.role, WriteRole::Owner { term } if item.term <= term);
+            if item.kind != Kind::Tombstone || !owns || item.diverged.is_some() || !self.inner.options.clustered {
+                self.unpin();
+                return Ok((false, None));
+            }
+            // The key is already deleted. A new stamp makes earlier diverged writes that are still in transit lose.
+            item.expires_at = self.inner.tombstone_expiry(now_ms);
+            self.restamp(change, &mut item);
+            return Ok((false, Some(self.put_item(change, Some(reference), &item, Content::Keep)?)));
+        }
+        if !self.inner.options.clustered {
+            self.free_entry(reference);
+            return Ok((true, None));
+        }
+        let was_counter = item.kind == Kind::Counter;
+        if change.key.is_session() && !was_counter {
+            item.incarnation = session::deleted(item.incarnation);
+        }
+        let content = item.end(self.inner.tombstone_expiry(now_ms));
+        if change.role != WriteRole::Degraded {
+            // The owner's own share needs no hinted handoff. After a degraded delete the share stays pending, because
+            // the delete may still lose to the owner's state.
+            item.flags &= !Meta::PENDING;
+        }
+        self.restamp(change, &mut item);
+        if item.diverged.is_none() {
+            return Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)));
+        }
+        match self.put_item(change, Some(reference), &item, Content::Shares) {
+            // There is no memory for the time of the delete, so it ranks as the oldest write over its base.
+            Err(Fail::Need { .. }) => {
+                let (value, _) = self.pin(reference);
+                if was_counter {
+                    // Lock-free increments may have run since the failed attempt.
+                    item.own = value;
+                }
+                item.diverge(Diverged { at: 0, amount: 0, sets: false });
+                Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
+            }
+            put => put.map(|reference| (true, Some(reference))),
+        }
+    }
+
+    pub fn set_expiry(&mut self, change: &Change<'_>, ttl_ms: Option<u64>) -> Result<(bool, Option<u32>), Fail> {
+        let (found, now_ms) = self.open(change);
+        let Some((reference, mut item)) = found.filter(|(_, item)| item.is_live(now_ms)) else {
+            self.unpin();
+            return Ok((false, None));
+        };
+        item.expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+        let before = item.diverged;
+        self.restamp(change, &mut item);
+        let mut bytes = Vec::new();
+        let content =
+            if item.diverged == before { Content::Keep } else { self.content_of(reference, &item, &mut bytes) };
+        Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
+    }
+
+    /// The entry's state at `now_ms` for a reply; `None`: expired. A long value becomes a placeholder.
+    pub fn answer_state(&self, reference: u32, now_ms: u64) -> Option<State> {
+        let item = self.load(reference);
+        let whole = item.kind.len().is_none_or(|len| len <= STATE_BYTES_MAX);
+        self.state_with(reference, &item, now_ms, whole)
+    }
+
+    /// Reads under the lock.
+    fn value(&self, key: Key<'_>, hash: u64) -> Option<Value<'static>> {
+        let reference = self.find(key, hash)?;
+        let item = self.load(reference);
+        if !item.is_live(self.inner.clock.now_ms()) {
+            return None;
+        }
+        if item.kind == Kind::Counter {
+            return Some(Value::Int(item.total(self.inner.origin())));
+        }
+        if let Kind::Placeholder(len) = item.kind {
+            return Some(Value::Placeholder(len));
+        }
+        let cell = self.area.word(reference, 7);
+        let mut shape = Shape::decode(cell.load(Ordering::Relaxed));
+        if shape.flags & Shape::REFERENCED == 0 {
+            shape.flags |= Shape::REFERENCED;
+            cell.store(shape.encode(), Ordering::Relaxed);
+        }
+        Some(Value::Bytes(self.load_bytes(reference, &item).into()))
+    }
+}
+
+impl Store {
+    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it reclaims memory and retries.
+    pub(crate) fn attempt<R>(
+        &self,
+        hash: u64,
+        attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
+    ) -> Result<R, Fail> {
+        self.attempt_for(hash, Room::Own, attempt)
+    }
+
+    /// Like [`Self::attempt`]; `room` decides which entries may be evicted.
+    pub(crate) fn attempt_for<R>(
+        &self,
+        hash: u64,
+        room: Room,
+        attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
+    ) -> Result<R, Fail> {
+        guard(|| self.repeat(hash, room, attempt))?
+    }
+
+    fn repeat<R>(
+        &self,
+        hash: u64,
+        room: Room,
+        mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
+    ) -> Result<R, Fail> {
+        let index = shard_of(hash);
+        let mut last = None;
+        for tried in 0..ATTEMPTS {
+            let mut locked = self.inner.lock(index)?;
+            match attempt(&mut locked) {
+                Err(Fail::Need { class, pages }) => {
+                    drop(locked);
+                    last = Some(Fail::Need { class, pages });
+                    // The retry also needs the pages that the failed attempt took and released, so ask for more each
+                    // time.
+                    if !self.inner.reclaim(index, class, pages + tried, room) {
+                        break;
+                    }
+                }
+                done => return done,
+            }
+        }
+        self.segment().metrics().memory_full.fetch_add(1, Ordering::Relaxed);
+        Err(last.map_or(Fail::Refused(Refusal::Busy), |_| Fail::Refused(Refusal::MemoryFull)))
+    }
+
+    pub(crate) fn run<R>(
+        &self,
+        hash: u64,
+        attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
+    ) -> Result<R, Refusal> {
+        self.attempt(hash, attempt).map_err(|fail| match fail {
+            Fail::Refused(refusal) => refusal,
+            Fail::Need { .. } | Fail::Handled => Refusal::MemoryFull,
+        })
+    }
+
+    /// A provisional owner writes as a host without an owner. Its term could outrank the authority's writes.
+    #[inline(always)]
+    pub(crate) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
+        let role = if self.inner.is_provisional(key) { WriteRole::Degraded } else { role };
+        Change { key, hash: self.inner.area.hash(key), role, request: None }
+    }
+
+    /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
+    /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
+    pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
+        self.try_incr(key, by, role).map_or_else(|| self.incr_locked(key, by, ttl_ms, role), Ok)
+    }
+
+    /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
+    #[inline(always)]
+    pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
+        self.inner.try_increment(key, self.inner.area.hash(key), role, |value, _| value.checked_add(by))
+    }
+
+    /// Like [`Self::incr`], under the shard's lock.
+    pub fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.increment_by(&change, by, ttl_ms))
+    }
+
+    /// Adds an unresolved increment to this host's share, like a degraded [`incr`](Self::incr). `answered_at` is this
+    /// host's stamp of the moment when the caller got its degraded answer.
+    ///
+    /// If the key was deleted after that (with or without an owner) and is still deleted, the increment counts as lost:
+    /// its incarnation has ended.
+    pub fn incr_late(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, answered_at: u64) -> Result<(), Refusal> {
+        let change = self.change(key, WriteRole::Degraded);
+        self.run(change.hash, |locked| {
+            let (found, _) = locked.open(&change);
+            if found.is_some_and(|(_, item)| item.deleted_at().is_some_and(|at| at > answered_at)) {
+                locked.inner.lose(by.unsigned_abs());
+                return Ok(());
+            }
+            locked.unpin();
+            locked.increment_by(&change, by, ttl_ms).map(|_| ())
+        })
+    }
+
+    /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing
+    /// changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<(), Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.replace(&change, value, ttl_ms).map(|_| ()))
+    }
+
+    /// Deletes the key and returns whether it existed. Errors: Busy.
+    pub fn del(&self, key: Key<'_>, role: WriteRole) -> Result<bool, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.remove(&change).map(|(was_there, _)| was_there))
+    }
+
+    /// Sets the time to live (milliseconds, above 0), or removes it. Returns whether the key existed. Errors: Busy.
+    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.set_expiry(&change, ttl_ms).map(|(was_there, _)| was_there))
+    }
+
+    /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
+    pub fn read<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
+        let hash = self.inner.area.hash(key);
+        let mut short = [const { MaybeUninit::uninit() }; _];
+        match self.inner.peek_value(key, hash, &mut short) {
+            Quick::Found(value) => return Ok(Some(f(value))),
+            Quick::Absent => return Ok(None),
+            Quick::Unsure => {}
+        }
+        Ok(self.read_locked(key, hash)?.map(f))
+    }
+
+    #[inline(never)]
+    fn read_locked(&self, key: Key<'_>, hash: u64) -> Result<Option<Value<'static>>, Refusal> {
+        guard(|| Ok(self.inner.lock(shard_of(hash))?.value(key, hash)))?
+    }
+
+    /// The local copy's time to live. Errors: Busy.
+    pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
+        let hash = self.inner.area.hash(key);
+        if let Quick::Found(ttl) = self.inner.peek_ttl(key, hash) {
+            return Ok(ttl);
+        }
+        guard(|| {
+            let locked = self.inner.lock(shard_of(hash))?;
+            let Some(reference) = locked.find(key, hash) else { return Ok(Ttl::NoKey) };
+            let item = locked.load(reference);
+            let now_ms = self.inner.clock.now_ms();
+            Ok(match item.expires_at {
+                _ if !item.is_live(now_ms) => Ttl::NoKey,
+                0 => Ttl::NoExpiry,
+                expires_at => Ttl::Ms(expires_at - now_ms),
+            })
+        })?
+    }
+
+    /// The complete state of a key, which may be a tombstone. The own share gets a fresh sequence. `None`: the key is
+    /// unknown or expired, or a paused process holds its shard.
+    pub fn state(&self, key: Key<'_>) -> Option<State> {
+        self.state_up_to(key, u32::MAX)
+    }
+
+    /// Like [`Self::state`], but a value of more than `whole_max` bytes becomes a placeholder.
+    pub fn state_up_to(&self, key: Key<'_>, whole_max: u32) -> Option<State> {
+        let hash = self.inner.area.hash(key);
+        let locked = self.inner.lock(shard_of(hash)).ok()?;
+        let reference = locked.find(key, hash)?;
+        let item = locked.load(reference);
+        let whole = item.kind.len().is_none_or(|len| len <= whole_max);
+        locked.state_with(reference, &item, self.inner.clock.now_ms(), whole)
+    }
+}

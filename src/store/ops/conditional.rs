@@ -1,0 +1,130 @@
+//! Operations whose effect depends on the stored value. Only an owner can decide them.
+
+use super::change::Change;
+use crate::error::Refusal;
+use crate::record::{Incarnation, Key};
+use crate::store::memory::item::{Item, Kind};
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store, WriteRole};
+
+impl Locked<'_> {
+    /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
+    fn text_of(&self, reference: u32, item: &Item) -> Result<Vec<u8>, Fail> {
+        match item.kind {
+            Kind::Counter => Ok(item.total(self.inner.origin()).to_string().into_bytes()),
+            Kind::Bytes(_) => Ok(self.load_bytes(reference, item)),
+            Kind::Placeholder(_) => Err(Fail::Refused(Refusal::Busy)),
+            Kind::Tombstone => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns whether the value was set, and the entry.
+    pub fn set_nx(
+        &mut self,
+        change: &Change<'_>,
+        value: &[u8],
+        ttl_ms: Option<u64>,
+    ) -> Result<(bool, Option<u32>), Fail> {
+        self.cas(change, None, Some(value), ttl_ms)
+    }
+
+    /// Returns the new length and the entry. A missing key is created without an expiry.
+    pub fn append(&mut self, change: &Change<'_>, more: &[u8]) -> Result<(usize, u32), Fail> {
+        let (found, now_ms) = self.open(change);
+        let (mut value, expires_at) = match &found {
+            Some((reference, item)) if item.is_live(now_ms) => (self.text_of(*reference, item)?, item.expires_at),
+            _ => (Vec::new(), 0),
+        };
+        value.extend_from_slice(more);
+        let reference = self.replace_at(change, found, &value, expires_at)?;
+        Ok((value.len(), reference))
+    }
+
+    /// If the value is `expected` (`None`: absent), replaces it with `new` (`None`: deletes it). Returns whether it
+    /// matched, and the entry.
+    pub fn cas(
+        &mut self,
+        change: &Change<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+    ) -> Result<(bool, Option<u32>), Fail> {
+        if new.is_some_and(|new| new.len() > self.inner.options.value_max as usize) {
+            return Err(Fail::Refused(Refusal::ValueTooLarge));
+        }
+        let (found, now_ms) = self.open(change);
+        let live = found.as_ref().filter(|(_, item)| item.is_live(now_ms));
+        let there = live.map(|(reference, _)| *reference);
+        let as_expected = match (live, expected) {
+            (Some((reference, item)), Some(expected)) => self.text_of(*reference, item)? == expected,
+            (live, expected) => live.is_none() && expected.is_none(),
+        };
+        if !as_expected {
+            self.unpin();
+            return Ok((false, there));
+        }
+        match new {
+            Some(new) => {
+                let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+                Ok((true, Some(self.replace_at(change, found, new, expires_at)?)))
+            }
+            None => {
+                self.unpin();
+                let (_, reference) = self.remove(change)?;
+                Ok((true, reference))
+            }
+        }
+    }
+}
+
+impl Store {
+    /// If the key is still in incarnation `now`, restores its bytes of incarnation `before` and returns `true`. The
+    /// write has the same id on every host that makes it. Errors (nothing changed): MemoryFull, Busy.
+    pub fn restore(
+        &self,
+        key: Key<'_>,
+        [before, now]: [Incarnation; 2],
+        bytes: &[u8],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| {
+            let (found, now_ms) = locked.open(&change);
+            if found.as_ref().is_none_or(|(_, item)| item.incarnation != now || !item.is_live(now_ms)) {
+                locked.unpin();
+                return Ok(false);
+            }
+            locked
+                .replace_in(&change, found, bytes, self.inner.expiry_after(now_ms, ttl_ms), Some(before))
+                .map(|_| true)
+        })
+    }
+
+    /// Sets the value unless the key exists, and returns whether it did. Errors (nothing changed): ValueTooLarge,
+    /// MemoryFull, Busy.
+    pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
+        self.cas(key, None, Some(value), ttl_ms, role)
+    }
+
+    /// Appends bytes and returns the new length. An existing key keeps its expiry; a new key has none. A canonical
+    /// integer becomes a counter, as with [`Store::set`]. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.append(&change, more).map(|(len, _)| len))
+    }
+
+    /// If a read would give exactly `expected` (`None`: absent), replaces the value with `new` (`None`: deletes it).
+    /// Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn cas(
+        &self,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.cas(&change, expected, new, ttl_ms).map(|(done, _)| done))
+    }
+}

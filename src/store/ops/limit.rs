@@ -1,0 +1,81 @@
+//! Decides and counts a hit on a rate limit in one step. The rules are in [`crate::ratelimit`].
+//!
+//! A fixed window is a counter with an expiry, so hits from all hosts add up exactly. The other policies store a byte
+//! value, which has one writer: the owner.
+
+use super::change::Change;
+use crate::error::Refusal;
+use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use crate::record::{Key, Limited};
+use crate::store::memory::item::Kind;
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store, WriteRole};
+
+impl Locked<'_> {
+    /// Returns the decision of `rule`, and the entry if the hit was counted.
+    pub fn limit(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(Decision, Option<u32>), Fail> {
+        let (found, now_ms) = self.open(change);
+        let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.expires_at != 0);
+        if rule.policy == Policy::Fixed {
+            let held = held.filter(|(_, item)| item.kind == Kind::Counter);
+            let count = held.map_or(0, |(_, item)| item.total(self.inner.origin()));
+            let (decision, delta) = rule.count(hit, count, held.map(|(_, item)| item.expires_at - now_ms));
+            if delta == 0 {
+                self.unpin();
+                return Ok((decision, None));
+            }
+            if held.is_some() || found.as_ref().is_none_or(|(_, item)| !item.is_live(now_ms)) {
+                let (_, reference) = self.increment(change, &[delta], Some(rule.window_ms), |_| ())?;
+                return Ok((decision, reference));
+            }
+            // Replace the state that another policy left.
+            let value = delta.to_string();
+            let expires_at = self.inner.expiry_after(now_ms, Some(rule.window_ms));
+            return Ok((decision, Some(self.replace_at(change, found, value.as_bytes(), expires_at)?)));
+        }
+        if held.is_some_and(|(_, item)| matches!(item.kind, Kind::Placeholder(_))) {
+            // This host had no memory for the limit's state. The limit must not look unused.
+            return Err(Fail::Refused(Refusal::Busy));
+        }
+        let held = held.filter(|(_, item)| matches!(item.kind, Kind::Bytes(_)));
+        let bytes = held.map(|(reference, item)| (self.load_bytes(*reference, item), item.expires_at - now_ms));
+        let (decision, memory) = rule.weigh(hit, bytes.as_ref().map(|(bytes, left_ms)| (&bytes[..], *left_ms)));
+        let Some((bytes, left_ms)) = memory else {
+            self.unpin();
+            return Ok((decision, None));
+        };
+        let expires_at = self.inner.expiry_after(now_ms, Some(left_ms));
+        Ok((decision, Some(self.replace_at(change, found, &bytes, expires_at)?)))
+    }
+}
+
+impl Store {
+    /// Decides several hits and counts all of them or none. `role` gives the write role for each rule. Another thread
+    /// may briefly see only some of them counted. Errors (nothing is left counted): MemoryFull, Busy.
+    pub fn limit_all(&self, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Result<Vec<Decision>, Refusal> {
+        let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
+        all_or_none(&hits, |index, hit| {
+            let Limited { key, rule, .. } = &calls[index];
+            self.limit(key.as_key(), rule, hit, role(rule))
+        })
+    }
+
+    /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull,
+    /// Busy.
+    #[inline]
+    pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
+        if rule.policy == Policy::Fixed {
+            let mut decision = None;
+            let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |count, left_ms| {
+                let (decided, delta) = rule.count(hit, count, Some(left_ms?));
+                decision = Some(decided);
+                count.checked_add(delta)
+            });
+            if let (Some(_), Some(decision)) = (counted, decision) {
+                return Ok(decision);
+            }
+        }
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.limit(&change, rule, hit).map(|(decision, _)| decision))
+    }
+}

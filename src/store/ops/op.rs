@@ -1,0 +1,248 @@
+//! The operations on a key: their definition, their properties and their execution. A new operation starts here.
+
+use bytes::Bytes;
+
+use super::change::Change;
+use crate::error::NoReply::NotApplied;
+use crate::error::{CallResult, Cause, Refusal};
+use crate::metrics::OpKind;
+use crate::ratelimit::{Decision, Hit, Rule};
+use crate::record::{Key, Limited, RequestId, State};
+use crate::store::memory::layout::shard_of;
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store, WriteRole};
+
+/// The operations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Op {
+    /// Combined increments, each applied or refused separately. The TTL applies if they create the counter.
+    Incr {
+        /// At least one delta, all of one sign.
+        deltas: Vec<i64>,
+        /// Milliseconds; `None`: no expiry on creation.
+        ttl_ms: Option<u64>,
+    },
+    /// Replaces the value. `None`: no expiry.
+    Set {
+        /// The new value.
+        value: Bytes,
+        /// Milliseconds.
+        ttl_ms: Option<u64>,
+    },
+    /// Sets the value unless the key exists. Never degraded.
+    SetNx {
+        /// The value.
+        value: Bytes,
+        /// Milliseconds.
+        ttl_ms: Option<u64>,
+    },
+    /// Adds bytes at the end of the value. Never degraded.
+    Append {
+        /// The bytes.
+        value: Bytes,
+    },
+    /// Replaces the value if it is the expected one. Never degraded.
+    Cas {
+        /// `None`: no such key.
+        expected: Option<Bytes>,
+        /// `None`: delete it.
+        new: Option<Bytes>,
+        /// The TTL of the new value, in milliseconds.
+        ttl_ms: Option<u64>,
+    },
+    /// Decides a hit by a rate limit, and counts it if it is allowed.
+    Limit {
+        /// The limit.
+        rule: Rule,
+        /// The hit.
+        hit: Hit,
+    },
+    /// Decides several hits, on keys of this key's slot, and counts all of them or none.
+    LimitAll(Vec<Limited>),
+    /// Deletes the key.
+    Del,
+    /// Sets the expiry; `None` removes it.
+    Expire {
+        /// Milliseconds.
+        ttl_ms: Option<u64>,
+    },
+    /// Reads the key's state.
+    Get {
+        /// Whether the caller needs the bytes. If not, a placeholder is enough: it shows existence and expiry.
+        bytes: bool,
+    },
+}
+
+/// The result of an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Increments: the value after each delta, or why that delta was refused. Append: the new length in bytes.
+    Values(Vec<Result<i64, Refusal>>),
+    /// Set: always true. SetNx and Cas: whether it was applied. Del, Expire and Get: whether the key existed.
+    Done(bool),
+    /// The decision of a rate limit.
+    Decided(Decision),
+    /// The decisions of several rate limits, in order.
+    DecidedAll(Vec<Decision>),
+    /// Refused as a whole: nothing changed.
+    Refused(Refusal),
+}
+
+impl Op {
+    /// Whether the operation must have one winner in the cluster. Only an owner that holds the lease applies it, a
+    /// quorum confirms it, and `router::undo` needs its inverse. Any other write may be degraded, and must be safe to
+    /// repeat unless it is an increment or a hit on a limit.
+    pub fn is_conditional(&self) -> bool {
+        match self {
+            Self::SetNx { .. } | Self::Append { .. } | Self::Cas { .. } => true,
+            Self::Incr { .. } | Self::Limit { .. } | Self::LimitAll(_) => false,
+            Self::Set { .. } | Self::Del | Self::Expire { .. } | Self::Get { .. } => false,
+        }
+    }
+
+    /// Whether the operation reads the bytes of the stored value, so that a placeholder is not enough.
+    pub fn needs_bytes(&self) -> bool {
+        match self {
+            Self::Get { bytes } => *bytes,
+            Self::Append { .. } => true,
+            Self::Cas { expected, .. } => expected.is_some(),
+            Self::Limit { rule, .. } => !rule.policy.adds_up(),
+            Self::Incr { .. } | Self::LimitAll(_) => false,
+            Self::Set { .. } | Self::SetNx { .. } | Self::Del | Self::Expire { .. } => false,
+        }
+    }
+
+    /// Its label in `ephpm_kv_ops_total`.
+    pub fn kind(&self) -> OpKind {
+        match self {
+            Self::Incr { .. } => OpKind::Incr,
+            Self::Set { .. } => OpKind::Set,
+            Self::Del => OpKind::Del,
+            Self::Expire { .. } => OpKind::Expire,
+            Self::Get { .. } => OpKind::Get,
+            Self::SetNx { .. } => OpKind::SetNx,
+            Self::Append { .. } => OpKind::Append,
+            Self::Cas { .. } => OpKind::Cas,
+            Self::Limit { .. } | Self::LimitAll(_) => OpKind::Limit,
+        }
+    }
+}
+
+impl Outcome {
+    /// The result of an operation that answers yes or no. Errors: its refusal; NoOwner for a result of another type.
+    pub fn into_bool(self) -> Result<bool, Refusal> {
+        match self {
+            Self::Done(done) => Ok(done),
+            Self::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::NoOwner),
+        }
+    }
+
+    /// The result of an operation that answers with one integer. Errors: as [`Outcome::into_bool`].
+    pub fn into_int(self) -> Result<i64, Refusal> {
+        match self {
+            Self::Values(values) => values.into_iter().next().unwrap_or(Err(Refusal::NoOwner)),
+            Self::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::NoOwner),
+        }
+    }
+}
+
+/// The result of an operation under the lock of its shard.
+struct Executed {
+    outcome: Outcome,
+    /// The key's entry afterwards.
+    reference: Option<u32>,
+    /// When an increment ran, in coarse monotonic milliseconds. Its reply shows the counter even if that has expired
+    /// since.
+    at_ms: Option<u64>,
+}
+
+impl Locked<'_> {
+    fn execute(&mut self, change: &Change<'_>, op: &Op) -> Result<Executed, Fail> {
+        let done = |(done, reference)| (Outcome::Done(done), reference);
+        let mut at_ms = None;
+        let (outcome, reference) = match op {
+            Op::Incr { deltas, ttl_ms } => {
+                let mut values = Vec::with_capacity(deltas.len());
+                let (counted, reference) = self.increment(change, deltas, *ttl_ms, |value| values.push(value))?;
+                let expires_at = |reference| self.area.checked_entry(reference).meta().expires_at();
+                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| expires_at(reference) - left);
+                (Outcome::Values(values), reference)
+            }
+            Op::Set { value, ttl_ms } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
+            Op::SetNx { value, ttl_ms } => done(self.set_nx(change, value, *ttl_ms)?),
+            Op::Append { value } => {
+                let (len, reference) = self.append(change, value)?;
+                (Outcome::Values(vec![Ok(len as i64)]), Some(reference))
+            }
+            Op::Cas { expected, new, ttl_ms } => {
+                done(self.cas(change, expected.as_deref(), new.as_deref(), *ttl_ms)?)
+            }
+            Op::Limit { rule, hit } => {
+                let (decision, reference) = self.limit(change, rule, *hit)?;
+                (Outcome::Decided(decision), reference)
+            }
+            Op::Del => done(self.remove(change)?),
+            Op::Expire { ttl_ms } => done(self.set_expiry(change, *ttl_ms)?),
+            Op::Get { .. } | Op::LimitAll(_) => unreachable!("these are no transaction on one key"),
+        };
+        Ok(Executed { outcome, reference, at_ms })
+    }
+}
+
+impl Store {
+    /// Applies an operation of this host. Without an owner it refuses a conditional one with NoOwner.
+    pub fn execute(&self, key: Key<'_>, op: &Op, role: WriteRole) -> Outcome {
+        let outcome = match op {
+            _ if role == WriteRole::Degraded && op.is_conditional() => Err(Refusal::NoOwner),
+            // These four try without the lock first.
+            Op::Incr { deltas, ttl_ms } => {
+                let incr = |delta: &i64| self.incr(key, *delta, *ttl_ms, role).map(|counted| counted.value);
+                Ok(Outcome::Values(deltas.iter().map(incr).collect()))
+            }
+            Op::Limit { rule, hit } => self.limit(key, rule, *hit, role).map(Outcome::Decided),
+            Op::LimitAll(calls) => self.limit_all(calls, |_| role).map(Outcome::DecidedAll),
+            Op::Get { .. } => self.read(key, |_| ()).map(|held| Outcome::Done(held.is_some())),
+            _ => {
+                let change = self.change(key, role);
+                self.run(change.hash, |locked| locked.execute(&change, op)).map(|executed| executed.outcome)
+            }
+        };
+        outcome.unwrap_or_else(Outcome::Refused)
+    }
+
+    /// Applies another host's request at most once: one transaction makes the change and records the request id. It
+    /// records no id for a request that changes nothing, or for [`Op::LimitAll`].
+    ///
+    /// Returns the outcome and the key's state afterwards. Error: the id was used before, or [`Store::resolve`] has
+    /// voided it.
+    pub fn call(
+        &self,
+        key: Key<'_>,
+        op: &Op,
+        role: WriteRole,
+        request: RequestId,
+    ) -> CallResult<(Outcome, Option<State>)> {
+        if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
+            return Ok((self.execute(key, op, role), None));
+        }
+        let change = Change { request: Some(request), ..self.change(key, role) };
+        let applied = self.attempt(change.hash, |locked| {
+            let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;
+            let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());
+            Ok((outcome, reference.and_then(|reference| locked.answer_state(reference, at_ms))))
+        });
+        let refusal = match applied {
+            Ok(reply) => return Ok(reply),
+            Err(Fail::Handled) => return Err(NotApplied(Cause::Rejected)),
+            Err(Fail::Refused(refusal)) => refusal,
+            Err(Fail::Need { .. }) => Refusal::MemoryFull,
+        };
+        let state = self.inner.lock(shard_of(change.hash)).ok().and_then(|locked| {
+            let reference = locked.find(key, change.hash)?;
+            locked.answer_state(reference, self.inner.clock.now_ms())
+        });
+        Ok((Outcome::Refused(refusal), state))
+    }
+}

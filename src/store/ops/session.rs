@@ -1,0 +1,248 @@
+//! The store's special rules for PHP sessions: versions, and priority in eviction.
+//!
+//! Without an owner, a visitor's requests write the session on several hosts in turn. By the rule for other keys, the
+//! owner would apply the first of these writes and discard the later ones. So the stamp of a session's incarnation is a
+//! *version*.
+//!
+//! From the top, a version has a flag, 22 random bits that identify the session's *lineage*, 8 bits that count its
+//! deletes, 24 that count the writes since the last delete, and 8 random bits. Within one lineage the version with the
+//! higher counts wins, regardless of terms. A delete has the highest write count.
+
+use std::sync::atomic::Ordering;
+
+use crate::error::Refusal;
+use crate::record::{Body, Incarnation, Key, State, canonical_integer};
+use crate::store::memory::item::{Item, Kind};
+use crate::store::memory::layout::{Meta, SHARDS, Shape, unpair};
+use crate::store::memory::shard::Locked;
+use crate::store::{Store, StoreCore, WriteRole};
+
+/// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
+const FLAG: u64 = 1 << 62;
+
+/// The bits of a version that identify its lineage.
+const LINEAGE: u64 = FLAG - (1 << 40);
+
+/// Set in the version of a delete.
+const DELETED: u64 = 0xffff_ffff;
+
+/// Eviction spares used sessions while they make up less than this many tenths of all values. The rest lets a new
+/// session survive until its second request.
+const SPARED_OF_TEN: u64 = 9;
+
+/// Time between two warnings about evicted sessions, in milliseconds.
+const WARN_EVERY_MS: u64 = 60_000;
+
+/// Whether this is the incarnation of a session.
+pub(crate) fn is_version(incarnation: Incarnation) -> bool {
+    incarnation.stamp & FLAG != 0
+}
+
+/// The version of an incarnation. A plain stamp from an earlier release begins a lineage, the same on every host.
+fn version(incarnation: Incarnation) -> u64 {
+    if is_version(incarnation) { incarnation.stamp } else { FLAG | mixed(incarnation) & LINEAGE }
+}
+
+fn mixed(incarnation: Incarnation) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(&incarnation.stamp.to_le_bytes(), incarnation.origin)
+}
+
+/// The incarnation for a version. Its origin is even and those of segments are odd, so it never ends a counter's
+/// incarnation.
+fn incarnation_of(version: u64, origin: u64) -> Incarnation {
+    Incarnation { stamp: version, origin: origin & !1 }
+}
+
+/// The incarnation that a delete of this one leaves.
+pub(crate) fn deleted(incarnation: Incarnation) -> Incarnation {
+    incarnation_of(version(incarnation) | DELETED, incarnation.origin)
+}
+
+/// Whether `a` has the lineage of `b` and higher counts.
+fn is_after(a: Incarnation, b: Incarnation) -> bool {
+    is_same_lineage(a, b) && version(a) >> 8 > version(b) >> 8
+}
+
+fn is_same_lineage(a: Incarnation, b: Incarnation) -> bool {
+    version(a) & LINEAGE == version(b) & LINEAGE
+}
+
+/// Whether a request wrote or deleted this session. False for an expired or evicted session, and for a counter.
+fn is_written(state: &State) -> bool {
+    match state.body {
+        Body::Bytes(_) | Body::Placeholder { .. } => state.ttl_ms != Some(0),
+        Body::Tombstone(_) => state.incarnation == deleted(state.incarnation),
+        Body::Counter(_) => false,
+    }
+}
+
+/// Whether `a` is a later version of a session than `b`.
+pub(crate) fn is_newer(a: &State, b: &State) -> bool {
+    is_written(a) && is_written(b) && is_after(a.incarnation, b.incarnation)
+}
+
+impl Locked<'_> {
+    /// The version for writing `value` over `found`; `None`: not a session. Unchanged bytes keep their version, because
+    /// both the owner and the caller make a write whose reply is lost.
+    pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Incarnation> {
+        if !key.is_session() || canonical_integer(value).is_some() {
+            return None;
+        }
+        Some(
+            match found.filter(|(_, item)| {
+                item.is_live(self.inner.clock.now_ms()) || item.incarnation == deleted(item.incarnation)
+            }) {
+                Some((at, item))
+                    if item.kind == Kind::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value =>
+                {
+                    item.incarnation
+                }
+                other => self.inner.version_after(other.map(|(_, item)| item.incarnation)),
+            },
+        )
+    }
+
+    /// Whether `item`, which replaces the entry `at`, is a session that a second request has opened. The first request
+    /// finds it empty, and each later one gives it a new stamp.
+    pub fn is_used_session(&self, key: Key<'_>, at: u32, item: &Item) -> bool {
+        if item.kind.len().is_none() || !key.is_session() {
+            return false;
+        }
+        let (len, meta) = unpair(self.area.pair(at).load(Ordering::Relaxed));
+        let had_data = meta.has(Meta::LIVE) && len as u32 != 0;
+        self.has_flag(at, Shape::USED) || had_data && self.area.word(at, 5).load(Ordering::Relaxed) != item.stamp
+    }
+}
+
+impl StoreCore {
+    /// The version that follows `over`; `None` begins a new lineage.
+    fn version_after(&self, over: Option<Incarnation>) -> Incarnation {
+        let now = Incarnation { stamp: self.hlc(), origin: self.origin() };
+        let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
+        // Never 0xff, so that no write looks like a delete.
+        incarnation_of(counts | (mixed(now) % 0xff), now.origin)
+    }
+
+    /// Updates the number of used sessions with local bytes. `before` and `after` say whether the entry counts as one.
+    pub(crate) fn count_used(&self, before: bool, after: bool) {
+        if before != after {
+            let change = |count: u64| count.checked_add_signed(if after { 1 } else { -1 });
+            let _ =
+                self.area.segment().annex().used_sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+        }
+    }
+
+    /// Whether eviction looks for other values before it takes used sessions.
+    pub(crate) fn spares_used_sessions(&self) -> bool {
+        let used = self.area.segment().annex().used_sessions.load(Ordering::Relaxed);
+        let values = (0..SHARDS).map(|index| self.area.shard(index).live_bytes.load(Ordering::Relaxed));
+        used != 0 && used / SPARED_OF_TEN < values.fold(0, u64::saturating_add) / 10
+    }
+}
+
+impl Store {
+    /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version
+    /// with more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn write_session(&self, key: Key<'_>, read: Incarnation, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
+        let change = self.change(key, WriteRole::Degraded);
+        self.run(change.hash, |locked| {
+            let (found, now_ms) = locked.open(&change);
+            let version = self.inner.version_after(Some(read));
+            let wins = |held: &Item| {
+                if is_same_lineage(held.incarnation, read) {
+                    is_after(held.incarnation, version)
+                } else {
+                    held.is_live(now_ms)
+                }
+            };
+            if found.as_ref().is_some_and(|(_, held)| wins(held)) {
+                locked.unpin();
+                return Ok(false);
+            }
+            locked
+                .replace_in(&change, found, value, self.inner.expiry_after(now_ms, Some(ttl_ms)), Some(version))
+                .map(|_| true)
+        })
+    }
+
+    /// The numbers of sessions evicted since the last report: [opened once, used again]. At most one process of the
+    /// host gets a report per minute.
+    pub fn evicted_sessions(&self) -> Option<[u64; 2]> {
+        let annex = self.segment().annex();
+        if annex.evicted_sessions.iter().all(|count| count.load(Ordering::Relaxed) == 0) {
+            return None;
+        }
+        let now_ms = self.clock().now_ms();
+        let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + WARN_EVERY_MS);
+        annex.next_warning_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()?;
+        Some(annex.evicted_sessions.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Clock;
+    use crate::record::{KeyBuf, KeyState};
+    use crate::segment::Segment;
+    use crate::store::StoreOptions;
+
+    const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
+    const OLD: WriteRole = WriteRole::Owner { term: 1 };
+    const NEW: WriteRole = WriteRole::Owner { term: 2 };
+
+    fn host() -> Store {
+        Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
+    }
+
+    fn copy(store: &Store) -> KeyState {
+        KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap() }
+    }
+
+    fn write(store: &Store, role: WriteRole, values: &[&str]) {
+        values.iter().for_each(|value| store.set(KEY, value.as_bytes(), None, role).unwrap());
+    }
+
+    /// The new owner's final value, after it has written twice and a partitioned host has run `cut_off`.
+    fn after_a_partition(knew_it: bool, cut_off: impl Fn(&Store)) -> Body {
+        let (owner, other) = (host(), host());
+        write(&owner, OLD, &["login"]);
+        if knew_it {
+            other.apply_copy(&copy(&owner), true);
+        }
+        write(&owner, NEW, &["a", "owner's"]);
+        cut_off(&other);
+        other.apply_copy(&copy(&owner), true);
+        owner.replay(&copy(&other), 2);
+        other.apply_copy(&copy(&owner), true);
+        assert_eq!(copy(&owner).state, copy(&other).state);
+        copy(&owner).state.body
+    }
+
+    #[test]
+    fn after_a_partition_more_writes_win_and_a_logout_wins_over_any() {
+        for role in [OLD, WriteRole::Degraded] {
+            assert_eq!(after_a_partition(true, |store| write(store, role, &["x", "y", "z"])), Body::Bytes("z".into()));
+            assert_eq!(after_a_partition(true, |store| write(store, role, &["x"])), Body::Bytes("owner's".into()));
+            assert_eq!(
+                after_a_partition(true, |store| assert_eq!(store.del(KEY, role), Ok(true))),
+                Body::Tombstone(Vec::new())
+            );
+        }
+    }
+
+    #[test]
+    fn a_new_login_under_the_same_id_wins_as_its_logout_does() {
+        let again = |store: &Store| {
+            store.del(KEY, WriteRole::Degraded).unwrap();
+            write(store, WriteRole::Degraded, &["again"]);
+        };
+        assert_eq!(after_a_partition(true, again), Body::Bytes("again".into()));
+    }
+
+    #[test]
+    fn a_host_that_never_had_the_session_does_not_replace_it() {
+        let blind = |store: &Store| write(store, WriteRole::Degraded, &["v", "w", "x", "y", "z"]);
+        assert_eq!(after_a_partition(false, blind), Body::Bytes("owner's".into()));
+    }
+}
