@@ -21,7 +21,7 @@ unexport PHP
 MAKEOVERRIDES := $(filter-out PHP=%,$(MAKEOVERRIDES))
 endif
 
-SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src -name '*.rs')
+SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src crates -path '*/tests' -prune -o -path crates/simulation -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print)
 MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:

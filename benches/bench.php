@@ -159,7 +159,7 @@ $owner = new Cluster($servers, $module, 1, false);
 $owner->work('op=node');
 $pipelined = [$owner->hosts[0]['ephpm_kv.bind'], $owner->hosts[0]['ephpm_kv.cluster_id']];
 $through = static fn(int $combined): array => [
-    numbers(['cargo', 'bench', '--quiet', '--profile', 'release', '--bench', 'dataplane', '--', ...$pipelined])[$combined], redis_benchmark($redis),
+    numbers(['cargo', 'bench', '--quiet', '--profile', 'release', '--package', 'kv_benches', '--bench', 'dataplane', '--', ...$pipelined])[$combined], redis_benchmark($redis),
 ];
 $report->measure('Through one connection', [
     new Row('increments, 16 at once of a key / redis-benchmark -P 16', '/s', static fn() => $through(1), 1.5, 4, true),

@@ -1,7 +1,7 @@
 //! Measures the increment throughput of one node's data plane.
 //!
 //! The load matches Redis's benchmark with 50 clients and 16 pipelined commands each, on one key per client. `make
-//! bench` runs `cargo bench --bench dataplane -- ADDRESS CLUSTER_ID` against a real host. It prints two rates: with one
+//! bench` runs `cargo bench -p kv_benches --bench dataplane -- ADDRESS CLUSTER_ID` against a real host. It prints two rates: with one
 //! request per increment, and with a key's increments combined, as a node combines concurrent calls.
 
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ephpm_kv::dataplane::Limits;
-use ephpm_kv::dataplane::link::{Link, LinkEvent, LinkTarget};
-use ephpm_kv::record::KeyBuf;
-use ephpm_kv::store::Op;
-use ephpm_kv::wire::hello::{LocalHello, Settings};
-use ephpm_kv::wire::message::{Call, Request, Response};
+use kv_net::dataplane::Limits;
+use kv_net::dataplane::link::{Link, LinkEvent, LinkTarget};
+use kv_net::wire::hello::{LocalHello, Settings};
+use kv_net::wire::message::{Call, Request, Response};
+use kv_store::record::KeyBuf;
+use kv_store::store::Op;
 use tokio::sync::mpsc;
 
 const CLIENTS: usize = 50;

@@ -1,4 +1,4 @@
-//! Measures the parts of a call separately, without PHP or a network: `cargo bench --bench parts`.
+//! Measures the parts of a call separately, without PHP or a network: `cargo bench -p kv_benches --bench parts`.
 
 #![allow(missing_docs, reason = "criterion's macros make functions without any")]
 
@@ -6,14 +6,14 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use ephpm_kv::clock::Clock;
-use ephpm_kv::placement::{Order, slot};
-use ephpm_kv::ratelimit::{Hit, Policy, Rule};
-use ephpm_kv::record::{Key, KeyBuf};
-use ephpm_kv::segment::Segment;
-use ephpm_kv::store::{Op, Store, StoreOptions, WriteRole};
-use ephpm_kv::wire::message::{Call, Request};
-use ephpm_kv::wire::{decode_frame, decode_request, encode_request};
+use kv_net::wire::message::{Call, Request};
+use kv_net::wire::{decode_frame, decode_request, encode_request};
+use kv_store::clock::Clock;
+use kv_store::placement::{Order, slot};
+use kv_store::ratelimit::{Hit, Policy, Rule};
+use kv_store::record::{Key, KeyBuf};
+use kv_store::segment::Segment;
+use kv_store::store::{Op, Store, StoreOptions, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: 1 };
 const NAME: &[u8] = b"a counter with 24 bytes.";

@@ -47,7 +47,7 @@ counts() { # checks the README's first snippet in the CLI, and that php-fpm load
     local said
     said=$({ echo "<?php \$ip = '192.0.2.1';" && code README.md '# ephpm_kv' php 1; } | on "$1" php)
     echo "$said"
-    [[ $said == '1 (on all hosts)' ]] && on "$1" php --ri ephpm_kv && on "$1" php-fpm8.2 -m | grep -x ephpm_kv
+    [[ $said == '1' ]] && on "$1" php --ri ephpm_kv && on "$1" php-fpm8.2 -m | grep -x ephpm_kv
 }
 
 check 'lintian reports no warning' lintian --allow-root --fail-on error,warning "$package"

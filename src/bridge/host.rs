@@ -4,6 +4,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kv_node::inspect;
+use kv_node::{LogSink, NO_CLUSTER};
+use kv_store::clock::Clock;
+use kv_store::config::secret::Keyring;
+use kv_store::config::{Config, LogTarget, Runtime, SnapshotPath, SocketName};
+use kv_store::error::{Refusal, SetupError};
+use kv_store::reason::Reason;
+use kv_store::segment::Segment;
+use kv_store::segment::descriptors::Notice;
+use kv_store::segment::table::NodeState;
+use kv_store::snapshot::{SnapshotFile, Snapshots};
+use kv_store::store::{Store, StoreOptions};
+
 use super::calls::thread_stats;
 use super::lifecycle::family::Family;
 use super::lifecycle::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
@@ -14,18 +27,6 @@ use super::lifecycle::launcher::NodeLauncher;
 use super::lifecycle::sapi::Sapi;
 use super::lifecycle::snapshot::open_file;
 use super::transport::socket::NodeSocket;
-use crate::clock::Clock;
-use crate::config::secret::Keyring;
-use crate::config::{Config, LogTarget, Runtime, SnapshotPath, SocketName};
-use crate::error::{Refusal, SetupError};
-use crate::inspect;
-use crate::node::{LogSink, NO_CLUSTER};
-use crate::reason::Reason;
-use crate::segment::Segment;
-use crate::segment::descriptors::Notice;
-use crate::segment::table::NodeState;
-use crate::snapshot::{SnapshotFile, Snapshots};
-use crate::store::{Store, StoreOptions};
 
 /// Time between two checks of whether the node has joined.
 const JOIN_POLL: Duration = Duration::from_millis(2);

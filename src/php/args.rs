@@ -9,12 +9,12 @@ use std::ptr;
 use ext_php_rs::ffi::{HashTable, IS_ARRAY, IS_DOUBLE, IS_LONG, IS_STRING, zend_string};
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
+use kv_store::ratelimit::{LIMIT_MAX, Policy, Rule};
+use kv_store::record::{KEY_LEN_MAX, Key};
 
 use super::ffi;
 use super::ffi::bytes_of;
 use super::ttl::{self, ArgError, Number};
-use crate::ratelimit::{LIMIT_MAX, Policy, Rule};
-use crate::record::{KEY_LEN_MAX, Key};
 
 /// A PHP exception is pending, so the handler must return to PHP.
 pub struct Thrown;

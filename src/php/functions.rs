@@ -8,6 +8,10 @@ use bytes::Bytes;
 use ext_php_rs::ffi::HashTable;
 use ext_php_rs::types::{ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
+use kv_store::error::Refusal;
+use kv_store::record::Key;
+use kv_store::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
+use kv_store::store::{Op, Ttl, Value};
 
 use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter, STRING, VOID};
 use super::args::{Parsed, Thrown, in_namespace};
@@ -16,10 +20,6 @@ use super::multi::each;
 use super::text::StackText;
 use super::value::PhpValue;
 use super::{ffi, host, info, ini, inspect, limit, multi};
-use crate::error::Refusal;
-use crate::record::Key;
-use crate::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
-use crate::store::{Op, Ttl, Value};
 
 const KEY: Parameter = Parameter(c"key", STRING, None);
 const BY: Parameter = Parameter(c"by", INT, None);

@@ -5,10 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use ext_php_rs::ffi::{E_WARNING, php_error_docref, zend_throw_error};
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
+use kv_store::error::Refusal;
 
 use super::args::{Args, Parsed};
 use super::text::{Shown, StackText};
-use crate::error::Refusal;
 
 /// The C signature of a PHP function.
 pub type FunctionHandler = unsafe extern "C" fn(frame: *mut ExecuteData, result: *mut Zval);

@@ -8,18 +8,18 @@ use std::sync::{LazyLock, OnceLock};
 use ext_php_rs::ffi::{ext_php_rs_sapi_globals, php_printf, zend_ini_entry, zend_string};
 use ext_php_rs::flags::IniEntryPermission;
 use ext_php_rs::zend::IniEntryDef;
+use kv_request_limits::settings::{self as limits, RequestLimitSettings};
+use kv_store::config::secret::Keyring;
+use kv_store::config::settings::{self, Setting};
+use kv_store::config::{Config, address, parse};
+use kv_store::log_throttle::LogThrottle;
+use kv_store::record::LIMIT_PREFIX;
 use parking_lot::Mutex;
 use zeroize::Zeroize;
 
 use super::ffi;
 use super::ffi::bytes_of;
 use super::text::Shown;
-use crate::config::secret::Keyring;
-use crate::config::settings::{self, Setting};
-use crate::config::{Config, address, parse};
-use crate::log_throttle::LogThrottle;
-use crate::record::LIMIT_PREFIX;
-use crate::request_limits::settings::{self as limits, RequestLimitSettings};
 
 /// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
 const NAMESPACE: &str = "ephpm_kv.namespace";

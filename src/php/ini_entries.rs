@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::ffi::CStr;
 
 use ext_php_rs::types::Zval;
+use kv_request_limits::settings as limits;
+use kv_store::config::ini_text::{are_addresses, as_typed};
+use kv_store::config::settings::{self, BIND, JOIN};
 
 use super::multi::each;
 use super::{ffi, ini};
-use crate::config::ini_text::{are_addresses, as_typed};
-use crate::config::settings::{self, BIND, JOIN};
-use crate::request_limits::settings as limits;
 
 /// The entries that are meant for this module.
 #[derive(Default)]

@@ -2,6 +2,12 @@
 
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
+use kv_node::inspect::{Found, Group};
+use kv_store::error::Refusal;
+use kv_store::ratelimit::Policy;
+use kv_store::record::Key;
+use kv_store::segment::refusals::Refused;
+use kv_store::segment::samples::{FIELDS, Totals};
 
 use super::args::{Args, Parsed, Plain, check_key, in_namespace, key_error, value_error};
 use super::functions::functions;
@@ -11,12 +17,6 @@ use super::ttl::ArgError;
 use super::value::PhpValue::{self, Int, List, Map, Text};
 use super::{host, ini, session};
 use crate::bridge::{Cursor, HostReport, Scope, USER_LEN_MAX};
-use crate::error::Refusal;
-use crate::inspect::{Found, Group};
-use crate::ratelimit::Policy;
-use crate::record::Key;
-use crate::segment::refusals::Refused;
-use crate::segment::samples::{FIELDS, Totals};
 
 functions! {
     /// `ephpm_kv_keys(string $pattern = "*", bool $local = false): array`

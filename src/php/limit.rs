@@ -9,6 +9,8 @@ use ext_php_rs::boxed::ZBox;
 use ext_php_rs::ffi::{HashTable, IS_FALSE, IS_TRUE, zend_array_dup, zend_hash_add_new};
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
+use kv_store::ratelimit::{Decision, Hit, Rule};
+use kv_store::record::{Key, KeyBuf, Limited};
 
 use super::args::{Args, Parsed, Thrown, checked_rule, key_error};
 use super::handler::{run, warn};
@@ -16,8 +18,6 @@ use super::multi::{ArrayElement, each, new_table};
 use super::text::{Shown, StackText};
 use super::ttl::{ArgError, Number};
 use super::{ffi, host, ini};
-use crate::ratelimit::{Decision, Hit, Rule};
-use crate::record::{Key, KeyBuf, Limited};
 
 /// `ephpm_ratelimit(string $key, int $limit, int|float $window, int $cost = 1, string $policy = "fixed"): array`
 ///

@@ -32,11 +32,11 @@ use ext_php_rs::PHP_ZTS;
 use ext_php_rs::builders::ModuleBuilder;
 use ext_php_rs::ffi::{E_WARNING, ext_php_rs_sapi_module, php_error_docref};
 use ext_php_rs::zend::{ModuleEntry, StaticModuleEntry};
+use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use text::StackText;
 
 use crate::bridge::{Host, Sapi};
-use crate::log_throttle::LogThrottle;
 
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
 static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());

@@ -18,16 +18,16 @@ use ext_php_rs::ffi::{
     zend_compile_string, zend_is_auto_global, zend_op_array,
 };
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
+use kv_request_limits::location::Location;
+use kv_request_limits::settings::{Degraded, Part};
+use kv_store::error::Refusal;
+use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 
 use super::limit::{limit_key, undecided};
 use super::text::{Shown, StackText};
 use super::{ffi, host, ini, log_throttled};
-use crate::error::Refusal;
-use crate::log_throttle::LogThrottle;
-use crate::request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
-use crate::request_limits::location::Location;
-use crate::request_limits::settings::{Degraded, Part};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {

@@ -1,4 +1,4 @@
-//! Implements `session.save_handler = ephpm_kv` on top of [`crate::session`].
+//! Implements `session.save_handler = ephpm_kv` on top of [`kv_node::session`].
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -11,6 +11,8 @@ use ext_php_rs::ffi::{
 };
 use ext_php_rs::types::ZendStr;
 use ext_php_rs::zend::ExecuteData;
+use kv_node::session::{Opening, Session};
+use kv_store::error::{Refusal, SessionRefusal};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::args::in_namespace;
@@ -18,8 +20,6 @@ use super::ffi::bytes_of;
 use super::text::StackText;
 use super::{ffi, host, ini, log, ttl};
 use crate::bridge::Host;
-use crate::error::{Refusal, SessionRefusal};
-use crate::session::{Opening, Session};
 
 /// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL.
 type Data = *mut *mut c_void;

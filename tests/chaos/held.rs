@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use support::now_ns;
+
 use crate::hosts::Fleet;
 use crate::record::Record;
 use crate::run::{LOOK_EVERY, sleep};
-use crate::support::now_ns;
 
 /// How long copies may differ after the end of the load (the heal is longer ago).
 const AGREE_LIMIT: Duration = Duration::from_secs(5);

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use support::host::{Host, Spec, Value, escape, unescape};
+use support::now_ns;
+
 use crate::net::{self, Net};
 use crate::plan::Plan;
-use crate::support::host::{Host, Spec, Value, escape, unescape};
-use crate::support::now_ns;
 
 /// Debian's libfaketime, which reads the offset anew from a file.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";

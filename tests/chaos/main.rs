@@ -19,10 +19,6 @@ mod totals;
 mod values;
 mod visits;
 
-#[path = "../cluster/support/mod.rs"]
-#[allow(dead_code, reason = "shared with the cluster tests, which use the rest of it")]
-mod support;
-
 use std::path::PathBuf;
 
 use checker::Verdict;
@@ -34,7 +30,7 @@ const KINDS: &str = "count:40,ttl:13,reset:11,own:26,lock:4,version:3,list:3,onc
 
 /// Where reports and pictures go.
 fn target() -> PathBuf {
-    let dir = support::host::root().join("target/chaos");
+    let dir = support::sources::root().join("target/chaos");
     std::fs::create_dir_all(&dir).expect("target/chaos");
     dir
 }

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use support::accounts::growing;
+use support::checker::Call;
+
 use crate::checker::{Finding, Troubles, line, ms};
 use crate::hosts::TTL_MS;
 use crate::plan::Fault;
 use crate::record::{Event, Out};
 use crate::run::Run;
-use crate::support::accounts::growing;
-use crate::support::checker::Call;
 
 /// The coarse clock's resolution twice, and a wake-up.
 const RESOLUTION_NS: u64 = 50_000_000;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::support::checker::Call;
-use crate::support::host::unescape;
+use support::checker::Call;
+use support::host::unescape;
+
 use crate::visits::{self, Visit};
 
 /// What a call returned.

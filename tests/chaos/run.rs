@@ -7,13 +7,14 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use support::control::{Control, Delays};
+use support::now_ns;
+
 use crate::held::Held;
 use crate::hosts::Fleet;
 use crate::net::Net;
 use crate::plan::{Cut, Fault, Plan, Planned};
 use crate::record::Record;
-use crate::support::control::{Control, Delays};
-use crate::support::now_ns;
 
 /// Ends of fault phases, ready hosts and the like are looked for this often.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);

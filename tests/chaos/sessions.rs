@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use support::control::Delays;
+
 use crate::checker::{Finding, SETTLE, STARVED, ms};
 use crate::hosts::TIMEOUT;
 use crate::plan::{Cut, Fault};
 use crate::run::{Run, Span};
-use crate::support::control::Delays;
 use crate::totals::LAG_NS;
 use crate::visits::{Outcome, Visit};
 

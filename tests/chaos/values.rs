@@ -111,7 +111,7 @@ fn own_values(run: &Run, troubles: &Troubles) -> Finding {
             continue;
         }
         let Some((held, left)) = run.held.finals.get(key) else { continue };
-        let found = held.strip_prefix('s').map(crate::support::host::unescape);
+        let found = held.strip_prefix('s').map(support::host::unescape);
         finding.check(found.as_deref().is_none_or(|found| written.contains(&found)), || {
             format!("{key} holds {found:?}, which nobody wrote")
         });
@@ -215,7 +215,7 @@ fn lists(run: &Run) -> Finding {
     let mut finding = Finding::new(7, "lists");
     for (key, events) in run.record.by_key("a:") {
         let Some((held, _)) = run.held.finals.get(key) else { continue };
-        let held = crate::support::host::unescape(held.strip_prefix('s').unwrap_or_default());
+        let held = support::host::unescape(held.strip_prefix('s').unwrap_or_default());
         let mut words: std::collections::HashMap<&str, usize> = std::collections::HashMap::new();
         for word in held.split_inclusive(';') {
             *words.entry(word).or_default() += 1;

@@ -1,6 +1,6 @@
 //! The requests of visitors, as `tests/php/visitors.php` logs them.
 
-use crate::support::host::unescape;
+use support::host::unescape;
 
 /// What `session_start()` gave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

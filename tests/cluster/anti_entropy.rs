@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::{Spec, Value};
-use crate::support::load::{Load, wait};
-use crate::support::{poll, seed};
+use support::cluster::Cluster;
+use support::host::{Spec, Value};
+use support::load::{Load, wait};
+use support::{poll, seed};
 
 /// Runs anti-entropy every 500 ms.
 fn frequent_anti_entropy(spec: &mut Spec) {

@@ -4,11 +4,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Info, Value};
+use support::{poll, seed};
 use tempfile::TempDir;
-
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Info, Value};
-use crate::support::{poll, seed};
 
 /// Asserts that every host sees all members and increments `key`, from `value` on, without being degraded.
 fn assert_healthy(cluster: &mut Cluster, key: &str, value: i64) {

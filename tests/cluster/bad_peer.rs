@@ -6,16 +6,15 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
-use ephpm_kv::record::{Key, KeyBuf};
-use ephpm_kv::store::Op;
-use ephpm_kv::wire::frame::time_of;
-use ephpm_kv::wire::hello::{HelloAnswer, LocalHello, PROTOCOL, Settings, decode_answer, encode_hello};
-use ephpm_kv::wire::message::{Call, Request, Response};
-use ephpm_kv::wire::{decode_frame, decode_response, encode_request};
-
-use crate::support::cluster::Cluster;
-use crate::support::host::Value;
-use crate::support::{poll, seed};
+use kv_net::wire::frame::time_of;
+use kv_net::wire::hello::{HelloAnswer, LocalHello, PROTOCOL, Settings, decode_answer, encode_hello};
+use kv_net::wire::message::{Call, Request, Response};
+use kv_net::wire::{decode_frame, decode_response, encode_request};
+use kv_store::record::{Key, KeyBuf};
+use kv_store::store::Op;
+use support::cluster::Cluster;
+use support::host::Value;
+use support::{poll, seed};
 
 const FRAME_MAX: usize = 4 << 20;
 
@@ -51,7 +50,7 @@ impl Peer {
     }
 
     /// Returns the next frame, skipping time frames, or `None` if the connection is closed.
-    fn frame(&mut self) -> Option<ephpm_kv::wire::Frame> {
+    fn frame(&mut self) -> Option<kv_net::wire::Frame> {
         loop {
             if let Some(frame) = decode_frame(&mut self.read, FRAME_MAX).expect("a sound frame") {
                 if time_of(&frame).is_none() {
@@ -200,7 +199,7 @@ fn a_full_disk_under_the_log_stops_no_counting() {
     for host in &mut cluster.hosts {
         host.wait_ready(2);
     }
-    cluster.hosts.push(crate::support::host::Host::start(&lost));
+    cluster.hosts.push(support::host::Host::start(&lost));
     cluster.wait_ready();
     cluster.wait_value("full", 3, Duration::from_secs(5));
     assert_healthy(&mut cluster, "full again");

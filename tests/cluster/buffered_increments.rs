@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use support::cluster::Cluster;
+use support::host::Host;
+use support::{number, poll, signal};
 use tempfile::TempDir;
-
-use crate::support::cluster::Cluster;
-use crate::support::host::Host;
-use crate::support::{number, poll, signal};
 
 const SOON: Duration = Duration::from_secs(15);
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::accounts::{after_kill, growing, nothing_lost, reconcile};
-use crate::support::checker::{Call, History, one_chain};
+use support::accounts::{after_kill, growing, nothing_lost, reconcile};
+use support::checker::{Call, History, one_chain};
 
 /// A call of process `pid` that took from `start` to `end`.
 fn call(pid: u32, start: u64, end: u64, delta: i64, ret: i64) -> Call {

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::Value;
-use crate::support::load::{Load, history, wait};
-use crate::support::{poll, seed};
+use support::cluster::Cluster;
+use support::host::Value;
+use support::load::{Load, history, wait};
+use support::{poll, seed};
 
 /// Debian's libfaketime. The test preloads it because the `faketime` command would add a process between the test and
 /// PHP.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::load::{Load, history, wait};
-use crate::support::{poll, seed, signal};
+use support::cluster::Cluster;
+use support::load::{Load, history, wait};
+use support::{poll, seed, signal};
 
 /// Enough processes to contend all the time.
 const PROCESSES: usize = 14;

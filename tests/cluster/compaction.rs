@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::Host;
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::host::Host;
+use support::poll;
 
 #[test]
 fn compaction_keeps_counts_after_many_owner_restarts() {

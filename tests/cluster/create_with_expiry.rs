@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::load::{Load, history, wait};
-use crate::support::{number, seed};
+use support::cluster::Cluster;
+use support::load::{Load, history, wait};
+use support::{number, seed};
 
 const TTL_MS: u64 = 200;
 
 /// One kernel tick, doubled because twelve processes keep the machine busy.
 const RESOLUTION_MS: u64 = 20;
 
-fn hammer(mix: &str, by: i64) -> (crate::support::checker::History, Cluster) {
+fn hammer(mix: &str, by: i64) -> (support::checker::History, Cluster) {
     let time = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 3));
     let seed = seed();
     let mut cluster = Cluster::new(3);

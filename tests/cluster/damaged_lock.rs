@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::poll;
 
 /// Overwrites a key's entry and the pointers in the node's lock, the second one in the header. The script recognises a
 /// lock by its kind, which is stored twice.

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
-use crate::support::{poll, signal};
+use support::cluster::Cluster;
+use support::{poll, signal};
 
 /// Starts two hosts whose nodes are separate processes. Also returns the pid of host0's node.
 fn with_node_processes() -> (Cluster, i32) {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::support::accounts::{after_kill, reconcile};
-use crate::support::cluster::Cluster;
-use crate::support::control::Control;
-use crate::support::host::Host;
-use crate::support::load::{Latencies, Load, history, wait};
-use crate::support::{now_ns, number, poll, seed};
+use support::accounts::{after_kill, reconcile};
+use support::cluster::Cluster;
+use support::control::Control;
+use support::host::Host;
+use support::load::{Latencies, Load, history, wait};
+use support::{now_ns, number, poll, seed};
 
 const TIMEOUT: Duration = Duration::from_millis(50);
 

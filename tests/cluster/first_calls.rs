@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Value, php};
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Value, php};
 
 const COUNT: &str =
     "$n = 0; for ($i = 0; $i < 60; $i++) { ephpm_kv_incr(\"k$i\"); $n += ephpm_kv_degraded(); } echo $n;";

@@ -5,11 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use support::cluster::specs;
+use support::host::{Host, Spec, php};
+use support::poll;
+use support::sources::root;
 use tempfile::TempDir;
-
-use crate::support::cluster::specs;
-use crate::support::host::{Host, Spec, php, root};
-use crate::support::poll;
 
 /// The spec of a single-host cluster, whose host owns every key.
 fn alone(dir: &TempDir) -> Spec {

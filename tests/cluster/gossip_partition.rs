@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::support::accounts::nothing_lost;
-use crate::support::cluster::Cluster;
-use crate::support::control::Control;
-use crate::support::host::Host;
-use crate::support::load::{Latencies, Load, history, wait};
-use crate::support::ports::free_ports;
-use crate::support::relay::Relay;
-use crate::support::{number, poll, seed};
+use support::accounts::nothing_lost;
+use support::cluster::Cluster;
+use support::control::Control;
+use support::host::Host;
+use support::load::{Latencies, Load, history, wait};
+use support::ports::free_ports;
+use support::relay::Relay;
+use support::{number, poll, seed};
 
 /// Three hosts, each reached through a relay.
 fn relayed() -> (Cluster, Vec<Relay>) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::load::{Load, history, wait};
-use crate::support::seed;
+use support::cluster::Cluster;
+use support::load::{Load, history, wait};
+use support::seed;
 
 /// Runs a load in which owners mishandle remote increments as `injection` says. Returns the checker's verdict.
 fn verdict(injection: &str) -> Result<(), String> {

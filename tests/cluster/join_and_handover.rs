@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::accounts::{growing, nothing_lost};
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Spec};
-use crate::support::load::{Load, history, wait};
-use crate::support::{number, poll, seed};
+use support::accounts::{growing, nothing_lost};
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Spec};
+use support::load::{Load, history, wait};
+use support::{number, poll, seed};
 
 /// Keys whose owners are compared.
 const KEYS: usize = 10_000;

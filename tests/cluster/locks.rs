@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::{Host, unescape};
-use crate::support::{now_ns, number, poll};
+use support::cluster::Cluster;
+use support::host::{Host, unescape};
+use support::{now_ns, number, poll};
 
 /// Time between two rounds, in nanoseconds: both hosts begin each at the same moment.
 const ROUND_NS: u64 = 2_000_000;
@@ -36,7 +36,7 @@ fn racing(host: &str, rounds: u64, at: u64) -> String {
 fn race(host: &mut Host, rounds: u64, at: u64) -> Vec<Attempt> {
     let code = racing(&host.spec.name, rounds, at);
     let limit = Duration::from_nanos(rounds * ROUND_NS) * 5 + Duration::from_secs(30);
-    let fields = ["run", &crate::support::host::escape(&code)];
+    let fields = ["run", &support::host::escape(&code)];
     let printed = host.ask_within(limit, &fields).unwrap_or_else(|reason| panic!("{}: {reason}", host.spec.name));
     let attempt = |line: &str| -> Attempt {
         let numbers: Vec<u64> = line.split(' ').map(|word| word.parse().expect(line)).collect();

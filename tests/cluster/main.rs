@@ -36,7 +36,6 @@ mod sealed;
 mod session_copies;
 mod settings;
 mod soak;
-mod support;
 mod timeout_safety;
 mod unauthenticated_peers;
 mod undo;

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ephpm_kv::placement;
+use kv_store::placement;
+use support::accounts::{after_kill, reconcile};
+use support::cluster::specs;
+use support::host::{Host, Spec};
+use support::load::{Load, history, wait};
+use support::{now_ns, number, poll, seed};
 use tempfile::TempDir;
-
-use crate::support::accounts::{after_kill, reconcile};
-use crate::support::cluster::specs;
-use crate::support::host::{Host, Spec};
-use crate::support::load::{Load, history, wait};
-use crate::support::{now_ns, number, poll, seed};
 
 /// `ephpm_kv.replicas`.
 const REPLICAS: usize = 2;

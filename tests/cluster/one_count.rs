@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::load::{Latencies, Load, history, wait};
-use crate::support::{number, seed};
+use support::cluster::Cluster;
+use support::load::{Latencies, Load, history, wait};
+use support::{number, seed};
 
 #[test]
 fn increments_of_three_hosts_are_linearizable() {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::Host;
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::host::Host;
+use support::poll;
 
 /// Returns one key that host0 owns and one that host1 owns.
 fn keys(cluster: &mut Cluster, prefix: &str) -> [String; 2] {

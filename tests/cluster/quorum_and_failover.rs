@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, settings};
-use crate::support::host::{Host, Spec};
-use crate::support::{now_ns, number, poll, ports};
+use support::cluster::{Cluster, settings};
+use support::host::{Host, Spec};
+use support::{now_ns, number, poll, ports};
 
 /// How many of 30 new locks this host gets.
 fn locks(host: &mut Host) -> String {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::{Host, escape, unescape};
-use crate::support::{now_ns, number, poll};
+use support::cluster::Cluster;
+use support::host::{Host, escape, unescape};
+use support::{now_ns, number, poll};
 
 const POLICIES: [&str; 3] = ["fixed", "sliding", "gcra"];
 

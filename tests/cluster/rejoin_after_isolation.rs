@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
-use crate::support::host::{Host, Spec, Value};
-use crate::support::{number, poll};
+use support::cluster::Cluster;
+use support::host::{Host, Spec, Value};
+use support::{number, poll};
 
 /// Sets how long nodes remember absent members and keep tombstones.
 fn set_retention(spec: &mut Spec, remember_ms: u64, grace_ms: u64) {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::{Host, MODULE_VARIABLE, root};
-use crate::support::{now_ns, poll};
+use support::cluster::Cluster;
+use support::host::{Host, MODULE_VARIABLE};
+use support::sources::root;
+use support::{now_ns, poll};
 
 const LIMIT: Duration = Duration::from_secs(15);
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::host::{Host, Value};
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::host::{Host, Value};
+use support::poll;
 
 /// Runs `code` on every host, directly and in a forked child, with `$k` set to a key of each owner. Each run must print
 /// `expected`, in which KEY stands for the key.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::poll;
 
 /// Prints the median of the milliseconds until this host sees what it has sent to the owner of `$k`. The node has time
 /// to rest before each call.

@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use support::accounts::nothing_lost;
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Value};
+use support::load::{Load, history, wait};
+use support::ports::free_port;
+use support::{poll, seed};
 use tempfile::TempDir;
-
-use crate::support::accounts::nothing_lost;
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Value};
-use crate::support::load::{Load, history, wait};
-use crate::support::ports::free_port;
-use crate::support::{poll, seed};
 
 #[test]
 fn a_graceful_leave_loses_nothing() {

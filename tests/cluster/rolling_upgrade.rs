@@ -3,16 +3,15 @@
 
 use std::time::Duration;
 
+use support::accounts::nothing_lost;
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Value};
+use support::load::{Load, history, wait};
+use support::{poll, seed};
 use tempfile::TempDir;
 
-use crate::support::accounts::nothing_lost;
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Value};
-use crate::support::load::{Load, history, wait};
-use crate::support::{poll, seed};
-
 /// This build's protocol version and the next one.
-const PROTOCOLS: [u16; 2] = [ephpm_kv::wire::hello::PROTOCOL, ephpm_kv::wire::hello::PROTOCOL + 1];
+const PROTOCOLS: [u16; 2] = [kv_net::wire::hello::PROTOCOL, kv_net::wire::hello::PROTOCOL + 1];
 
 /// The protocol that a host says it speaks.
 fn protocol(host: &mut Host) -> String {

@@ -5,11 +5,11 @@ use std::net::{TcpStream, UdpSocket};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Value};
-use crate::support::poll;
-use crate::support::ports::free_port;
-use crate::support::relay::{Record, Relay};
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Value};
+use support::poll;
+use support::ports::free_port;
+use support::relay::{Record, Relay};
 
 #[test]
 fn a_host_without_the_secret_cannot_join_and_is_logged_once() {

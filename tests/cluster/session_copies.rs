@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::poll;
 
 const SESSIONS: usize = 40;
 

@@ -4,10 +4,9 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
 
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Value};
 use tempfile::TempDir;
-
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Value};
 
 #[test]
 fn every_host_logs_to_its_file_by_its_level() {
@@ -132,7 +131,7 @@ fn degraded_calls_log_a_warning_and_a_normal_start_does_not() {
     cluster.hosts.pop().expect("host2").kill();
     let (_, degraded) = cluster.hosts[0].incr(&key, 1);
     assert!(degraded);
-    crate::support::poll("a line warns", Duration::from_secs(10), || {
+    support::poll("a line warns", Duration::from_secs(10), || {
         let log = read()[before..].to_string();
         if log.contains("WARN") && log.contains("degraded") { Ok(()) } else { Err(log) }
     });

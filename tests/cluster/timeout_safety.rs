@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::support::accounts::{growing, nothing_lost};
-use crate::support::cluster::Cluster;
-use crate::support::host::Value;
-use crate::support::load::{Load, history, wait};
-use crate::support::ports::free_ports;
-use crate::support::relay::Relay;
-use crate::support::{number, poll, seed};
+use support::accounts::{growing, nothing_lost};
+use support::cluster::Cluster;
+use support::host::Value;
+use support::load::{Load, history, wait};
+use support::ports::free_ports;
+use support::relay::Relay;
+use support::{number, poll, seed};
 
 /// Deltas that tell the keys apart: every value of a key is a multiple of its own prime.
 const PRIMES: [i64; 6] = [7, 11, 13, 17, 19, 23];

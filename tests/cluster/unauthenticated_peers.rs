@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
-use crate::support::host::Host;
-use crate::support::number;
+use support::cluster::Cluster;
+use support::host::Host;
+use support::number;
 
 /// Statistics of remote calls, measured in PHP.
 struct Calls {

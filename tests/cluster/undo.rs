@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::poll;
+use support::cluster::Cluster;
+use support::poll;
 
 #[test]
 fn a_conditional_write_applied_after_its_timeout_is_undone() {

@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use support::cluster::{Cluster, specs};
+use support::host::{Host, Spec, Value};
+use support::{poll, seed};
 use tempfile::TempDir;
-
-use crate::support::cluster::{Cluster, specs};
-use crate::support::host::{Host, Spec, Value};
-use crate::support::{poll, seed};
 
 /// How long copies may take to agree when nothing is wrong, on a busy machine.
 const SOON: Duration = Duration::from_secs(5);

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use support::sources::root;
+
 use crate::pages::{self, Page};
-use crate::sources::root;
 
 /// What a heading is called in links, as GitHub makes it.
 fn anchor(heading: &str) -> String {

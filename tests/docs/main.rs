@@ -2,12 +2,6 @@
 //!
 //! They need `php` and the module built for tests: `make test-module`.
 
-#[allow(dead_code, reason = "the tests of tests/cluster use the rest of it")]
-#[path = "../cluster/support/mod.rs"]
-mod shared;
-#[path = "../sources/mod.rs"]
-mod sources;
-
 mod changelog;
 mod design;
 mod functions;

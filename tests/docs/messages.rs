@@ -1,8 +1,9 @@
 //! Every line that the module can log, and every warning it gives PHP, is explained in `docs/LOG.md`, and nothing is
 //! explained that the source no longer says.
 
+use support::sources::{Source, product};
+
 use crate::pages::Page;
-use crate::sources::{files, root};
 
 const PAGE: &str = "docs/LOG.md";
 
@@ -26,8 +27,8 @@ const SAY: &[&str] = &[
 ];
 
 /// Whose `#[error]` texts are warnings of PHP functions, and whose `reason` is logged.
-const REFUSALS: &str = "error.rs";
-const REASONS: [&str; 2] = ["node/lifecycle.rs", "bridge/launcher.rs"];
+const REFUSALS: &str = "crates/store/src/error.rs";
+const REASONS: [&str; 2] = ["crates/node/src/node/lifecycle.rs", "src/bridge/lifecycle/launcher.rs"];
 
 /// Parts of messages shorter than this prove nothing.
 const TELLING: usize = 8;
@@ -93,15 +94,8 @@ fn constants(format: &str) -> Vec<String> {
 }
 
 fn messages() -> Vec<Message> {
-    let src = root().join("src");
     let mut messages = Vec::new();
-    for file in files(&src) {
-        let name = file.strip_prefix(&src).expect("a file in src").to_string_lossy().into_owned();
-        if name.split('/').any(|part| part == "tests" || part == "tests.rs") {
-            continue;
-        }
-        let text = std::fs::read_to_string(&file).expect("source");
-        let text = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+    for Source { path: name, text } in product() {
         // rustfmt may put the message on a line of its own.
         let parts: Vec<&str> = text.split(" format_args!(").map(str::trim_end).collect();
         let text = parts.join(" format_args!(");
@@ -116,18 +110,18 @@ fn messages() -> Vec<Message> {
                 // Fields come first, the message last.
                 let found = literals(&text[at + say.len()..]).into_iter().rfind(|(depth, _)| *depth == 1);
                 let Some((_, message)) = found else { continue };
-                messages.push(Message { place: format!("src/{name}:{line}"), constants: constants(&message) });
+                messages.push(Message { place: format!("{name}:{line}"), constants: constants(&message) });
             }
         }
         // Why the node is in the state it is in: logged as it is.
-        let publish = text.split_once(" fn publish(").filter(|_| name == "node/status.rs");
+        let publish = text.split_once(" fn publish(").filter(|_| name == "crates/node/src/node/status.rs");
         if let Some((_, body)) = publish.and_then(|(_, function)| function.split_once(" {\n")) {
             for (_, reason) in literals(body).into_iter().filter(|(_, reason)| reason.len() >= TELLING) {
-                messages.push(Message { place: format!("src/{name}: publish"), constants: constants(&reason) });
+                messages.push(Message { place: format!("{name}: publish"), constants: constants(&reason) });
             }
         }
     }
-    assert!(messages.len() > 50, "src/ is not being read");
+    assert!(messages.len() > 50, "the source is not being read");
     messages
 }
 
@@ -161,5 +155,5 @@ fn every_explanation_is_of_a_message() {
     let stale: Vec<&str> = rows
         .filter(|row| !known.iter().any(|part| row.contains(part) && part.len() >= TELLING.min(row.len())))
         .collect();
-    assert!(stale.is_empty(), "nothing in src/ says:\n{}", stale.join("\n"));
+    assert!(stale.is_empty(), "nothing in the source says:\n{}", stale.join("\n"));
 }

@@ -1,6 +1,6 @@
 //! The pages, and the blocks of code in them.
 
-use crate::sources::root;
+use support::sources::root;
 
 /// A page of Markdown.
 pub struct Page {

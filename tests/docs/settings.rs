@@ -1,10 +1,10 @@
 //! `docs/CONFIGURATION.md` is written from the tables of settings, and what other pages say of settings is true.
 
-use ephpm_kv::config::settings::{self, Setting};
-use ephpm_kv::request_limits::settings as limits;
+use kv_request_limits::settings as limits;
+use kv_store::config::settings::{self, Setting};
+use support::sources::root;
 
 use crate::pages::{self, Page};
-use crate::sources::root;
 
 const PAGE: &str = "docs/CONFIGURATION.md";
 
@@ -45,7 +45,7 @@ fn page() -> String {
         "<!-- Written by tests/docs/settings.rs. After a change in src/: EPHPM_KV_WRITE_DOCS=1 make test ONLY=settings:: -->\n\
          # Configuration\n\n\
          Read this page when you edit php.ini. PHP reads the entries at its start, so reload it after a change. Sizes may end in K, M or G.\n\
-         [Operations](OPERATIONS.md) helps to choose: [memory](OPERATIONS.md#containers), [ports](OPERATIONS.md#the-network),\n\
+         [Operations](OPERATIONS.md) helps to choose: [memory](OPERATIONS.md#memory), [ports](OPERATIONS.md#the-network),\n\
          [the secret](OPERATIONS.md#the-secret), [pools](OPERATIONS.md#several-pools-users-masters), [the log](OPERATIONS.md#the-log),\n\
          [changes on a running cluster](OPERATIONS.md#planned-work).\n\n\
          ## The cluster\n\n{}\n\

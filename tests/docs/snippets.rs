@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
+use support::cluster::Cluster;
+use support::host::module;
+use support::sources::root;
+
 use crate::pages::{Block, blocks};
-use crate::shared::cluster::Cluster;
-use crate::shared::host::module;
-use crate::sources::root;
 
 /// What the snippets find there.
 const BEFORE: &str = "$ip = '192.0.2.7';\n";

@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use support::fpm::master::{Fpm, Plan, Pool};
+use support::fpm::{is_root, plans, ready};
+use support::poll;
 use tempfile::TempDir;
-
-use crate::shared::poll;
-use crate::support::fpm::{Fpm, Plan, Pool};
-use crate::support::{is_root, plans, ready};
 
 /// Returns a host socket path in a world-writable directory.
 fn socket_path(dir: &TempDir) -> PathBuf {
@@ -98,7 +97,7 @@ fn a_stale_host_socket_is_replaced_on_restart() {
     ready(std::slice::from_ref(&client), 1);
     assert_eq!(client.incr("stale"), (1, false));
     // The new host now listens there, and a script with the same settings attaches to it.
-    let output = crate::support::fpm::php(host.path())
+    let output = support::fpm::master::php(host.path())
         .args(["-r", "echo ephpm_kv_incr('stale'), ' ', ephpm_kv_info()['node_pid'];"])
         .output()
         .expect("php runs");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::shared::host::unescape;
-use crate::support::client::{Client, Request};
-use crate::support::fpm::Pool;
-use crate::support::{plans, start_all};
+use support::fpm::client::{Client, Request};
+use support::fpm::master::Pool;
+use support::fpm::{plans, start_all};
+use support::host::unescape;
 
 /// Returns the `ephpm_kv.` settings that a request sees, and `user_agent`, a control that can be set anywhere.
 fn settings(client: &Client, request: Request) -> BTreeMap<String, String> {

@@ -2,10 +2,10 @@
 
 use std::os::unix::process::CommandExt;
 
-use crate::shared::{number, seed};
-use crate::support::fpm::php;
-use crate::support::load::{Load, Work};
-use crate::support::{is_root, plans, proc, settled, start_all};
+use support::fpm::load::{Load, Work};
+use support::fpm::master::php;
+use support::fpm::{is_root, plans, proc, settled, start_all};
+use support::{number, seed};
 
 #[test]
 fn cron_scripts_attach_to_the_host() {
@@ -17,7 +17,7 @@ fn cron_scripts_attach_to_the_host() {
     let load = Load::start(&clients, &work);
     load.wait_for(100);
     let scripts = number("EPHPM_KV_SCRIPTS", 20);
-    let script = crate::shared::host::root().join("tests/php/fpm/cron.php");
+    let script = support::sources::root().join("tests/php/fpm/cron.php");
     for _ in 0..scripts {
         let output = php(hosts[0].path()).arg(&script).args([&own, &others]).output().expect("php runs");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();

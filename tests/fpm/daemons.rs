@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::shared::poll;
-use crate::support::client::Request;
-use crate::support::proc::{self, Sleepers};
-use crate::support::{plans, ready, start_all};
+use support::fpm::client::Request;
+use support::fpm::proc::{self, Sleepers};
+use support::fpm::{plans, ready, start_all};
+use support::poll;
 
 #[test]
 fn background_processes_do_not_keep_the_node_alive() {
@@ -45,7 +45,7 @@ fn php_started_by_a_script_attaches_only_with_the_hosts_settings() {
     // With the host's settings the new PHP attaches to the host. Without them it counts alone.
     let ini = hosts[0].path().join("php.ini");
     assert_eq!(started(&format!("-c {}", ini.display())), "2 not degraded");
-    let module = crate::shared::host::module();
+    let module = support::host::module();
     assert_eq!(started(&format!("-n -d extension={}", module.display())), "1 not degraded");
     assert_eq!(client.incr("started"), (3, false));
     for host in hosts {

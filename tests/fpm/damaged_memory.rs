@@ -4,8 +4,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use crate::shared::poll;
-use crate::support::{plans, ready, settled, start_all};
+use support::fpm::{plans, ready, settled, start_all};
+use support::poll;
 
 /// Bytes that are overwritten, around the entry of a key.
 const SPOILT: usize = 192;

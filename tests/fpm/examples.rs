@@ -5,13 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use support::fpm::client::{Client, Request};
+use support::fpm::master::Fpm;
+use support::fpm::{plans, ready, start_all};
+use support::poll;
+use support::sources::root;
 use tempfile::TempDir;
-
-use crate::shared::host::root;
-use crate::shared::poll;
-use crate::support::client::{Client, Request};
-use crate::support::fpm::Fpm;
-use crate::support::{plans, ready, start_all};
 
 /// Starts three hosts whose OPcache never revalidates files. Copies the examples to a directory that workers can read.
 fn three_hosts() -> (Vec<Fpm>, Vec<Client>, TempDir) {

@@ -5,13 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use support::fpm::client::Request;
+use support::fpm::master::Fpm;
+use support::fpm::{becomes, plans, start_all};
+use support::poll;
+use support::sources::root;
 use tempfile::TempDir;
-
-use crate::shared::host::root;
-use crate::shared::poll;
-use crate::support::client::Request;
-use crate::support::fpm::Fpm;
-use crate::support::{becomes, plans, start_all};
 
 /// Three hosts, and a copy of `php/` that their workers may read.
 fn start() -> (Vec<Fpm>, TempDir) {

@@ -1,11 +1,11 @@
 //! On SIGTERM a host leaves gracefully and loses no increment. The signal goes to every process (systemd) or only to
 //! the master (container runtimes).
 
-use crate::shared::{number, seed};
-use crate::support::client::Client;
-use crate::support::fpm::{Fpm, Plan};
-use crate::support::load::{Load, Work};
-use crate::support::{is_root, metric_sum, plans, proc, ready, settled, start_all};
+use support::fpm::client::Client;
+use support::fpm::load::{Load, Work};
+use support::fpm::master::{Fpm, Plan};
+use support::fpm::{is_root, metric_sum, plans, proc, ready, settled, start_all};
+use support::{number, seed};
 
 /// Repeatedly shuts the first host down with `end`, under load.
 fn assert_graceful_leave(plans: &[Plan], end: impl Fn(&Fpm)) {

@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ephpm_kv::clock::Clock;
-use ephpm_kv::store::{Store, StoreOptions};
-
-use crate::shared::{number, poll, seed};
-use crate::support::client::{Client, Request};
-use crate::support::fcgi::Failure;
-use crate::support::fpm::{Fpm, Plan};
-use crate::support::load::{Load, PAUSE, Work};
-use crate::support::random::Random;
-use crate::support::{metric_sum, plans, proc, ready, settled, start_all};
+use kv_store::clock::Clock;
+use kv_store::store::{Store, StoreOptions};
+use support::fpm::client::{Client, Request};
+use support::fpm::fcgi::Failure;
+use support::fpm::load::{Load, PAUSE, Work};
+use support::fpm::master::{Fpm, Plan};
+use support::fpm::random::Random;
+use support::fpm::{metric_sum, plans, proc, ready, settled, start_all};
+use support::{number, poll, seed};
 
 /// The timeout of a request, also during kills.
 const LIMIT: Duration = Duration::from_secs(5);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::shared::poll;
-use crate::support::client::Request;
-use crate::support::{plans, start_all};
+use support::fpm::client::Request;
+use support::fpm::{plans, start_all};
+use support::poll;
 
 const ROUNDS: i64 = 5;
 

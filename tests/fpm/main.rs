@@ -5,10 +5,6 @@
 //! `EPHPM_KV_STOPS` make them larger, `EPHPM_KV_SEED` repeats a run. Containers and pools of several users need root:
 //! without it those tests say so and end.
 
-#[allow(dead_code, reason = "the tests of tests/cluster use the rest of it")]
-#[path = "../cluster/support/mod.rs"]
-mod shared;
-
 mod bad_surroundings;
 mod closed_settings;
 mod cron;
@@ -33,7 +29,6 @@ mod snapshot_files;
 mod snapshot_host;
 mod starts_nothing;
 mod stuck_workers;
-mod support;
 mod typed_settings;
 mod upgrade;
 mod users;

@@ -1,7 +1,7 @@
 //! Three php-fpm hosts share one exact count, and each runs its node in a separate process.
 
-use crate::support::load::{Load, Work};
-use crate::support::{plans, proc, start_all, test_time};
+use support::fpm::load::{Load, Work};
+use support::fpm::{plans, proc, start_all, test_time};
 
 #[test]
 fn three_masters_are_one_count() {
@@ -9,7 +9,7 @@ fn three_masters_are_one_count() {
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();
     let keys: Vec<String> = (0..6).map(|number| format!("one:{number}")).collect();
     let two_each = [clients.clone(), clients.clone()].concat();
-    let load = Load::start(&two_each, &Work { keys: keys.clone(), per_request: 20, seed: crate::shared::seed() });
+    let load = Load::start(&two_each, &Work { keys: keys.clone(), per_request: 20, seed: support::seed() });
     std::thread::sleep(test_time());
     let ledger = load.stop();
     ledger.one_count(&clients);

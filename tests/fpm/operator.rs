@@ -3,11 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::shared::host::{module, root};
-use crate::shared::{poll, ports};
-use crate::support::client::Request;
-use crate::support::fpm::{Fpm, Plan, Pool, php};
-use crate::support::{becomes, is_root, plans, proc, standalone, start_all};
+use support::fpm::client::Request;
+use support::fpm::master::{Fpm, Plan, Pool, php};
+use support::fpm::{becomes, is_root, plans, proc, standalone, start_all};
+use support::host::module;
+use support::sources::root;
+use support::{poll, ports};
 
 /// The output of `ephpm-kv` with these words, then its messages and a status other than 0.
 fn run(mut php: Command, words: &str) -> String {
@@ -238,7 +239,7 @@ fn a_host_that_is_replaced_in_order_causes_no_warning() {
         hosts.push(Fpm::start(
             &plan.clone().set("node_id", &plan.name).set("bind", &format!("{address}:{}", plan.port)),
         ));
-        crate::support::ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), 3);
+        support::fpm::ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), 3);
         for log in hosts.iter().map(Fpm::log) {
             assert!(!log.contains("WARN") && !log.contains("ERROR"), "{address}{suffix}: {log}");
         }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::shared::poll;
-use crate::support::fpm::{Fpm, Plan};
-use crate::support::{is_root, plans, proc, ready};
+use support::fpm::master::{Fpm, Plan};
+use support::fpm::{is_root, plans, proc, ready};
+use support::poll;
 
 /// The counter that the preloaded script adds 1 to.
 const KEY: &str = "preload";
@@ -31,7 +31,7 @@ fn check(user: Option<&str>) {
         let (count, pending) = (client.count(KEY), client.metric("ephpm_kv_shares_pending"));
         if (count, pending) == (1, 0.0) { Ok(()) } else { Err(format!("{count}, shares pending: {pending}")) }
     });
-    assert_eq!(client.body(crate::support::client::Request::new("preloaded.php")), "2", "its class is there");
+    assert_eq!(client.body(support::fpm::client::Request::new("preloaded.php")), "2", "its class is there");
     assert_eq!(client.incr(KEY), (3, false));
     host.stop(libc::SIGQUIT);
 }

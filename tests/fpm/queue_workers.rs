@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::shared::poll;
-use crate::support::fpm::{Fpm, Plan, php};
-use crate::support::{becomes, plans, ready, standalone};
+use support::fpm::master::{Fpm, Plan, php};
+use support::fpm::{becomes, plans, ready, standalone};
+use support::poll;
 
 struct Worker {
     child: Child,

@@ -1,9 +1,9 @@
 //! Recycling workers (`pm.max_requests`) does not restart the node or grow its memory.
 
-use crate::shared::seed;
-use crate::support::fpm::Pool;
-use crate::support::load::{Load, Work};
-use crate::support::{plans, proc, start_all, test_time};
+use support::fpm::load::{Load, Work};
+use support::fpm::master::Pool;
+use support::fpm::{plans, proc, start_all, test_time};
+use support::seed;
 
 /// KiB that the node's resident memory may grow by.
 const SLACK_KIB: u64 = 2_048;

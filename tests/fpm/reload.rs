@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::shared::{number, poll, seed};
-use crate::support::fpm::Fpm;
-use crate::support::load::{Load, Work};
-use crate::support::{metric_sum, plans, proc, ready, settled, start_all};
+use support::fpm::load::{Load, Work};
+use support::fpm::master::Fpm;
+use support::fpm::{metric_sum, plans, proc, ready, settled, start_all};
+use support::{number, poll, seed};
 
 fn work(prefix: &str) -> Work {
     Work { keys: (0..4).map(|number| format!("{prefix}:{number}")).collect(), per_request: 5, seed: seed() }

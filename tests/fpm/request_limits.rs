@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use crate::support::client::{Client, Request};
-use crate::support::fcgi::Reply;
-use crate::support::fpm::{Plan, Pool};
-use crate::support::{metric_sum, plans, proc, start_all};
+use support::fpm::client::{Client, Request};
+use support::fpm::fcgi::Reply;
+use support::fpm::master::{Plan, Pool};
+use support::fpm::{metric_sum, plans, proc, start_all};
 
 /// A request from this client address.
 fn from(address: &str) -> Request {

@@ -1,8 +1,8 @@
 //! A stopped php-fpm master leaves no process, port or socket behind, and can restart.
 
-use crate::shared::number;
-use crate::support::fpm::Fpm;
-use crate::support::{plans, proc, ready};
+use support::fpm::master::Fpm;
+use support::fpm::{plans, proc, ready};
+use support::number;
 
 #[test]
 fn nothing_is_left_after_each_stop() {

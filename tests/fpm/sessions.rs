@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::shared::poll;
-use crate::support::client::{Client, Request};
-use crate::support::fpm::Fpm;
-use crate::support::{plans, proc, ready, start_all};
+use support::fpm::client::{Client, Request};
+use support::fpm::master::Fpm;
+use support::fpm::{plans, proc, ready, start_all};
+use support::poll;
 
 fn three_hosts(lines: &[&str]) -> (Vec<Fpm>, Vec<Client>) {
     three_hosts_with(lines, "2000")

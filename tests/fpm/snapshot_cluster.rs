@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::shared::poll;
-use crate::support::client::Client;
-use crate::support::fpm::{Fpm, Plan, Stopped};
-use crate::support::{becomes, next_snapshot, plans, ready, snapshot_path, start_all};
+use support::fpm::client::Client;
+use support::fpm::master::{Fpm, Plan, Stopped};
+use support::fpm::{becomes, next_snapshot, plans, ready, snapshot_path, start_all};
+use support::poll;
 
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
@@ -137,7 +137,7 @@ fn after_a_power_cut_an_old_snapshot_brings_no_deleted_key_back() {
             env: vec![("EPHPM_KV_TEST_GRACE_MS", "1500".into())],
             ..plan.set("snapshot_interval", "1").set("sweep_interval", "1")
         }
-        .pools([crate::support::fpm::Pool::new("www", 2, "www-data").line("clear_env = no")])
+        .pools([support::fpm::master::Pool::new("www", 2, "www-data").line("clear_env = no")])
     });
     next_snapshot(&hosts[0].client(0));
     let file = snapshot_path(&hosts[0]);

@@ -5,11 +5,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use support::fpm::master::{Fpm, Plan, Pool, php, php_fpm};
+use support::fpm::{becomes, is_root, next_snapshot, proc, snapshot_path, standalone};
+use support::poll;
 use tempfile::TempDir;
-
-use crate::shared::poll;
-use crate::support::fpm::{Fpm, Plan, Pool, php, php_fpm};
-use crate::support::{becomes, is_root, next_snapshot, proc, snapshot_path, standalone};
 
 /// A host at the default log level, whose snapshot is in a directory that its workers may write.
 fn with_file() -> (Plan, PathBuf, TempDir) {

@@ -3,12 +3,13 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use crate::shared::host::{module, root};
-use crate::shared::{number, poll, seed};
-use crate::support::client::Request;
-use crate::support::fpm::{Fpm, Plan};
-use crate::support::random::Random;
-use crate::support::{next_snapshot, plans, proc, ready, snapshot_path, standalone, unix_time};
+use support::fpm::client::Request;
+use support::fpm::master::{Fpm, Plan};
+use support::fpm::random::Random;
+use support::fpm::{next_snapshot, plans, proc, ready, snapshot_path, standalone, unix_time};
+use support::host::module;
+use support::sources::root;
+use support::{number, poll, seed};
 
 /// Starts a host with counters, sessions and limits. The function fails if a host lacks any of them.
 fn filled(plan: Plan, counters: u64) -> (Fpm, impl Fn(&Fpm)) {

@@ -3,10 +3,9 @@
 use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
 
+use support::fpm::master::{php, php_fpm};
+use support::fpm::{plans, proc, start_all};
 use tempfile::TempDir;
-
-use crate::support::fpm::{php, php_fpm};
-use crate::support::{plans, proc, start_all};
 
 fn commands(dir: &std::path::Path) -> Vec<(Command, &'static str)> {
     let mut commands = vec![];

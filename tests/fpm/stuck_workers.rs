@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::shared::{poll, seed};
-use crate::support::client::Request;
-use crate::support::fcgi::Failure;
-use crate::support::fpm::{Fpm, Pool};
-use crate::support::load::{Load, Work};
-use crate::support::random::Random;
-use crate::support::{plans, proc, settled, start_all};
+use support::fpm::client::Request;
+use support::fpm::fcgi::Failure;
+use support::fpm::load::{Load, Work};
+use support::fpm::master::{Fpm, Pool};
+use support::fpm::random::Random;
+use support::fpm::{plans, proc, settled, start_all};
+use support::{poll, seed};
 
 /// The longest allowed call: 20 ms of waiting for a paused worker's lock, plus slack for a busy machine.
 const LIMIT: Duration = Duration::from_secs(2);

@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 
-use crate::support::fpm::{Fpm, Plan, php};
-use crate::support::{becomes, plans, ready};
+use support::fpm::master::{Fpm, Plan, php};
+use support::fpm::{becomes, plans, ready};
 
 /// The lines of the second host, and the words of its reason; none if it must join the first host. In the lines, `ME`
 /// and `PEER` are their addresses, `PORT` is the port of the first, and `FREE` is one that no host has.

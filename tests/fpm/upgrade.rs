@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::shared::host::{module, root};
-use crate::shared::seed;
-use crate::support::client::{Client, Request};
-use crate::support::fpm::{Fpm, Plan};
-use crate::support::load::{Ledger, Load, Work};
-use crate::support::{metric_sum, plans, ready, settled, start_all};
+use support::fpm::client::{Client, Request};
+use support::fpm::load::{Ledger, Load, Work};
+use support::fpm::master::{Fpm, Plan};
+use support::fpm::{metric_sum, plans, ready, settled, start_all};
+use support::host::module;
+use support::seed;
+use support::sources::root;
 
 /// Visitors with their numbers of visits, by session id. Each request goes to the next host.
 #[derive(Default)]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::shared::poll;
-use crate::support::client::Request;
-use crate::support::fpm::Pool;
-use crate::support::{is_root, plans, proc, ready, start_all};
+use support::fpm::client::Request;
+use support::fpm::master::Pool;
+use support::fpm::{is_root, plans, proc, ready, start_all};
+use support::poll;
 
 /// Its effective user, by number.
 fn user(pid: u32) -> String {

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::shared::host::root;
-use crate::support::fpm::Fpm;
-use crate::support::{becomes, plans, standalone, start_all};
+use support::fpm::master::Fpm;
+use support::fpm::{becomes, plans, standalone, start_all};
+use support::sources::root;
 
 /// Each host waits for each kind of change, and all must report the same. Returns the last version.
 fn all_follow(hosts: &[Fpm], key: &str) -> String {

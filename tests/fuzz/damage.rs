@@ -3,13 +3,13 @@
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 
-use ephpm_kv::clock::Clock;
-use ephpm_kv::error::Refusal;
-use ephpm_kv::ratelimit::{Hit, Policy, Rule};
-use ephpm_kv::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
-use ephpm_kv::segment::damage::guard;
-use ephpm_kv::segment::{MEMORY_MIN, Segment};
-use ephpm_kv::store::{Drained, Inherited, Op, RequestId, Store, StoreOptions, Value, WriteRole};
+use kv_store::clock::Clock;
+use kv_store::error::Refusal;
+use kv_store::ratelimit::{Hit, Policy, Rule};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
+use kv_store::segment::damage::guard;
+use kv_store::segment::{MEMORY_MIN, Segment};
+use kv_store::store::{Drained, Inherited, Op, RequestId, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: 7 };
 

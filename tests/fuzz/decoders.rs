@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use ephpm_kv::clock::Clock;
-use ephpm_kv::config::Config;
-use ephpm_kv::config::secret::SecretKey;
-use ephpm_kv::inspect;
-use ephpm_kv::record::Key;
-use ephpm_kv::seal::Seals;
-use ephpm_kv::seal::channel::{ANSWER_LEN, Handshake, OPENING_LEN, answer};
-use ephpm_kv::seal::datagram::{Exchange, Opened};
-use ephpm_kv::segment::Segment;
-use ephpm_kv::snapshot;
-use ephpm_kv::store::{Store, StoreOptions, WriteRole};
-use ephpm_kv::wire::hello::{decode_answer, decode_hello, encode_answer, encode_hello};
-use ephpm_kv::wire::{Frame, decode_frame, decode_request, decode_response, encode_request, encode_response};
+use kv_net::seal::Seals;
+use kv_net::seal::channel::{ANSWER_LEN, Handshake, OPENING_LEN, answer};
+use kv_net::seal::datagram::{Exchange, Opened};
+use kv_net::wire::hello::{decode_answer, decode_hello, encode_answer, encode_hello};
+use kv_net::wire::{Frame, decode_frame, decode_request, decode_response, encode_request, encode_response};
+use kv_node::inspect;
+use kv_store::clock::Clock;
+use kv_store::config::Config;
+use kv_store::config::secret::SecretKey;
+use kv_store::record::Key;
+use kv_store::segment::Segment;
+use kv_store::snapshot;
+use kv_store::store::{Store, StoreOptions, WriteRole};
 
 #[path = "damage.rs"]
 mod damage;
@@ -182,10 +182,10 @@ pub fn datagram(data: &[u8]) {
 
 /// Decodes the input as an unsealed gossip message, and as a node's gossip state in `name=value` lines.
 pub fn gossip(data: &[u8]) {
-    ephpm_kv::cluster::is_message(data);
+    kv_net::cluster::is_message(data);
     let Ok(text) = std::str::from_utf8(data) else { return };
     let values = || text.lines().filter_map(|line| line.split_once('='));
-    if let Some(peer) = ephpm_kv::cluster::parse_peer("node", ([10, 0, 0, 1], 7).into(), true, values()) {
+    if let Some(peer) = kv_net::cluster::parse_peer("node", ([10, 0, 0, 1], 7).into(), true, values()) {
         assert!(peer.numbers.len() <= values().count());
     }
 }

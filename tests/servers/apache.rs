@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use crate::hosts::load::{Load, Work};
-use crate::hosts::{metric_sum, plans, proc, ready, settled, test_time};
-use crate::shared::{number, poll, seed};
-use crate::support::server::{Kind, WebServer};
-use crate::support::{clients, start_all};
+use support::fpm::load::{Load, Work};
+use support::fpm::{metric_sum, plans, proc, ready, settled, test_time};
+use support::{number, poll, seed};
+
+use crate::web::server::{Kind, WebServer};
+use crate::web::{clients, start_all};
 
 fn work(prefix: &str) -> Work {
     Work { keys: (0..4).map(|number| format!("{prefix}:{number}")).collect(), per_request: 5, seed: seed() }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use support::cluster::{Cluster, specs};
+use support::fpm::proc;
+use support::host::Host;
+use support::load::{Load, history, wait};
+use support::{number, poll, seed};
 use tempfile::TempDir;
 
-use crate::hosts::proc;
-use crate::shared::cluster::{Cluster, specs};
-use crate::shared::host::Host;
-use crate::shared::load::{Load, history, wait};
-use crate::shared::{number, poll, seed};
-use crate::support::facts::{Counted, Facts, another, count_for, wait_value};
+use crate::web::facts::{Counted, Facts, another, count_for, wait_value};
 
 fn keys(cluster: &mut Cluster, prefix: &str) -> [String; 2] {
     ["host0", "host1"].map(|owner| cluster.keys_owned_by(owner, prefix, 1).remove(0))
@@ -198,7 +198,7 @@ fn a_process_that_starts_while_the_node_leaves_counts_right() {
         let peer = &mut cluster.hosts[0];
         for host in [&mut second, &mut late] {
             poll("it is ready", Duration::from_secs(15), || {
-                host.call("ephpm_kv_get", &[crate::shared::host::Value::text("warm")]);
+                host.call("ephpm_kv_get", &[support::host::Value::text("warm")]);
                 let facts = Facts::of(host);
                 if facts.state == "ready" { Ok(()) } else { Err(format!("{facts:?}")) }
             });

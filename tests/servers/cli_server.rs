@@ -3,12 +3,13 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
-use crate::hosts::client::Request;
-use crate::hosts::load::{Load, Work};
-use crate::hosts::{metric_sum, plans, proc, ready, settled, test_time};
-use crate::shared::{poll, seed};
-use crate::support::server::{Kind, WebServer};
-use crate::support::{clients, start_all};
+use support::fpm::client::Request;
+use support::fpm::load::{Load, Work};
+use support::fpm::{metric_sum, plans, proc, ready, settled, test_time};
+use support::{poll, seed};
+
+use crate::web::server::{Kind, WebServer};
+use crate::web::{clients, start_all};
 
 #[test]
 fn workers_are_one_count_and_run_no_node() {

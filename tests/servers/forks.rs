@@ -3,13 +3,14 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use support::cluster::specs;
+use support::fpm::proc::{self, Sleepers};
+use support::host::{Host, Spec, php};
+use support::poll;
+use support::sources::root;
 use tempfile::TempDir;
 
-use crate::hosts::proc::{self, Sleepers};
-use crate::shared::cluster::specs;
-use crate::shared::host::{Host, Spec, php, root};
-use crate::shared::poll;
-use crate::support::facts::printed;
+use crate::web::facts::printed;
 
 /// The spec of a single-host cluster. Its name is unique, because the test finds its processes by name.
 fn alone(dir: &TempDir, runtime: &str) -> Spec {

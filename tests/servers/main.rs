@@ -4,13 +4,6 @@
 //! a small machine; `EPHPM_KV_TEST_SECONDS` and `EPHPM_KV_RELOADS` make them larger. Without root, tests that need it
 //! print a note and pass.
 
-#[allow(dead_code, reason = "the tests of tests/fpm use the rest of it")]
-#[path = "../fpm/support/mod.rs"]
-mod hosts;
-#[allow(dead_code, reason = "the tests of tests/cluster use the rest of it")]
-#[path = "../cluster/support/mod.rs"]
-mod shared;
-
 mod apache;
 mod attach;
 mod cli_server;
@@ -19,4 +12,4 @@ mod refused;
 mod request_limits;
 mod scripts;
 mod socket_file;
-mod support;
+mod web;

@@ -4,12 +4,13 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::hosts::{is_root, plans, ready};
-use crate::shared::cluster::Cluster;
-use crate::shared::host::{Spec, php};
-use crate::shared::poll;
-use crate::support::facts::{Facts, PRINT, UNTIL_READY, another, errors, printed, wait_value};
-use crate::support::server::{Kind, WebServer};
+use support::cluster::Cluster;
+use support::fpm::{is_root, plans, ready};
+use support::host::{Spec, php};
+use support::poll;
+
+use crate::web::facts::{Facts, PRINT, UNTIL_READY, another, errors, printed, wait_value};
+use crate::web::server::{Kind, WebServer};
 
 const NOBODY: u32 = 65_534;
 

@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use crate::hosts::client::{Client, Request};
-use crate::hosts::plans;
-use crate::support::server::{Kind, WebServer};
+use support::fpm::client::{Client, Request};
+use support::fpm::plans;
+
+use crate::web::server::{Kind, WebServer};
 
 /// Statuses of requests, each with whether its script ran.
 fn statuses(client: &Client, script: &str, times: usize) -> Vec<(u16, bool)> {

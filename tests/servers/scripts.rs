@@ -3,11 +3,12 @@
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::hosts::proc;
-use crate::shared::cluster::Cluster;
-use crate::shared::host::{Spec, php};
-use crate::shared::number;
-use crate::support::facts::{Facts, PRINT, UNTIL_READY, errors, printed, wait_value};
+use support::cluster::Cluster;
+use support::fpm::proc;
+use support::host::{Spec, php};
+use support::number;
+
+use crate::web::facts::{Facts, PRINT, UNTIL_READY, errors, printed, wait_value};
 
 /// Scripts per second.
 const RATE: u32 = 10;

@@ -6,12 +6,12 @@ use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
+use support::cluster::specs;
+use support::fpm::is_root;
+use support::host::{Host, Spec, php};
 use tempfile::TempDir;
 
-use crate::hosts::is_root;
-use crate::shared::cluster::specs;
-use crate::shared::host::{Host, Spec, php};
-use crate::support::facts::{Facts, UNTIL_READY, another, errors, printed};
+use crate::web::facts::{Facts, UNTIL_READY, another, errors, printed};
 
 /// The spec of a single-host cluster whose host socket is a file in a world-readable directory.
 fn at_a_path(dir: &TempDir) -> (Spec, PathBuf) {

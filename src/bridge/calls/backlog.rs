@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use kv_net::wire::message::{Call, Reply};
+use kv_node::caller::apply_degraded;
+use kv_store::clock::Clock;
+use kv_store::error::Refusal;
+use kv_store::record::KeyBuf;
+use kv_store::store::{Op, Outcome, Store, Ttl};
 use parking_lot::Mutex;
 
 use crate::bridge::Host;
 use crate::bridge::lifecycle::fork::OfProcess;
-use crate::caller::apply_degraded;
-use crate::clock::Clock;
-use crate::error::Refusal;
-use crate::record::KeyBuf;
-use crate::store::{Op, Outcome, Store, Ttl};
-use crate::wire::message::{Call, Reply};
 
 /// Most keys in a backlog. Writes to further keys are refused.
 const KEYS_MAX: usize = 100_000;

@@ -2,15 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_node::caller::{Route, role_of_hit};
+use kv_store::error::Refusal;
+use kv_store::metrics::OpKind;
+use kv_store::placement;
+use kv_store::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use kv_store::record::{Key, Limited};
+use kv_store::store::{Ask, Op, Outcome};
+
 use super::thread_stats;
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::caller::{Route, role_of_hit};
-use crate::error::Refusal;
-use crate::metrics::OpKind;
-use crate::placement;
-use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
-use crate::record::{Key, Limited};
-use crate::store::{Ask, Op, Outcome};
 
 /// For how long an owner's no is believed, in milliseconds: news of the key may be missed.
 const DENIED_MS: u64 = 1_000;

@@ -1,29 +1,29 @@
-//! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`crate::caller`] decides where.
+//! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`kv_node::caller`] decides where.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_node::Job;
+use kv_node::caller::{
+    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
+    route_read, still_holds_lease,
+};
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{Cause, Refusal};
+use kv_store::metrics::{Lost, OpKind, Path};
+use kv_store::placement;
+use kv_store::reason::Reason;
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
+use kv_store::segment::damage::guard;
+use kv_store::segment::holder::Holder;
+use kv_store::segment::table::NodeState;
+use kv_store::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
 
 use super::thread_stats;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::launcher::NodeLauncher;
-use crate::caller::{
-    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
-    route_read, still_holds_lease,
-};
-use crate::error::NoReply::{NotApplied, Unknown};
-use crate::error::{Cause, Refusal};
-use crate::metrics::{Lost, OpKind, Path};
-use crate::node::Job;
-use crate::placement;
-use crate::reason::Reason;
-use crate::record::{Body, Incarnation, Key, KeyBuf, State};
-use crate::segment::damage::guard;
-use crate::segment::holder::Holder;
-use crate::segment::table::NodeState;
-use crate::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
-use crate::wire::message::{Call, Reply, Request, Response};
 
 /// How long a flush of all owners may take, in deadlines of one operation.
 const FLUSH_TIMEOUTS: u32 = 20;

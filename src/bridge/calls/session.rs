@@ -4,15 +4,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_net::wire::message::Request;
+use kv_node::session::{Session, SessionHost, newer_version};
+use kv_store::config::Config;
+use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::record::{Body, Key, KeyBuf};
+use kv_store::segment::holder::Holder;
+use kv_store::store::{Store, Value};
 
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::config::Config;
-use crate::error::{Refusal, SessionRefusal};
-use crate::record::{Body, Key, KeyBuf};
-use crate::segment::holder::Holder;
-use crate::session::{Session, SessionHost, newer_version};
-use crate::store::{Store, Value};
-use crate::wire::message::Request;
 
 /// The calls of a session as a PHP thread makes them: each blocks until it has its answer.
 pub struct BlockingCalls<'a> {
@@ -46,7 +46,7 @@ impl Host {
     /// Lets the next request have the session.
     pub fn close_session(&self, session: Session) {
         #[cfg(feature = "testing")]
-        if crate::node::fault_injection::keeps_lock() {
+        if kv_node::fault_injection::keeps_lock() {
             return;
         }
         let _ = self.run_session(async |calls| {

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use kv_node::inspect::{Action, Found, Selection};
+use kv_store::error::Refusal;
+use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END};
+use kv_store::store::{Ttl, Value};
+
 use super::thread_stats;
 use crate::bridge::host::Host;
 use crate::bridge::operator::walk::{Scope, query};
-use crate::error::Refusal;
-use crate::inspect::{Action, Found, Selection};
-use crate::record::{Key, SESSION_PREFIX, SESSION_USER_END};
-use crate::store::{Ttl, Value};
 
 /// Longest name of a user, in bytes.
 pub const USER_LEN_MAX: usize = 256;

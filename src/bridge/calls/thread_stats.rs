@@ -4,10 +4,11 @@
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
+use kv_node::caller::Why;
+use kv_store::metrics::{Metrics, OP_KINDS, OpKind, Path};
+use kv_store::segment::Segment;
+
 use crate::bridge::lifecycle::fork::pid;
-use crate::caller::Why;
-use crate::metrics::{Metrics, OP_KINDS, OpKind, Path};
-use crate::segment::Segment;
 
 /// The thread flushes after this many calls of one kind.
 const MANY: u64 = 256;

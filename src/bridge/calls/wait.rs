@@ -3,16 +3,17 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use kv_node::inspect::{Answer, Query};
+use kv_store::error::Refusal;
+use kv_store::metrics::OpKind;
+use kv_store::placement;
+use kv_store::record::Key;
+use kv_store::segment::table::Owner;
+use kv_store::store::Versioned;
+
 use super::session::bytes_of;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::operator::walk::NoAnswer;
-use crate::error::Refusal;
-use crate::inspect::{Answer, Query};
-use crate::metrics::OpKind;
-use crate::placement;
-use crate::record::Key;
-use crate::segment::table::Owner;
-use crate::store::Versioned;
 
 /// The longest sleep. A writer may be killed before it wakes the sleepers, and the server may move to another segment.
 const SLEEP_MAX: Duration = Duration::from_secs(1);

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use kv_node::LogSink;
+use kv_store::clock::Clock;
+use kv_store::segment::Segment;
+use kv_store::segment::annex::Usage;
+use kv_store::segment::descriptors::Notice;
+use kv_store::segment::table::NodeState;
+use kv_store::snapshot::Snapshots;
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::find_segment::SEGMENT_VARIABLE;
 use super::fork::pid;
 use super::snapshot::{save_without_node, wait_for_node};
-use crate::clock::Clock;
-use crate::node::LogSink;
-use crate::segment::Segment;
-use crate::segment::annex::Usage;
-use crate::segment::descriptors::Notice;
-use crate::segment::table::NodeState;
-use crate::snapshot::Snapshots;
 
 /// How long the last workers may take to end after their master.
 const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use kv_net::dataplane::attach::{Attached, attach};
+use kv_net::dataplane::{UnixAddr, is_served};
+use kv_node::host_address;
+use kv_store::clock::Clock;
+use kv_store::config::{Config, SnapshotPath};
+use kv_store::error::SetupError;
+use kv_store::segment::Segment;
+use kv_store::segment::cgroup::memory_limit;
+use kv_store::segment::descriptors::{Descriptors, Notice};
+use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
 use super::identity::local_sockets;
 use super::sapi::Sapi;
 use super::snapshot::{move_entries, open_file};
-use crate::clock::Clock;
-use crate::config::{Config, SnapshotPath};
-use crate::dataplane::attach::{Attached, attach};
-use crate::dataplane::{UnixAddr, is_served};
-use crate::error::SetupError;
-use crate::node::host_address;
-use crate::segment::Segment;
-use crate::segment::cgroup::memory_limit;
-use crate::segment::descriptors::{Descriptors, Notice};
-use crate::store::{Store, StoreOptions};
 
 /// The environment variable that names the segment's descriptors over php-fpm's `exec`.
 pub(crate) const SEGMENT_VARIABLE: &str = "EPHPM_KV_SEGMENT";

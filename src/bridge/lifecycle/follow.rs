@@ -7,17 +7,18 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use kv_node::inspect;
+use kv_store::reason::Reason;
+use kv_store::record::Body;
+use kv_store::segment::Segment;
+use kv_store::segment::annex::Usage;
+use kv_store::segment::table::NodeState;
+use kv_store::snapshot::WRITE_TIMEOUT;
+use kv_store::store::{Store, Value, WriteRole};
+
 use super::find_segment::{AttachResult, attach_to_node};
 use crate::bridge::calls::backlog::Backlog;
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::inspect;
-use crate::reason::Reason;
-use crate::record::Body;
-use crate::segment::Segment;
-use crate::segment::annex::Usage;
-use crate::segment::table::NodeState;
-use crate::snapshot::WRITE_TIMEOUT;
-use crate::store::{Store, Value, WriteRole};
 
 /// Time between two checks of the server, in milliseconds.
 const LOOK_EVERY_MS: u64 = 100;

@@ -6,11 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use kv_net::dataplane::UnixAddr;
+use kv_store::config::{Config, SocketName};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bridge::Sapi;
-use crate::config::{Config, SocketName};
-use crate::dataplane::UnixAddr;
 
 /// The name of this server's state directory. It follows from the program, its user and its configuration files.
 pub(crate) fn server_name(sapi: &Sapi) -> String {

@@ -7,6 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use kv_net::dataplane::{UnixAddr, is_served};
+use kv_node::{Job, LogSink, NodeRole, RunsAs, Start, host_address};
+use kv_store::config::{Config, Role, Runtime};
+use kv_store::segment::Segment;
+use kv_store::segment::annex::Usage;
+use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
 use parking_lot::Mutex;
 
 use super::fork::{OfProcess, pid, with_signals_blocked};
@@ -14,12 +20,6 @@ use super::identity::{config_hash, local_sockets};
 use super::process;
 use super::sapi::Sapi;
 use crate::bridge::transport::channel::NodeQueue;
-use crate::config::{Config, Role, Runtime};
-use crate::dataplane::{UnixAddr, is_served};
-use crate::node::{self, Job, LogSink, NodeRole, RunsAs, Start, host_address};
-use crate::segment::Segment;
-use crate::segment::annex::Usage;
-use crate::snapshot::{Snapshots, WRITE_TIMEOUT};
 
 /// Time between two checks of whether the segment's node is gone.
 const LOOK_EVERY_MS: u64 = 100;
@@ -186,7 +186,7 @@ impl NodeLauncher {
         let start = self.plan(RunsAs::Process);
         let keep = [vec![descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd()], start.files()].concat();
         let title = format!("ephpm_kv: node {}", start.node_id);
-        if let Err(error) = process::detach(&title, &keep, || node::run(start)) {
+        if let Err(error) = process::detach(&title, &keep, || kv_node::run(start)) {
             let effect = if self.config.starts_cluster() {
                 "counting alone (degraded)"
             } else {
@@ -215,7 +215,7 @@ impl NodeLauncher {
         let start = self.plan(RunsAs::Thread { jobs, wake_fd: channel.wake_fd() });
         let builder = std::thread::Builder::new().name("ephpm_kv".to_string());
         // A thread inherits the mask: PHP's signals must be PHP's.
-        let spawned = with_signals_blocked(|| builder.spawn(move || node::run(start)));
+        let spawned = with_signals_blocked(|| builder.spawn(move || kv_node::run(start)));
         if let Ok(thread) = spawned {
             *running = Some(OfProcess::new(Running { channel, thread }));
         }
@@ -256,7 +256,7 @@ impl NodeLauncher {
     /// The same with this process's id.
     fn guest_id(&self) -> String {
         let (mut node_id, suffix) = (self.config.host_id(), format!("#{}", pid()));
-        node_id.truncate(crate::segment::table::NODE_ID_LEN_MAX - suffix.len());
+        node_id.truncate(kv_store::segment::table::NODE_ID_LEN_MAX - suffix.len());
         node_id.push_str(&suffix);
         node_id
     }

@@ -122,7 +122,7 @@ fn drop_signals() {
         unsafe { libc::signal(signal, action) };
     }
     // SAFETY: reads one valid set.
-    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &crate::node::stop_signals(), std::ptr::null_mut()) };
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &kv_node::stop_signals(), std::ptr::null_mut()) };
 }
 
 /// Unmaps memory that PHP shares between its processes (opcache's, APCu's, the server's scoreboard): after a reload

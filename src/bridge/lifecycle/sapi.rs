@@ -1,6 +1,6 @@
 //! The kind of process that PHP runs in.
 
-use crate::config::{Config, Runtime};
+use kv_store::config::{Config, Runtime};
 
 /// The server interface (SAPI) that loaded the module.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use kv_net::dataplane::is_served;
+use kv_node::{LAST_CALLS, LogSink, host_address};
+use kv_store::clock::Clock;
+use kv_store::config::{Config, Role, SnapshotPath};
+use kv_store::segment::Segment;
+use kv_store::segment::annex::Usage;
+use kv_store::segment::damage::guard;
+use kv_store::segment::descriptors::Notice;
+use kv_store::snapshot::{self, SnapshotFile, Snapshots, WRITE_TIMEOUT};
+use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
 use super::identity::server_name;
 use super::launcher::LEAVE_SLACK;
 use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
-use crate::clock::Clock;
-use crate::config::{Config, Role, SnapshotPath};
-use crate::dataplane::is_served;
-use crate::node::{LAST_CALLS, LogSink, host_address};
-use crate::segment::Segment;
-use crate::segment::annex::Usage;
-use crate::segment::damage::guard;
-use crate::segment::descriptors::Notice;
-use crate::snapshot::{self, SnapshotFile, Snapshots, WRITE_TIMEOUT};
-use crate::store::{Store, StoreOptions};
 
 /// Time between two checks of whether another process has finished.
 const POLL: Duration = Duration::from_millis(2);

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use kv_net::wire::message::{Request, Response};
+
 use crate::bridge::host::Host;
-use crate::wire::message::{Request, Response};
 
 /// How long the node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);

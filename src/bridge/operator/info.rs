@@ -2,12 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_store::metrics::Gauges;
+use kv_store::placement;
+use kv_store::record::Key;
+use kv_store::segment::table::{NodeState, Owner, SLOTS};
+
 use crate::bridge::host::Host;
 use crate::bridge::lifecycle::launcher::NodeLauncher;
-use crate::metrics::Gauges;
-use crate::placement;
-use crate::record::Key;
-use crate::segment::table::{NodeState, Owner, SLOTS};
 
 /// A member, as this host's table has it.
 pub struct MemberInfo {
@@ -136,8 +137,8 @@ impl Host {
             memory_used: stats.bytes_used,
             memory_total: stats.bytes_total,
             entries: stats.entries,
-            layout: crate::segment::LAYOUT,
-            protocol: crate::wire::hello::protocol(),
+            layout: kv_store::segment::LAYOUT,
+            protocol: kv_net::wire::hello::protocol(),
             origin: format!("{:016x}", access.segment.origin()),
             snapshot: snapshot.path.get(),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
@@ -182,8 +183,8 @@ impl Info {
             memory_used: 0,
             memory_total: 0,
             entries: 0,
-            layout: crate::segment::LAYOUT,
-            protocol: crate::wire::hello::protocol(),
+            layout: kv_store::segment::LAYOUT,
+            protocol: kv_net::wire::hello::protocol(),
             origin: String::new(),
             snapshot: String::new(),
             snapshot_time: 0,

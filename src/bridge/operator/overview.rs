@@ -4,16 +4,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use kv_node::inspect::{self, Action, Answer, Group, Query, Report, Selection, redact};
+use kv_store::error::Refusal;
+use kv_store::metrics::OpKind;
+use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use kv_store::reason::Reason;
+use kv_store::record::Key;
+use kv_store::segment::refusals::Refused;
+
 use super::walk::{NoAnswer, Scope, query};
 use crate::bridge::calls::thread_stats;
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::error::Refusal;
-use crate::inspect::{self, Action, Answer, Group, Query, Report, Selection, redact};
-use crate::metrics::OpKind;
-use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
-use crate::reason::Reason;
-use crate::record::Key;
-use crate::segment::refusals::Refused;
 
 /// The only release that answers no query.
 const FIRST_RELEASE: &str = "0.1.0";

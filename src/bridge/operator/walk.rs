@@ -3,14 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use kv_net::wire::message::{Request, Response};
+use kv_node::INSPECT_TIMEOUT;
+use kv_node::inspect::{self, Action, Answer, Found, Page, PageQuery, Query, Selection};
+use kv_store::error::Refusal;
+use kv_store::metrics::OpKind;
+use kv_store::record::Key;
+use kv_store::segment::table::{Owner, SLOTS};
+
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::error::Refusal;
-use crate::inspect::{self, Action, Answer, Found, Page, PageQuery, Query, Selection};
-use crate::metrics::OpKind;
-use crate::node::INSPECT_TIMEOUT;
-use crate::record::Key;
-use crate::segment::table::{Owner, SLOTS};
-use crate::wire::message::{Request, Response};
 
 /// Keys in a page that a function reads for itself.
 const PAGE_KEYS: u32 = 1_000;

@@ -7,11 +7,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Instant;
 
 use crossbeam_channel::RecvTimeoutError;
-
-use crate::error::NoReply::{NotApplied, Unknown};
-use crate::error::{CallResult, Cause, SetupError};
-use crate::node::Job;
-use crate::record::RequestId;
+use kv_node::Job;
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause, SetupError};
+use kv_store::record::RequestId;
 
 /// The capacity of the queue.
 const JOBS_MAX: usize = 1_024;

@@ -5,17 +5,17 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_net::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
+use kv_node::caller::{Group, keep_answer, part_of};
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause};
+use kv_store::record::RequestId;
+use kv_store::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
+use kv_store::store::Op;
 
 use super::direct::OwnerConnection;
 use crate::bridge::host::SegmentAccess;
-use crate::caller::{Group, keep_answer, part_of};
-use crate::error::NoReply::{NotApplied, Unknown};
-use crate::error::{CallResult, Cause};
-use crate::record::RequestId;
-use crate::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
-use crate::store::Op;
-use crate::wire::message::{Call, Reply, Request, Response};
-use crate::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
 
 /// How often a thread lets others run before it sleeps, at most.
 const YIELDS_MAX: u32 = 100;

@@ -6,22 +6,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use kv_net::dataplane::Limits;
+use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
+use kv_net::wire::codec::encode_unanswered;
+use kv_net::wire::hello::LocalHello;
+use kv_net::wire::message::{Call, Reply, Unanswered};
+use kv_node::caller::{amount, direct_owner, estimate, keep_answer};
+use kv_node::{seals_of, settings_of};
+use kv_store::metrics::Lost;
+use kv_store::placement;
+use kv_store::record::RequestId;
+use kv_store::segment::table::{MemberCell, Table};
+use kv_store::store::Op;
 
 use crate::bridge::calls::ops::node_deadline;
 use crate::bridge::host::SegmentAccess;
 use crate::bridge::lifecycle::fork::{OfProcess, pid};
-use crate::caller::{amount, direct_owner, estimate, keep_answer};
-use crate::dataplane::Limits;
-use crate::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
-use crate::metrics::Lost;
-use crate::node::{seals_of, settings_of};
-use crate::placement;
-use crate::record::RequestId;
-use crate::segment::table::{MemberCell, Table};
-use crate::store::Op;
-use crate::wire::codec::encode_unanswered;
-use crate::wire::hello::LocalHello;
-use crate::wire::message::{Call, Reply, Unanswered};
 
 /// Calls of a thread to one owner before it connects to it: a short script is done sooner without.
 const CALLS_FIRST: u32 = 8;

@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use kv_net::dataplane::client_blocking::Blocking;
+use kv_net::dataplane::{Limits, UnixAddr};
+use kv_net::wire::hello::LocalHello;
+use kv_net::wire::message::{Request, Response};
+use kv_node::caller::abandon;
+use kv_node::{calls_address, settings_of};
+use kv_store::config::Config;
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause};
+use kv_store::record::RequestId;
+use kv_store::segment::Segment;
+
 use crate::bridge::lifecycle::fork::OfProcess;
-use crate::caller::abandon;
-use crate::config::Config;
-use crate::dataplane::client_blocking::Blocking;
-use crate::dataplane::{Limits, UnixAddr};
-use crate::error::NoReply::{NotApplied, Unknown};
-use crate::error::{CallResult, Cause};
-use crate::node::{calls_address, settings_of};
-use crate::record::RequestId;
-use crate::segment::Segment;
-use crate::wire::hello::LocalHello;
-use crate::wire::message::{Request, Response};
 
 thread_local! {
     static CONNECTION: RefCell<Option<OfProcess<NodeConnection>>> = const { RefCell::new(None) };

@@ -1,0 +1,400 @@
+//! Runs chitchat over our own UDP transport, and restarts it when it fails.
+//!
+//! chitchat carries only small, slowly changing state (liveness, phase, role, a few numbers), never keys or values. If
+//! its task panics, the supervisor restarts it on the same socket with a new chitchat generation. The node's own
+//! generation is a separate published value. It stays the same, so peers do not mistake this for a restart of the node.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_store::config::HostPort;
+use kv_store::error::SetupError;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::gossip_peer::{GossipState, Phase};
+use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
+use super::transport::{GossipStats, bind, prepare};
+use super::vote::Vote;
+use crate::seal::Seals;
+
+mod task;
+
+use task::{GossipTask, Seen};
+
+/// Maximum length of a published number's name, in ASCII bytes.
+pub const NUMBER_NAME_MAX: usize = 32;
+/// A node publishes this many numbers at most.
+pub const NUMBERS_MAX: usize = 40;
+
+/// If the task ran at least this long before it ended, the restart backoff is reset.
+const HEALTHY: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of seeds contacted in one tick, while no peer is live or this node is joining.
+const SEEDS_PER_TICK: usize = 16;
+
+/// The settings of the gossip.
+#[derive(Clone, Debug)]
+pub struct GossipConfig {
+    /// Nodes of other clusters are ignored.
+    pub cluster_id: String,
+    /// This node's stable identity.
+    pub node_id: String,
+    /// The node's start time in nanoseconds, see [`clock::generation`](kv_store::clock::generation).
+    pub generation: u64,
+    /// UDP address to bind, if no bound socket is handed in. With port 0 the system chooses one.
+    pub listen: SocketAddr,
+    /// Address that peers use. With port 0 the port that was bound.
+    pub advertise: SocketAddr,
+    /// Nodes to join through; this node's own address among them is ignored.
+    pub seeds: Vec<HostPort>,
+    /// Time between two rounds, in milliseconds. All failure detection scales with it.
+    pub interval_ms: u64,
+    /// The origin of this node's segment.
+    pub origin: u64,
+    /// This node never owns slots.
+    pub client: bool,
+    /// The protocol version it speaks.
+    pub protocol: u16,
+    /// The keys that encrypt datagrams. `None`: the cluster has no secret.
+    pub seals: Option<Arc<Seals>>,
+}
+
+enum Command {
+    Phase(Phase, oneshot::Sender<()>),
+    Number(String, u64, oneshot::Sender<()>),
+    Vote(Vote),
+    Shutdown {
+        rounds: u32,
+    },
+    #[cfg(any(test, feature = "testing"))]
+    EndTask,
+}
+
+/// A running gossip. Dropping it stops it without notifying the peers.
+pub struct Gossip {
+    commands: mpsc::UnboundedSender<Command>,
+    gossip_states: watch::Receiver<Arc<GossipState>>,
+    stats: Arc<GossipStats>,
+    advertise: SocketAddr,
+    supervisor: JoinHandle<()>,
+}
+
+impl Gossip {
+    /// Starts to gossip, in [`Phase::Joining`]. To be called inside a tokio runtime. `socket` is a bound UDP socket to
+    /// use instead of binding `cfg.listen`. Fails when the address cannot be bound; names that do not resolve and seeds
+    /// that do not answer are tried again in the background.
+    pub async fn start(cfg: GossipConfig, socket: Option<UdpSocket>) -> Result<Self, SetupError> {
+        Self::start_with(cfg, socket, system_lookup(), RETRY).await
+    }
+
+    async fn start_with(
+        mut cfg: GossipConfig,
+        socket: Option<UdpSocket>,
+        lookup: Lookup,
+        retry: Duration,
+    ) -> Result<Self, SetupError> {
+        let socket = match socket {
+            Some(socket) => socket,
+            None => bind(cfg.listen)?,
+        };
+        let unusable = |error| SetupError::new(format!("the gossip socket on UDP {}", cfg.listen), error);
+        prepare(&socket).map_err(unusable)?;
+        cfg.listen = socket.local_addr().map_err(unusable)?;
+        if cfg.advertise.port() == 0 {
+            cfg.advertise.set_port(cfg.listen.port());
+        }
+        let advertise = cfg.advertise;
+        let stats = Arc::new(GossipStats::default());
+        let seeds = Seeds::start(&cfg.seeds, cfg.listen, advertise, &lookup, retry);
+        let seeds_are_me = seeds.are_me();
+        let first = GossipState { seeds_are_me, seeds_silent: !seeds_are_me, ..GossipState::default() };
+        let (publish, gossip_states) = watch::channel(Arc::new(first));
+        let (commands, receiver) = mpsc::unbounded_channel();
+        let supervisor = Supervisor {
+            published: PublishedState { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
+            task_generation: cfg.generation,
+            cfg,
+            socket,
+            stats: stats.clone(),
+            seeds,
+            publish,
+            commands: receiver,
+            seen: Vec::new(),
+            carried: Vec::new(),
+            carried_until: Instant::now(),
+            ticks: 0,
+        };
+        let task = supervisor.begin().await.map_err(|error| SetupError::new("gossip", error))?;
+        let supervisor = tokio::spawn(supervisor.run(task));
+        Ok(Self { commands, gossip_states, stats, advertise, supervisor })
+    }
+
+    /// The current gossip state, refreshed on every change and at least once per interval.
+    pub fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
+        self.gossip_states.clone()
+    }
+
+    /// Counters of the socket and the supervisor.
+    pub fn stats(&self) -> &GossipStats {
+        &self.stats
+    }
+
+    /// The address peers use.
+    pub fn advertise(&self) -> SocketAddr {
+        self.advertise
+    }
+
+    /// Publishes a phase and starts an exchange with all live nodes. Does not wait for their replies.
+    pub async fn set_phase(&self, phase: Phase) {
+        let (done, sent) = oneshot::channel();
+        if self.commands.send(Command::Phase(phase, done)).is_ok() {
+            let _ = sent.await;
+        }
+    }
+
+    /// Publishes a number with the next round. The name must have 1 to [`NUMBER_NAME_MAX`] ASCII bytes, and there may
+    /// be [`NUMBERS_MAX`] names, because every node keeps a copy. Otherwise this logs an error and publishes nothing.
+    pub async fn set_number(&self, name: &str, value: u64) {
+        let (done, sent) = oneshot::channel();
+        if self.commands.send(Command::Number(name.to_owned(), value, done)).is_ok() {
+            let _ = sent.await;
+        }
+    }
+
+    /// Publishes a vote and tells all live nodes at once.
+    pub fn set_vote(&self, vote: Vote) {
+        let _ = self.commands.send(Command::Vote(vote));
+    }
+
+    /// Sends the last phase to all live nodes, runs for `rounds` more intervals and stops. The port is free afterwards.
+    pub async fn shutdown(mut self, rounds: u32) {
+        let _ = self.commands.send(Command::Shutdown { rounds });
+        let _ = (&mut self.supervisor).await;
+    }
+
+    /// Ends chitchat's task as a panic in it would.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn end_task(&self) {
+        let _ = self.commands.send(Command::EndTask);
+    }
+}
+
+impl Drop for Gossip {
+    fn drop(&mut self) {
+        self.supervisor.abort();
+    }
+}
+
+/// The changeable state that this node publishes. It outlives chitchat's task.
+struct PublishedState {
+    phase: Phase,
+    numbers: BTreeMap<String, u64>,
+    vote: Vote,
+}
+
+struct Supervisor {
+    cfg: GossipConfig,
+    published: PublishedState,
+    /// The chitchat generation of the current task.
+    task_generation: u64,
+    socket: UdpSocket,
+    stats: Arc<GossipStats>,
+    seeds: Seeds,
+    publish: watch::Sender<Arc<GossipState>>,
+    commands: mpsc::UnboundedReceiver<Command>,
+    /// The peers that the current task last saw.
+    seen: Vec<Seen>,
+    /// The live peers of the previous task. They count as live until the new task has had time to hear them.
+    carried: Vec<Seen>,
+    carried_until: Instant,
+    ticks: usize,
+}
+
+enum GossipEnd {
+    Shutdown,
+    Died(String),
+}
+
+impl Supervisor {
+    async fn run(mut self, mut task: GossipTask) {
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            let started = Instant::now();
+            let reason = match self.supervise(task).await {
+                GossipEnd::Shutdown => return,
+                GossipEnd::Died(reason) => reason,
+            };
+            backoff = if started.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
+            tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip task ended; restarting it");
+            task = loop {
+                if self.pause(backoff).await {
+                    return;
+                }
+                // A clock that was set back must not repeat an old generation.
+                self.task_generation = kv_store::clock::generation().max(self.task_generation + 1);
+                match self.begin().await {
+                    Ok(task) => break task,
+                    Err(error) => tracing::error!(%error, "cannot restart the gossip task yet"),
+                }
+                backoff = (backoff * 2).min(BACKOFF_MAX);
+            };
+            self.stats.restarts.fetch_add(1, Ordering::Relaxed);
+            // Keep the live peers for as long as the failure detector needs to detect a death.
+            self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.peer.live).collect();
+            self.carried_until = Instant::now() + self.interval() * 10;
+            for seen in &self.carried {
+                task.contact(seen.peer.info.address);
+            }
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.cfg.interval_ms.max(1))
+    }
+
+    async fn begin(&self) -> anyhow::Result<GossipTask> {
+        GossipTask::begin(
+            &self.cfg,
+            &self.published,
+            self.task_generation,
+            self.socket.try_clone()?,
+            self.stats.clone(),
+        )
+        .await
+    }
+
+    /// Waits before a restart and handles commands meanwhile. Returns `true` on shutdown.
+    async fn pause(&mut self, pause: Duration) -> bool {
+        let deadline = Instant::now() + pause;
+        loop {
+            tokio::select! {
+                _ = tokio::time::sleep_until(deadline) => return false,
+                command = self.commands.recv() => match command {
+                    None | Some(Command::Shutdown { .. }) => return true,
+                    Some(command) => self.handle_command(command, None).await,
+                },
+            }
+        }
+    }
+
+    /// Handles commands and refreshes the gossip state until the task ends.
+    async fn supervise(&mut self, task: GossipTask) -> GossipEnd {
+        let mut tick = tokio::time::interval(self.interval());
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ended = Box::pin(task.ended());
+        let mut changes = task.changes().await;
+        let votes = task.votes().await;
+        loop {
+            tokio::select! {
+                reason = &mut ended => return GossipEnd::Died(reason),
+                command = self.commands.recv() => match command {
+                    None => return GossipEnd::Shutdown,
+                    Some(Command::Shutdown { rounds }) => {
+                        self.contact_all(&task);
+                        tokio::time::sleep(self.interval() * rounds).await;
+                        task.end().await;
+                        return GossipEnd::Shutdown;
+                    }
+                    Some(command) => self.handle_command(command, Some(&task)).await,
+                },
+                _ = tick.tick() => {
+                    self.ticks = self.ticks.wrapping_add(1);
+                    self.refresh(&task).await;
+                    self.contact_seeds(&task);
+                }
+                Ok(()) = changes.changed() => self.refresh(&task).await,
+                () = votes.notified() => self.refresh(&task).await,
+            }
+        }
+    }
+
+    async fn handle_command(&mut self, command: Command, task: Option<&GossipTask>) {
+        match command {
+            Command::Phase(phase, done) => {
+                self.published.phase = phase;
+                if let Some(task) = task {
+                    task.publish_phase(phase).await;
+                    self.contact_all(task);
+                }
+                let _ = done.send(());
+            }
+            Command::Vote(vote) => {
+                if let Some(task) = task {
+                    task.publish_vote(&vote).await;
+                    self.contact_all(task);
+                }
+                self.published.vote = vote;
+            }
+            Command::Number(name, value, done) => {
+                let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();
+                if fits && (self.published.numbers.len() < NUMBERS_MAX || self.published.numbers.contains_key(&name)) {
+                    if let Some(task) = task {
+                        task.publish_number(&name, value).await;
+                    }
+                    self.published.numbers.insert(name, value);
+                } else {
+                    tracing::error!(name, "cannot publish a number: the gossip state is full");
+                }
+                let _ = done.send(());
+            }
+            #[cfg(any(test, feature = "testing"))]
+            Command::EndTask => {
+                if let Some(task) = task {
+                    task.abort();
+                }
+            }
+            Command::Shutdown { .. } => {}
+        }
+    }
+
+    fn contact_all(&self, task: &GossipTask) {
+        for seen in self.seen.iter().filter(|seen| seen.peer.live) {
+            task.contact(seen.peer.info.address);
+        }
+    }
+
+    /// Whether a live node has this address.
+    fn hears(&self, address: SocketAddr) -> bool {
+        self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
+    }
+
+    /// Contacts silent seeds. While no peer is live or this node is joining, it contacts up to [`SEEDS_PER_TICK`], so
+    /// that hosts that start together found one cluster. Otherwise it contacts one: a restarted seed that has no seeds
+    /// itself must learn of its cluster before it founds another.
+    fn contact_seeds(&self, task: &GossipTask) {
+        let alone = !self.seen.iter().any(|seen| seen.peer.live);
+        let eager = alone || self.published.phase == Phase::Joining;
+
+        let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
+        let count = if eager { SEEDS_PER_TICK } else { 1 };
+        for offset in 0..count.min(silent.len()) {
+            task.contact(silent[(self.ticks + offset) % silent.len()]);
+        }
+    }
+
+    async fn refresh(&mut self, task: &GossipTask) {
+        self.seen = task.peers().await;
+        if Instant::now() < self.carried_until {
+            for old in &self.carried {
+                let is_same = |s: &&Seen| {
+                    s.peer.info.node_id == old.peer.info.node_id && s.peer.info.address == old.peer.info.address
+                };
+                if !self.seen.iter().filter(is_same).any(|seen| seen.peer.live) {
+                    self.seen.push(old.clone());
+                }
+            }
+        }
+        let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
+        let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));
+        self.publish.send_replace(Arc::new(GossipState { seeds_silent, ..gossip_state }));
+    }
+}
+
+#[cfg(test)]
+mod tests;

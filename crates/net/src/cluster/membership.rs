@@ -1,0 +1,398 @@
+//! Computes the view from gossip and pings: the members, whether this node has joined, and whether it has a quorum.
+//!
+//! This module does no I/O and reads no clock. Times are milliseconds of any monotonic clock that the caller chooses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use kv_store::config::testing_number;
+
+use super::election::{Election, PROPAGATION_MS};
+use super::gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
+use super::quorum::Voters;
+
+mod voters;
+
+/// A member that is gone is remembered this long after it was last alive.
+pub const REMEMBER_MS: u64 = 10 * 60 * 1000;
+
+/// [`REMEMBER_MS`], unless a test overrides it.
+pub fn remember_ms() -> u64 {
+    testing_number("EPHPM_KV_TEST_REMEMBER_MS").unwrap_or(REMEMBER_MS)
+}
+
+/// An earlier node with this node's id may be dead although gossip still reports it live. If gossip reports it live for
+/// this long, it is a real duplicate.
+const NAMESAKE_TIMEOUT_MS: u64 = 2_000;
+
+/// One member of a view.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its identity.
+    pub info: NodeInfo,
+    /// Its phase.
+    pub phase: Phase,
+    /// It is this node.
+    pub is_me: bool,
+    /// When gossip or a ping last showed it alive, on the caller's clock. A change does not raise the epoch.
+    pub last_heard_ms: u64,
+}
+
+/// The nodes that this node considers alive. Two of its views with the same epoch differ at most in `last_heard_ms`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    /// Raised by one with each change; local to this node and its run, starting at 1.
+    pub epoch: u64,
+    /// Sorted by node id; this node included.
+    pub members: Vec<Member>,
+    /// The nodes that count for the quorum, in the view or not.
+    pub voters: Voters,
+    /// Members that do not know this node's latest voter set. This node does not vouch for them.
+    pub outdated: BTreeSet<String>,
+    /// See [`View::misses_anyone`].
+    anyone_away: bool,
+    /// This node has seen another member alive since its start, or has no seed to join. For a member, a ready client
+    /// counts too, unless it knows several voters.
+    pub joined: bool,
+    /// This node has joined, is not refused, and has a quorum of the voters in its view. The lease requires this.
+    pub quorum: bool,
+    /// Why this node must not take part: another node has its id and was there first.
+    pub refused: Option<String>,
+}
+
+impl View {
+    /// The members that may own slots: ready, not clients. A refused node is not among them.
+    pub fn owners_eligible(&self) -> Vec<&Member> {
+        let may_own = |member: &&Member| {
+            member.phase == Phase::Ready && !member.info.client && !(member.is_me && self.refused.is_some())
+        };
+        self.members.iter().filter(may_own).collect()
+    }
+
+    /// This node.
+    pub fn me(&self) -> &Member {
+        self.members.iter().find(|member| member.is_me).expect("a view holds its own node")
+    }
+
+    /// Whether `node_id` is this node's.
+    pub fn is_me(&self, node_id: &str) -> bool {
+        self.me().info.node_id == node_id
+    }
+
+    /// Whether a default voter is out of the view and may return.
+    pub fn misses_anyone(&self) -> bool {
+        self.anyone_away
+    }
+
+    /// The member with this node id.
+    pub fn member(&self, node_id: &str) -> Option<&Member> {
+        let index = self.members.binary_search_by(|member| member.info.node_id.as_str().cmp(node_id)).ok()?;
+        self.members.get(index)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Liveness {
+    /// Gossip reports it live.
+    Live,
+    /// Gossip reports it dead, and no ping has failed since.
+    Suspect,
+    /// A ping failed after gossip reported it dead.
+    Dead,
+}
+
+#[derive(Debug)]
+struct KnownNode {
+    peer: GossipPeer,
+    liveness: Liveness,
+    last_heard_ms: u64,
+    /// It votes while no voter set is agreed. Set for a member that was seen ready, or seen while the cluster was being
+    /// founded. Cleared after a graceful leave.
+    default_voter: bool,
+    /// When this node learned of its graceful leave.
+    left_ms: Option<u64>,
+}
+
+impl KnownNode {
+    fn in_view(&self) -> bool {
+        self.liveness != Liveness::Dead
+    }
+
+    /// Stores the state that the node publishes. For `founding` see [`Membership::is_founding`].
+    fn learn(&mut self, peer: &GossipPeer, founding: bool) {
+        self.default_voter = match peer.phase {
+            _ if peer.info.client => false,
+            Phase::Ready => true,
+            // A default voter that has restarted remains one.
+            Phase::Joining => self.default_voter || founding,
+            Phase::Leaving | Phase::Gone => self.default_voter,
+        };
+        self.peer = peer.clone();
+    }
+}
+
+/// A duplicate: another live node with this node's id.
+#[derive(Debug)]
+struct Namesake {
+    peer: GossipPeer,
+    /// It had the id before this node. This is decided at first sight, because both nodes' phases change later.
+    precedes: bool,
+    since_ms: u64,
+    answered: bool,
+}
+
+/// The state behind the view.
+#[derive(Debug)]
+pub struct Membership {
+    me: NodeInfo,
+    phase: Phase,
+    joined: bool,
+    /// A peer has named several voters. They may be alive behind a partition, so this node must not found a cluster
+    /// with a client. This stays set, because the client forgets them.
+    heard_of_voters: bool,
+    known: BTreeMap<String, KnownNode>,
+    namesakes: BTreeMap<SocketAddr, Namesake>,
+    view: Option<Arc<View>>,
+    remember_ms: u64,
+    /// See [`Membership::set_in_sync`].
+    in_sync_ms: Option<u64>,
+    election: Election,
+    started_ms: Option<u64>,
+}
+
+impl Membership {
+    /// Starts with only this node, joining. `seeds_others`: the seeds include another node (see
+    /// [`names_others`](super::names_others)).
+    pub fn new(me: NodeInfo, seeds_others: bool) -> Self {
+        Self {
+            me,
+            phase: Phase::Joining,
+            joined: !seeds_others,
+            heard_of_voters: false,
+            known: BTreeMap::new(),
+            namesakes: BTreeMap::new(),
+            view: None,
+            remember_ms: remember_ms(),
+            in_sync_ms: None,
+            election: Election::default(),
+            started_ms: None,
+        }
+    }
+
+    /// Sets the time up to which this node has all keys of the ready members, judged by their replies. `None`: it lacks
+    /// some.
+    pub fn set_in_sync(&mut self, as_of_ms: Option<u64>) {
+        self.in_sync_ms = as_of_ms;
+    }
+
+    /// Applies a gossip state.
+    pub fn observe(&mut self, gossip_state: &GossipState, now_ms: u64) {
+        self.joined |= gossip_state.seeds_are_me;
+        self.observe_namesakes(&gossip_state.namesakes, now_ms);
+        let mut by_id: BTreeMap<&str, Vec<&GossipPeer>> = BTreeMap::new();
+        for peer in gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id) {
+            by_id.entry(&peer.info.node_id).or_default().push(peer);
+        }
+        // A node that is missing from the gossip state is not live either.
+        for known in self.known.values_mut() {
+            known.peer.live = false;
+        }
+        let mut votes = gossip_state.peers.iter().filter(|peer| peer.live).filter_map(|peer| peer.vote.as_ref());
+        self.heard_of_voters |= votes.any(|vote| vote.voters.len() > 1);
+        let founding = self.is_founding(&by_id);
+        for (node_id, peers) in by_id {
+            let Some(chosen) = choose(self.known.get(node_id), &peers) else { continue };
+            // Many scripts can start together, so a client that has not joined is no evidence of a cluster.
+            let may_found = chosen.phase == Phase::Ready && !self.me.client && !self.heard_of_voters;
+            self.joined |= chosen.live && (!chosen.info.client || may_found);
+            let known = self.known.entry(node_id.to_owned()).or_insert_with(|| KnownNode {
+                peer: chosen.clone(),
+                liveness: Liveness::Live,
+                last_heard_ms: now_ms,
+                default_voter: false,
+                left_ms: None,
+            });
+            let moved = known.peer.info.address != chosen.info.address;
+            if moved && known.in_view() && !known.peer.phase.leaves() {
+                tracing::warn!(node_id, from = %known.peer.info.address, to = %chosen.info.address, "a member has changed its address");
+            }
+            known.learn(chosen, founding);
+        }
+        for known in self.known.values_mut() {
+            let leaves = known.peer.phase.leaves();
+            known.left_ms = known.left_ms.filter(|_| leaves).or(leaves.then_some(now_ms));
+            if known.peer.live {
+                known.liveness = Liveness::Live;
+                known.last_heard_ms = now_ms;
+            } else if known.liveness == Liveness::Live {
+                known.liveness = Liveness::Suspect;
+            }
+        }
+        self.release_leavers();
+        let remember_ms = self.remember_ms;
+        self.known.retain(|_, known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < remember_ms);
+    }
+
+    /// Whether this node and its peers are founding a cluster. Then joining members count for the quorum, so that an
+    /// early partition does not create several clusters. In an existing cluster they do not count: nodes in a crash
+    /// loop must not outvote the ready members.
+    fn is_founding(&self, peers: &BTreeMap<&str, Vec<&GossipPeer>>) -> bool {
+        let is_ready = |peer: &GossipPeer| peer.phase == Phase::Ready && !peer.info.client;
+        let seen = peers.values().flatten().copied();
+        let mut all = seen.chain(self.known.values().map(|known| &known.peer));
+        self.phase == Phase::Joining && !all.any(is_ready)
+    }
+
+    /// Removes leaving members from the default voters, once this node has all writes that others confirmed with them.
+    ///
+    /// A quorum with the leaving member and one without it need not overlap. For example, A and B cannot reach each
+    /// other, and C confirms a write with A. If C then stopped counting, B could be a quorum without that write. So C
+    /// counts while another default voter is missing, or has not replied since C began to leave.
+    fn release_leavers(&mut self) {
+        let left = |known: &KnownNode| known.peer.phase.leaves();
+        let missing = |known: &KnownNode| known.default_voter && !known.in_view() && !left(known);
+        let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };
+        let since = |left_ms: u64| in_sync_ms >= left_ms + PROPAGATION_MS;
+        let released = |known: &&mut KnownNode| left(known) && known.left_ms.is_some_and(since);
+        self.known.values_mut().filter(released).for_each(|known| known.default_voter = false);
+    }
+
+    fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
+        // A peer with this node's address or segment is its previous generation, which gossip still reports live.
+        let is_other = |s: &&GossipPeer| {
+            s.live && !s.phase.leaves() && s.info.address != self.me.address && s.info.origin != self.me.origin
+        };
+        let others: BTreeMap<SocketAddr, &GossipPeer> =
+            peers.iter().filter(is_other).map(|peer| (peer.info.address, peer)).collect();
+        self.namesakes.retain(|address, _| others.contains_key(address));
+        for (address, peer) in others {
+            if let Some(namesake) = self.namesakes.get_mut(&address) {
+                namesake.peer = peer.clone();
+                continue;
+            }
+            // Clocks can differ by minutes, so start times decide only if both nodes are ready or neither is.
+            let precedes = match (peer.phase == Phase::Ready, self.phase == Phase::Ready) {
+                (true, false) => true,
+                (false, true) => false,
+                _ => (peer.info.generation, peer.info.address) < (self.me.generation, self.me.address),
+            };
+            tracing::error!(node_id = %self.me.node_id, %address, stays = !precedes,
+                "another node has this node's id (ephpm_kv.node_id)");
+            let namesake = Namesake { peer: peer.clone(), precedes, since_ms: now_ms, answered: false };
+            self.namesakes.insert(address, namesake);
+        }
+    }
+
+    /// Records the result of a TCP ping, or that a connection was made (`ok`) or lost. A failure counts only after
+    /// gossip reported the node dead, so report only failed pings that began after [`Self::suspects`] listed it. For
+    /// this node's own id, `ok` means that the duplicate replied with its own origin.
+    pub fn ping(&mut self, node_id: &str, ok: bool, now_ms: u64) {
+        if node_id == self.me.node_id {
+            for namesake in self.namesakes.values_mut() {
+                namesake.answered |= ok;
+            }
+        } else if let Some(known) = self.known.get_mut(node_id) {
+            if ok {
+                known.last_heard_ms = now_ms;
+                if known.liveness == Liveness::Dead {
+                    known.liveness = Liveness::Suspect;
+                }
+            } else if known.liveness == Liveness::Suspect {
+                known.liveness = Liveness::Dead;
+            }
+        }
+    }
+
+    /// The nodes to ping now: members that gossip reports dead, and earlier nodes with this node's id. Such a member
+    /// stays in the view until a ping fails.
+    pub fn suspects(&self) -> Vec<NodeInfo> {
+        let silent = self.known.values().filter(|known| known.liveness == Liveness::Suspect);
+        let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
+        silent.map(|known| &known.peer).chain(namesakes.map(|n| &n.peer)).map(|peer| peer.info.clone()).collect()
+    }
+
+    /// The dead default voters that are still remembered. If TCP reaches one and gossip does not, a ping restores it.
+    pub fn lost(&self) -> Vec<NodeInfo> {
+        let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.default_voter);
+        dead.map(|known| known.peer.info.clone()).collect()
+    }
+
+    /// Whether a default voter is out of the view. It may return with copies of keys that are deleted meanwhile.
+    pub fn anyone_away(&self, now_ms: u64) -> bool {
+        let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
+        self.known.values().any(|known| known.default_voter && !known.in_view() && remembered(known))
+    }
+
+    /// The origins of this node and of all known nodes, including dead ones that are still remembered.
+    pub fn origins(&self) -> BTreeSet<u64> {
+        self.known.values().map(|known| known.peer.info.origin).chain([self.me.origin]).collect()
+    }
+
+    /// The phase in which another node was last seen, also if it has left the view.
+    pub fn last_phase(&self, node_id: &str) -> Option<Phase> {
+        self.known.get(node_id).map(|known| known.peer.phase)
+    }
+
+    /// Sets this node's own phase.
+    pub fn set_phase(&mut self, phase: Phase) {
+        self.phase = phase;
+    }
+
+    /// The view of this moment. Its epoch is new only when it differs from the last one.
+    pub fn view(&mut self, now_ms: u64) -> Arc<View> {
+        let refused = self.refused(now_ms);
+        let mut members: Vec<Member> = self.known.values().filter(|known| known.in_view()).map(member).collect();
+        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true, last_heard_ms: now_ms });
+        members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
+        let voters = self.voters(now_ms);
+        let majority = voters.is_quorum(|node_id| members.iter().any(|member| member.info.node_id == node_id));
+        let quorum = self.joined && refused.is_none() && majority;
+        let (outdated, anyone_away) = (self.outdated(), self.anyone_away(now_ms));
+        let mut view = View { epoch: 1, members, voters, outdated, anyone_away, joined: self.joined, quorum, refused };
+        if let Some(last) = &self.view {
+            view.epoch = last.epoch + u64::from(!same(last, &view));
+        }
+        self.view.insert(Arc::new(view)).clone()
+    }
+
+    fn refused(&self, now_ms: u64) -> Option<String> {
+        let certain = |namesake: &&Namesake| {
+            namesake.precedes && (namesake.answered || now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_TIMEOUT_MS)
+        };
+        self.namesakes.values().find(certain).map(|namesake| {
+            format!(
+                "node id \"{}\" is already that of the node at {}: ephpm_kv.node_id must differ between hosts",
+                self.me.node_id, namesake.peer.info.address
+            )
+        })
+    }
+}
+
+/// Chooses among the gossip peers that share a node id. A node that changed its address looks like a duplicate at
+/// first. So the peer in the view stays until it is dead; `observe_namesakes` decides the same way on that peer.
+/// `None`: there is nothing to record, for example because the node was never seen live.
+fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
+    let incumbent = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
+    if known.is_some_and(KnownNode::in_view) || incumbent.is_some_and(|peer| peer.live) {
+        return incumbent.copied();
+    }
+    let live = peers.iter().filter(|peer| peer.live);
+    let first = live.min_by_key(|peer| (peer.phase != Phase::Ready, peer.info.generation, peer.info.address));
+    first.or(incumbent).copied()
+}
+
+fn member(known: &KnownNode) -> Member {
+    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false, last_heard_ms: known.last_heard_ms }
+}
+
+fn same(a: &View, b: &View) -> bool {
+    let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
+    (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
+        && (&a.outdated, a.anyone_away) == (&b.outdated, b.anyone_away)
+        && a.members.len() == b.members.len()
+        && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,302 @@
+//! The UDP transport for chitchat, encrypted if the cluster has a secret.
+//!
+//! No datagram can make this layer end the gossip. A datagram that cannot be decrypted or decoded is dropped and
+//! counted. A failed send is treated as a lost datagram.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use chitchat::transport::{Socket, Transport};
+use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use kv_store::error::SetupError;
+use kv_store::log_throttle::{KeyedLogThrottle, LogThrottle};
+
+use crate::seal::Seals;
+use crate::seal::datagram::{Exchange, Opened};
+
+/// Largest datagram in bytes, sent or accepted. This is the limit of UDP over IPv4.
+pub(super) const DATAGRAM_MAX: usize = 65_507;
+
+/// Requested size of the receive buffer, in bytes. It must hold a burst of full-size replies from many nodes.
+const RECEIVE_BUFFER: usize = 4 << 20;
+
+/// Time between two changes of the token. This limits how long a withheld datagram is still accepted.
+const TOKEN_LIFE: Duration = Duration::from_secs(60);
+
+/// So many receive errors in a row mean that the socket is broken.
+const ERRORS_IN_A_ROW_MAX: u32 = 100;
+
+/// Counters of the gossip socket since the node started.
+#[derive(Debug, Default)]
+pub struct GossipStats {
+    /// Datagrams that were decoded and handed on.
+    pub received: AtomicU64,
+    /// Datagrams dropped: too long, not decodable, or with bytes left over.
+    pub undecodable: AtomicU64,
+    /// Datagrams dropped because they were not sealed with this cluster's secret.
+    pub unopened: AtomicU64,
+    /// Datagrams dropped because they belong to another cluster.
+    pub foreign: AtomicU64,
+    /// Datagrams that could not be sent.
+    pub send_errors: AtomicU64,
+    /// Starts of the gossip task after the first.
+    pub restarts: AtomicU64,
+}
+
+impl GossipStats {
+    /// The number of datagrams dropped for any reason.
+    pub fn refused(&self) -> u64 {
+        [&self.undecodable, &self.unopened, &self.foreign].map(|counter| counter.load(Ordering::Relaxed)).iter().sum()
+    }
+}
+
+fn bump(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Binds the gossip socket. Fails if the address is not available.
+pub fn bind(listen: SocketAddr) -> Result<UdpSocket, SetupError> {
+    UdpSocket::bind(listen).map_err(|error| SetupError::new(format!("ephpm_kv.bind (UDP {listen})"), error))
+}
+
+/// Makes a bound socket fit for gossip: non-blocking, with a large receive buffer where the system allows one.
+pub(super) fn prepare(socket: &UdpSocket) -> io::Result<()> {
+    socket.set_nonblocking(true)?;
+    // Exceeding net.core.rmem_max needs CAP_NET_ADMIN. Without it the kernel caps the size.
+    if rustix::net::sockopt::set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER).is_err() {
+        let _ = rustix::net::sockopt::set_socket_recv_buffer_size(socket, RECEIVE_BUFFER);
+    }
+    Ok(())
+}
+
+/// Whether `ip` is an address of this host. Only then does the kernel choose `ip` itself as the source address for it.
+/// A successful bind would prove nothing, because of `net.ipv4.ip_nonlocal_bind`. Sends no packet.
+pub(super) fn is_local(ip: IpAddr) -> bool {
+    let source = || {
+        let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((any, 0))?;
+        socket.connect((ip, 9))?;
+        socket.local_addr()
+    };
+    ip.is_loopback() || source().is_ok_and(|source| source.ip() == ip)
+}
+
+/// Gives chitchat duplicates of one bound UDP socket, so that the port stays bound while the gossip task restarts.
+pub(super) struct UdpTransport {
+    socket: UdpSocket,
+    cluster_id: String,
+    seals: Option<Arc<Seals>>,
+    stats: Arc<GossipStats>,
+}
+
+impl UdpTransport {
+    /// `socket` has been through [`prepare`].
+    pub fn new(socket: UdpSocket, cluster_id: String, seals: Option<Arc<Seals>>, stats: Arc<GossipStats>) -> Self {
+        Self { socket, cluster_id, seals, stats }
+    }
+}
+
+#[async_trait]
+impl Transport for UdpTransport {
+    async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
+        Ok(Box::new(GossipSocket {
+            socket: tokio::net::UdpSocket::from_std(self.socket.try_clone()?)?,
+            cluster_id: self.cluster_id.clone(),
+            exchange: self.seals.clone().map(|seals| Exchange::new(seals, random)),
+            token_since: Instant::now(),
+            stats: self.stats.clone(),
+            incoming: vec![0; DATAGRAM_MAX + 1].into(),
+            outgoing: Vec::with_capacity(4096),
+            foreign: LogThrottle::default(),
+            unopened: KeyedLogThrottle::default(),
+            oversized: LogThrottle::default(),
+        }))
+    }
+}
+
+fn random(bytes: &mut [u8]) {
+    // Every supported kernel has the call, and fills up to 256 bytes whatever happens.
+    let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty());
+    assert_eq!(filled, Ok(bytes.len()), "random numbers");
+}
+
+struct GossipSocket {
+    socket: tokio::net::UdpSocket,
+    cluster_id: String,
+    /// Encrypts and decrypts datagrams, if there is a secret.
+    exchange: Option<Exchange>,
+    token_since: Instant,
+    stats: Arc<GossipStats>,
+    /// One byte longer than [`DATAGRAM_MAX`], to detect oversized datagrams.
+    incoming: Box<[u8]>,
+    outgoing: Vec<u8>,
+    foreign: LogThrottle,
+    unopened: KeyedLogThrottle<IpAddr>,
+    oversized: LogThrottle,
+}
+
+#[async_trait]
+impl Socket for GossipSocket {
+    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        self.outgoing.clear();
+        message.serialize(&mut self.outgoing);
+        if let Some(exchange) = &mut self.exchange {
+            if self.token_since.elapsed() >= TOKEN_LIFE {
+                self.token_since = Instant::now();
+                exchange.renew_token();
+            }
+            self.outgoing = exchange.seal(to, &self.outgoing);
+        }
+        if self.outgoing.len() > DATAGRAM_MAX {
+            bump(&self.stats.send_errors);
+            if self.oversized.due() {
+                tracing::error!(bytes = self.outgoing.len(), "the gossip state does not fit a datagram");
+            }
+        } else if let Err(error) = self.socket.send_to(&self.outgoing, to).await {
+            // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
+            bump(&self.stats.send_errors);
+            tracing::debug!(%to, %error, "cannot send a gossip datagram");
+        }
+        Ok(())
+    }
+
+    async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        let (mut errors, mut again) = (0, false);
+        loop {
+            if std::mem::replace(&mut again, true) {
+                // Yield after each dropped datagram, so that a flood does not starve calls.
+                tokio::task::yield_now().await;
+            }
+            let (len, from) = match self.socket.recv_from(&mut self.incoming).await {
+                Ok(received) => received,
+                Err(error) if errors < ERRORS_IN_A_ROW_MAX => {
+                    errors += 1;
+                    tracing::debug!(%error, "cannot receive a gossip datagram");
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            errors = 0;
+            let opened = match &mut self.exchange {
+                Some(exchange) => exchange.open(from, &self.incoming[..len]).map(Some),
+                None => Ok(None),
+            };
+            let message = match &opened {
+                Ok(None) => decode(&self.incoming[..len]),
+                Ok(Some(Opened::Message(message))) => decode(message),
+                Ok(Some(Opened::Answer(to, answer))) => {
+                    let _ = self.socket.try_send_to(answer, *to);
+                    continue;
+                }
+                Ok(Some(Opened::Nothing)) => continue,
+                Err(why) => {
+                    bump(&self.stats.unopened);
+                    if self.unopened.due(from.ip()) {
+                        tracing::warn!(%from, "dropped a gossip datagram: {why}");
+                    }
+                    continue;
+                }
+            };
+            let Some(message) = message else {
+                bump(&self.stats.undecodable);
+                continue;
+            };
+            if self.is_ours(from, &message) {
+                bump(&self.stats.received);
+                return Ok((from, message));
+            }
+            bump(&self.stats.foreign);
+        }
+    }
+}
+
+impl GossipSocket {
+    /// Whether the message belongs to this cluster. Rejects others here, because chitchat would log every one.
+    fn is_ours(&mut self, from: SocketAddr, message: &ChitchatMessage) -> bool {
+        match message {
+            ChitchatMessage::Syn { cluster_id, .. } if *cluster_id != self.cluster_id => {
+                let answer = ChitchatMessage::BadCluster.serialize_to_vec();
+                let answer = match &mut self.exchange {
+                    Some(exchange) => exchange.seal(from, &answer),
+                    None => answer,
+                };
+                let _ = self.socket.try_send_to(&answer, from);
+                if self.foreign.due() {
+                    tracing::warn!(%from, theirs = %cluster_id, ours = %self.cluster_id,
+                        "a node of another cluster (ephpm_kv.cluster_id) gossips with this one");
+                }
+                false
+            }
+            ChitchatMessage::BadCluster => {
+                if self.foreign.due() {
+                    tracing::warn!(%from, ours = %self.cluster_id,
+                        "the node there belongs to another cluster (ephpm_kv.cluster_id)");
+                }
+                false
+            }
+            _ => true,
+        }
+    }
+}
+
+/// Whether a decrypted datagram holds exactly one gossip message.
+pub fn is_message(datagram: &[u8]) -> bool {
+    decode(datagram).is_some()
+}
+
+/// Decodes a datagram. `None`: it is not exactly one message, or the decoder panicked.
+fn decode(datagram: &[u8]) -> Option<ChitchatMessage> {
+    if datagram.len() > DATAGRAM_MAX {
+        return None;
+    }
+    let mut rest = datagram;
+    let message = catch_unwind(AssertUnwindSafe(|| ChitchatMessage::deserialize(&mut rest))).ok()?.ok()?;
+    rest.is_empty().then_some(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_datagrams_decode() {
+        let good = ChitchatMessage::BadCluster.serialize_to_vec();
+        assert!(matches!(decode(&good), Some(ChitchatMessage::BadCluster)));
+        assert!(decode(&[good.as_slice(), b"x"].concat()).is_none());
+        assert!(decode(&good[..good.len() - 1]).is_none());
+        assert!(decode(b"").is_none());
+        assert!(decode(&vec![0; DATAGRAM_MAX + 1]).is_none());
+    }
+
+    #[test]
+    fn the_receive_buffer_grows_where_allowed() {
+        let socket = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let before = rustix::net::sockopt::socket_recv_buffer_size(&socket).unwrap();
+        prepare(&socket).unwrap();
+        assert!(rustix::net::sockopt::socket_recv_buffer_size(&socket).unwrap() >= before);
+    }
+
+    #[test]
+    fn a_port_in_use_says_which() {
+        let first = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = first.local_addr().unwrap();
+        let error = bind(address).unwrap_err().to_string();
+        assert!(error.contains(&address.to_string()), "{error}");
+    }
+
+    #[test]
+    fn local_addresses_are_told_from_others() {
+        assert!(is_local("127.0.0.1".parse().unwrap()));
+        let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+        if socket.connect("192.0.2.1:9").is_ok() {
+            assert!(is_local(socket.local_addr().unwrap().ip()));
+        }
+        // TEST-NET-1 belongs to no host.
+        assert!(!is_local("192.0.2.1".parse().unwrap()));
+    }
+}

@@ -1,0 +1,23 @@
+//! The node's end of the segment's bell.
+
+use std::io;
+
+use kv_store::segment::Segment;
+use tokio::net::UnixDatagram;
+
+/// Hears [`Segment::ring`].
+pub struct Bell(UnixDatagram);
+
+impl Bell {
+    /// Listens on the current runtime. Errors: those of `bind`.
+    pub fn bind(segment: &Segment) -> io::Result<Self> {
+        let socket = std::os::unix::net::UnixDatagram::bind_addr(&segment.bell_address()?)?;
+        socket.set_nonblocking(true)?;
+        UnixDatagram::from_std(socket).map(Self)
+    }
+
+    /// Waits for a ring. Errors: those of `recv`.
+    pub async fn ring(&self) -> io::Result<()> {
+        self.0.recv(&mut [0]).await.map(drop)
+    }
+}

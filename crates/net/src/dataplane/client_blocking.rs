@@ -1,0 +1,505 @@
+//! A blocking connection from a PHP process without an async runtime to a node of this host or another.
+//!
+//! A call is two system calls: a send and a blocking receive. The kernel rounds a socket's timeout up to its tick, so a
+//! late answer is awaited with `ppoll`, whose timer is exact.
+//!
+//! A connection belongs to one thread of one process. A forked child drops it, which closes only the child's
+//! descriptor, and opens its own.
+
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use kv_store::clock::Clock;
+use kv_store::config::secret::SecretKey;
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause};
+use rustix::io::Errno;
+use rustix::net::sockopt::{self, Timeout};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
+
+use super::age::{ClockSender, DelayEstimator};
+use super::io::tune;
+use super::spin::SpinPolicy;
+use super::{UnixAddr, stream_of_process};
+use crate::seal::DecryptError;
+use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake};
+use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
+use crate::wire::message::{Request, Response};
+use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
+
+/// No connection was made; nothing was sent.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// Nothing listens at the address, the attempt timed out, or the listener is not the node's process.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The node refused.
+    #[error("{0}")]
+    Refused(#[from] HelloRefused),
+    /// The answer is not a valid handshake.
+    #[error("{0}")]
+    Wire(#[from] WireError),
+    /// The node has a different secret.
+    #[error("{0}")]
+    DecryptError(#[from] DecryptError),
+}
+
+/// Another host's node, as the calling process knows it.
+#[derive(Clone, Debug)]
+pub struct RemoteNode {
+    /// The address that it advertises.
+    pub address: SocketAddr,
+    /// The node id that the handshake must return.
+    pub node_id: String,
+    /// The encryption key; `None`: no encryption.
+    pub key: Option<SecretKey>,
+}
+
+/// After this idle time, [`Blocking::is_open`] checks whether the peer has closed the connection.
+const PROBE_AFTER: Duration = Duration::from_millis(10);
+
+/// After this idle time the connection counts as lost, because [`super::server`] will soon close it.
+const IDLE_MAX: Duration = Duration::from_secs(20);
+
+/// How often a spinning caller yields and polls for its answer before it sleeps: about 50 us on an idle CPU.
+const YIELDS_MAX: u32 = 100;
+
+/// If spinning takes this long, other processes are CPU-bound, and the caller sleeps instead.
+const SPINNING_MAX: Duration = Duration::from_millis(1);
+
+/// The timeout of a blocking receive. With the longest tick, it ends within [`BLOCKS_AT_MOST`].
+const RECEIVE_TIMEOUT: Duration = Duration::from_millis(10);
+const BLOCKS_AT_MOST: Duration = Duration::from_millis(30);
+
+/// A connection to a node.
+pub struct Blocking {
+    socket: OwnedFd,
+    stream: u64,
+    id_last: u64,
+    frame_max: usize,
+    lost: bool,
+    /// Start of the last call. `probed` is the time of the last check for a closed connection.
+    used: Instant,
+    probed: Instant,
+    /// Whether the current call spins.
+    spinning: bool,
+    spin_policy: SpinPolicy,
+    /// How long the last answered [`Blocking::call`] took.
+    latency: Duration,
+    read: BytesMut,
+    write: BytesMut,
+    scratch: Box<[u8]>,
+    /// Set if the connection goes to another host.
+    remote: Option<Box<RemoteState>>,
+}
+
+impl std::fmt::Debug for Blocking {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Blocking({:x}, {} requests)", self.stream, self.id_last)
+    }
+}
+
+/// Encryption and delay tracking, which only connections between hosts need.
+#[derive(Default)]
+struct RemoteState {
+    cipher: Option<Cipher>,
+    sealed: BytesMut,
+    sealed_in: BytesMut,
+    clock_sender: ClockSender,
+    ages: DelayEstimator,
+}
+
+enum Waited {
+    Frame(Frame),
+    TimedOut,
+    Lost(io::Error),
+}
+
+impl Blocking {
+    /// Connects to the process `node_pid` and completes the handshake within `timeout`. `hello.token` must be the
+    /// segment's token; it is sent only to that process. For `frame_max` see [`super::Limits`].
+    pub fn connect(
+        address: &UnixAddr,
+        node_pid: u32,
+        hello: &LocalHello,
+        frame_max: usize,
+        timeout: Duration,
+    ) -> Result<Self, ConnectError> {
+        let deadline = Instant::now() + timeout;
+        let address = address.to_rustix()?;
+        let flags = SocketFlags::CLOEXEC;
+        let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
+        let mut blocking = Self::over(socket.map_err(io::Error::from)?, frame_max)?;
+        blocking.open(&address, deadline)?;
+        blocking.check_process(node_pid)?;
+        blocking.shake_hands(hello, true, deadline)?;
+        Ok(blocking)
+    }
+
+    /// Connects to another host's node and completes the handshake within `timeout`. Also returns the node's hello.
+    pub fn connect_remote(
+        remote: &RemoteNode,
+        hello: &LocalHello,
+        frame_max: usize,
+        timeout: Duration,
+    ) -> Result<(Self, Hello), ConnectError> {
+        let deadline = Instant::now() + timeout;
+        let stream = TcpStream::connect_timeout(&remote.address, timeout.max(Duration::from_micros(1)))?;
+        tune(&stream)?;
+        let mut blocking = Self { remote: Some(Box::default()), ..Self::over(stream.into(), frame_max)? };
+        if let Some(key) = &remote.key {
+            let cipher = blocking.seal(key, deadline)?;
+            blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
+        }
+        let answer = blocking.shake_hands(hello, false, deadline)?;
+        if answer.node_id != remote.node_id {
+            let reason = format!("{} is at {}", answer.node_id, remote.address);
+            return Err(HelloRefused { code: RefusalCode::OtherNode, reason }.into());
+        }
+        hello.judge(&answer)?;
+        Ok((blocking, answer))
+    }
+
+    fn over(socket: OwnedFd, frame_max: usize) -> io::Result<Self> {
+        sockopt::set_socket_timeout(&socket, Timeout::Recv, Some(RECEIVE_TIMEOUT))?;
+        Ok(Self {
+            socket,
+            stream: stream_of_process(),
+            id_last: 0,
+            frame_max,
+            lost: false,
+            used: Instant::now(),
+            probed: Instant::now(),
+            spinning: false,
+            spin_policy: SpinPolicy::default(),
+            latency: Duration::ZERO,
+            read: BytesMut::new(),
+            write: BytesMut::new(),
+            scratch: vec![0; 16 << 10].into(),
+            remote: None,
+        })
+    }
+
+    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectError> {
+        let (opening, bytes) = Handshake::new(key);
+        self.write.extend_from_slice(&bytes);
+        self.send(deadline)?;
+        while self.read.len() < ANSWER_LEN {
+            self.read_more(deadline)?;
+        }
+        let answered = self.read.split_to(ANSWER_LEN);
+        Ok(opening.finish(answered[..].try_into().expect("as long"))?)
+    }
+
+    fn shake_hands(&mut self, hello: &LocalHello, here: bool, deadline: Instant) -> Result<Hello, ConnectError> {
+        encode_hello(&hello.hello(self.stream, here), &mut self.write);
+        if let Some(remote) = &mut self.remote {
+            // Gives the peer a clock baseline, so that it detects a delay of the first call too.
+            remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
+        }
+        self.send(deadline)?;
+        match self.receive(HELLO_LEN_MAX, deadline)? {
+            Waited::Frame(frame) => Ok(decode_answer(frame)??),
+            Waited::TimedOut => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+            Waited::Lost(error) => Err(error.into()),
+        }
+    }
+
+    /// The stream id, within which this connection's request ids are unique.
+    pub fn stream(&self) -> u64 {
+        self.stream
+    }
+
+    /// Id of the last request sent; 0 before the first. Stream and id identify it in a [`Request::Resolve`].
+    pub fn id_last(&self) -> u64 {
+        self.id_last
+    }
+
+    /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
+    /// are skipped. A signal does not end the wait.
+    pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
+        let (mut answer, spinning) = (None, self.spin_policy.next_spins());
+        self.call_all([request], spinning, deadline, |_, response| answer = Some(response))?;
+        self.latency = self.used.elapsed();
+        self.spin_policy.learn(spinning, self.latency);
+        answer.ok_or(Unknown(Cause::Disconnected))
+    }
+
+    /// How long the last answered [`Blocking::call`] took.
+    pub fn latency(&self) -> Duration {
+        self.latency
+    }
+
+    /// Like [`Blocking::call`], but sends several requests at once, with consecutive ids. `answered` gets each response
+    /// with the index of its request. If sending several requests fails, some may have arrived, so the result is
+    /// [`Unknown`].
+    pub fn call_all<'r>(
+        &mut self,
+        requests: impl IntoIterator<Item = &'r Request>,
+        spinning: bool,
+        deadline: Instant,
+        mut answered: impl FnMut(usize, Response),
+    ) -> CallResult {
+        if self.lost {
+            return Err(NotApplied(Cause::Disconnected));
+        }
+        let begun = Instant::now();
+        if begun >= deadline {
+            return Err(NotApplied(Cause::TimedOut));
+        }
+        self.write.clear();
+        if let Some(remote) = &mut self.remote {
+            remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
+        }
+        let first = self.id_last + 1;
+        let mut next = first;
+        for request in requests {
+            let start = self.write.len();
+            encode_request(next, request, &mut self.write);
+            if self.write.len() - start - 4 > self.frame_max {
+                return Err(NotApplied(Cause::TooLarge));
+            }
+            next += 1;
+        }
+        let several = next - first > 1;
+        let unsent = |_| if several { Unknown(Cause::Disconnected) } else { NotApplied(Cause::Disconnected) };
+        self.send(deadline).map_err(unsent)?;
+        (self.id_last, self.used, self.spinning) = (next - 1, begun, spinning);
+        let mut unanswered = next - first;
+        while unanswered > 0 {
+            let (frame, late_ms) = self.next_answer(deadline)?;
+            // Lower ids belong to abandoned calls. An id that was never sent (0 is an error report) means that the two
+            // sides disagree on frame boundaries.
+            if (1..first).contains(&frame.id) {
+                continue;
+            }
+            let known = (first..next).contains(&frame.id);
+            match decode_response(frame) {
+                Ok((id, mut response)) if known => {
+                    response.shorten_ttls(late_ms);
+                    unanswered -= 1;
+                    answered((id - first) as usize, response);
+                }
+                _ => {
+                    self.lost = true;
+                    return Err(Unknown(Cause::Disconnected));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next frame and its delay in milliseconds.
+    fn next_answer(&mut self, deadline: Instant) -> CallResult<(Frame, u64)> {
+        loop {
+            let frame = match self.receive(self.frame_max, deadline) {
+                Ok(Waited::Frame(frame)) => frame,
+                Ok(Waited::TimedOut) => return Err(Unknown(Cause::TimedOut)),
+                // A Unix socket reports a reset if the peer closed it with unread data. This request was sent last, so
+                // the peer has not read it.
+                Ok(Waited::Lost(error)) if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
+                    return Err(NotApplied(Cause::Disconnected));
+                }
+                Ok(Waited::Lost(_)) | Err(_) => return Err(Unknown(Cause::Disconnected)),
+            };
+            let Some(remote) = &mut self.remote else { return Ok((frame, 0)) };
+            let now_ms = Clock::System.since_boot_ms();
+            if !remote.ages.take(&frame, now_ms) {
+                return Ok((frame, remote.ages.late_ms(now_ms)));
+            }
+        }
+    }
+
+    /// Whether the connection is over: every further call is [`NotApplied`].
+    pub fn is_lost(&self) -> bool {
+        self.lost
+    }
+
+    /// Marks the connection as lost, so that it sends no further request.
+    pub fn give_up(&mut self) {
+        self.lost = true;
+    }
+
+    /// Whether requests may be sent. After an idle period this checks whether the peer has closed the connection,
+    /// because a request sent on a closed connection would have an unknown result.
+    pub fn is_open(&mut self, now: Instant) -> bool {
+        if now.saturating_duration_since(self.used.max(self.probed)) > PROBE_AFTER {
+            let look = rustix::net::recv(&self.socket, &mut [0_u8; 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+            self.lost |= !matches!(look, Ok((1.., _)) | Err(Errno::AGAIN | Errno::INTR));
+            self.probed = now;
+        }
+        self.lost |= now.saturating_duration_since(self.used) > IDLE_MAX;
+        !self.lost
+    }
+
+    fn open(&self, address: &SocketAddrUnix, deadline: Instant) -> io::Result<()> {
+        loop {
+            // If the node's backlog is full, `connect` on a Unix socket blocks for up to the send timeout. It cannot be
+            // polled.
+            sockopt::set_socket_timeout(&self.socket, Timeout::Send, Some(left(deadline)?))?;
+            match rustix::net::connect(&self.socket, address) {
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => return Err(io::ErrorKind::TimedOut.into()),
+                other => return Ok(other?),
+            }
+        }
+    }
+
+    /// Asks the kernel whether the listener is the node's process. Any user can listen under a free name.
+    fn check_process(&self, node_pid: u32) -> io::Result<()> {
+        let listens = super::peer_pid(self.socket.as_fd())?;
+        if u32::try_from(listens) == Ok(node_pid) {
+            return Ok(());
+        }
+        let text = format!("process {listens} listens there, not the node (process {node_pid})");
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
+    }
+
+    /// Waits until the socket can be read (or written) without blocking. Error: `deadline` has passed.
+    fn wait(&self, events: libc::c_short, deadline: Instant) -> io::Result<()> {
+        let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events, revents: 0 };
+        loop {
+            let left = left(deadline)?;
+            let time = libc::timespec {
+                tv_sec: libc::time_t::try_from(left.as_secs()).unwrap_or(libc::time_t::MAX),
+                tv_nsec: left.subsec_nanos().into(),
+            };
+            // SAFETY: one pollfd and one timespec that live through the call; no signal mask is passed.
+            match unsafe { libc::ppoll(&mut poll, 1, &time, std::ptr::null()) } {
+                0 => return Err(io::ErrorKind::TimedOut.into()),
+                1.. => return Ok(()),
+                _ => match io::Error::last_os_error() {
+                    error if error.kind() == io::ErrorKind::Interrupted => {}
+                    error => return Err(error),
+                },
+            }
+        }
+    }
+
+    /// Sends all of `write`. After an error the last frame is incomplete, so the peer does not apply it. A partial send
+    /// ends the connection.
+    fn send(&mut self, deadline: Instant) -> io::Result<()> {
+        if let Some(RemoteState { cipher: Some(cipher), sealed, .. }) = self.remote.as_deref_mut() {
+            let mut sent = 0;
+            sealed.clear();
+            while sent < self.write.len() {
+                sent += cipher.seal(&self.write[sent..], sealed);
+            }
+            std::mem::swap(&mut self.write, sealed);
+        }
+        let mut sent = 0;
+        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        let result = loop {
+            if sent == self.write.len() {
+                break Ok(());
+            }
+            match rustix::net::send(&self.socket, &self.write[sent..], flags) {
+                Ok(count) => sent += count,
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => {
+                    if let Err(error) = self.wait(libc::POLLOUT, deadline) {
+                        break Err(error);
+                    }
+                }
+                Err(error) => {
+                    self.lost = true;
+                    break Err(error.into());
+                }
+            }
+        };
+        // An encrypted record that was not sent leaves a gap, and the peer cannot decrypt later records.
+        if result.is_err() && (sent > 0 || self.remote.is_some()) {
+            self.lost = true;
+        }
+        self.write.clear();
+        result
+    }
+
+    fn receive(&mut self, cap: usize, deadline: Instant) -> Result<Waited, WireError> {
+        loop {
+            match decode_frame(&mut self.read, cap) {
+                Ok(Some(frame)) => return Ok(Waited::Frame(frame)),
+                Ok(None) => {}
+                Err(error) => {
+                    self.lost = true;
+                    return Err(error);
+                }
+            }
+            match self.read_more(deadline) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::TimedOut && !self.lost => return Ok(Waited::TimedOut),
+                Err(error) => return Ok(Waited::Lost(error)),
+            }
+        }
+    }
+
+    fn read_once(&mut self, flags: RecvFlags) -> Result<usize, Errno> {
+        let (count, _) = rustix::net::recv(&self.socket, &mut self.scratch[..], flags)?;
+        Ok(count)
+    }
+
+    /// Spins until bytes arrive. Returns `AGAIN` when the caller should sleep instead.
+    fn read_spinning(&mut self) -> Result<usize, Errno> {
+        let begun = Instant::now();
+        for _ in 0..YIELDS_MAX {
+            std::thread::yield_now();
+            match self.read_once(RecvFlags::DONTWAIT) {
+                Err(Errno::AGAIN) if begun.elapsed() < SPINNING_MAX => {}
+                other => return other,
+            }
+        }
+        Err(Errno::AGAIN)
+    }
+
+    /// Waits for bytes and reads them. Error: none came in time, or the connection is lost.
+    fn read_more(&mut self, deadline: Instant) -> io::Result<()> {
+        let mut received = match left(deadline)? {
+            _ if self.spinning => self.read_spinning(),
+            left if left >= BLOCKS_AT_MOST => match self.read_once(RecvFlags::empty()) {
+                // The process may have been paused past its deadline, while the answer arrived.
+                Err(Errno::INTR) => self.read_once(RecvFlags::DONTWAIT),
+                received => received,
+            },
+            _ => Err(Errno::AGAIN),
+        };
+        if received == Err(Errno::AGAIN) {
+            if let Err(error) = self.wait(libc::POLLIN, deadline) {
+                self.lost |= error.kind() != io::ErrorKind::TimedOut;
+                return Err(error);
+            }
+            received = self.read_once(RecvFlags::DONTWAIT);
+        }
+        let count = match received {
+            Ok(count) => count,
+            Err(Errno::INTR | Errno::AGAIN) => return Ok(()),
+            Err(error) => {
+                self.lost = true;
+                return Err(error.into());
+            }
+        };
+        if count == 0 {
+            self.lost = true;
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let received = &self.scratch[..count];
+        let Some(RemoteState { cipher: Some(cipher), sealed_in, .. }) = self.remote.as_deref_mut() else {
+            self.read.extend_from_slice(received);
+            return Ok(());
+        };
+        sealed_in.extend_from_slice(received);
+        cipher.open(sealed_in, &mut self.read).map_err(|error| {
+            self.lost = true;
+            io::Error::new(io::ErrorKind::InvalidData, error)
+        })
+    }
+}
+
+/// Returns the time until `deadline`, or an error if it has passed.
+fn left(deadline: Instant) -> io::Result<Duration> {
+    let left = deadline.saturating_duration_since(Instant::now());
+    // A socket timeout below one microsecond would become 0, which means no timeout.
+    if left < Duration::from_micros(1) { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
+}

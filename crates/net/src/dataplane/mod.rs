@@ -1,0 +1,231 @@
+//! Carries requests and responses: between hosts over TCP, and from a PHP process to its node over a Unix socket.
+//!
+//! - [`server`] accepts connections and answers through a [`Handler`].
+//! - [`link`] keeps one connection to a peer, for callers on any thread.
+//! - [`client_blocking`] connects a PHP process without an async runtime to a node.
+//! - [`attach`] passes a host's segment to further processes of the host.
+//!
+//! One task does all reading and writing of a connection. So a reply takes one wake-up, and all queued frames go out in
+//! one write.
+
+pub mod age;
+pub mod attach;
+pub mod bell;
+pub mod client_blocking;
+mod connection;
+mod gate;
+mod io;
+pub mod link;
+mod sealed;
+pub mod server;
+mod spin;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+
+use kv_store::placement;
+use kv_store::record::PROCESS_STREAM;
+use kv_store::segment::table;
+
+use crate::wire::frame_cap;
+use crate::wire::hello::Hello;
+use crate::wire::message::{Request, Response};
+
+const _: () = assert!(placement::SLOTS == table::SLOTS);
+
+/// Limits and timeouts of connections and their queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Largest value of a frame's length field, in bytes.
+    pub frame_max: usize,
+    /// Most connections of one listener, half-open ones included; further ones are closed at once. A quarter of them
+    /// may come from one address (or one 64-bit network of IPv6).
+    pub connections_max: usize,
+    /// Most connections in their handshake; a further one evicts the oldest. A quarter may come from one address.
+    pub half_open_max: usize,
+    /// Most unanswered requests of one connection.
+    pub pending_max: usize,
+    /// Most bytes that wait to be written to one connection.
+    pub write_buffer_max: usize,
+    /// How long a handshake may take.
+    pub handshake_max: Duration,
+    /// How long a peer may leave bytes unread that were written to it.
+    pub stall_max: Duration,
+    /// Calls with a longer delay are refused, because their callers have timed out.
+    pub late_max: Duration,
+}
+
+impl Limits {
+    /// Sets `late_max` for callers that wait `timeout_ms`.
+    pub fn with_timeout(self, timeout_ms: u64) -> Self {
+        Self { late_max: Duration::from_millis(2 * timeout_ms + 100), ..self }
+    }
+
+    /// The limits of a cluster whose values have at most `value_max` bytes.
+    pub fn new(value_max: u32) -> Self {
+        let frame_max = frame_cap(value_max);
+        Self {
+            frame_max,
+            connections_max: 1_024,
+            half_open_max: 256,
+            pending_max: 4_000,
+            write_buffer_max: (8 << 20) + 2 * frame_max,
+            handshake_max: Duration::from_secs(2),
+            stall_max: Duration::from_secs(5),
+            late_max: Duration::from_millis(500),
+        }
+    }
+}
+
+/// Where a Unix socket is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UnixAddr {
+    /// In Linux's abstract namespace, by its name without the leading NUL.
+    Abstract(Vec<u8>),
+    /// In the file system.
+    Path(PathBuf),
+}
+
+impl UnixAddr {
+    fn to_rustix(&self) -> std::io::Result<rustix::net::SocketAddrUnix> {
+        Ok(match self {
+            Self::Abstract(name) => rustix::net::SocketAddrUnix::new_abstract_name(name),
+            Self::Path(path) => rustix::net::SocketAddrUnix::new(path),
+        }?)
+    }
+}
+
+impl std::fmt::Display for UnixAddr {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            // As /proc/net/unix and ss show it.
+            Self::Abstract(name) => write!(f, "@{}", String::from_utf8_lossy(name)),
+            Self::Path(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// The other side of a connection, as described by its hello.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// Its node id; on the Unix socket that of its host's node.
+    pub node_id: String,
+    /// The start time of its node in nanoseconds; 0 for a PHP process with a direct connection.
+    pub generation: u64,
+    /// The id of its segment.
+    pub origin: u64,
+    /// The scope of this connection's request ids. The calling side chooses it at random.
+    pub stream: u64,
+    /// Where to dial it, if it can be dialled.
+    pub address: Option<SocketAddr>,
+    /// It owns no slots.
+    pub client: bool,
+    /// It called on the Unix socket: a process of this host segment.
+    pub local: bool,
+    /// The protocol version spoken with it.
+    pub version: u16,
+}
+
+impl Peer {
+    /// Whether it is a PHP process with a direct connection, rather than a node.
+    pub fn is_process(&self) -> bool {
+        self.generation == 0
+    }
+
+    fn new(hello: Hello, version: u16, local: bool) -> Self {
+        Self {
+            node_id: hello.node_id,
+            generation: hello.generation,
+            origin: hello.origin,
+            stream: hello.stream,
+            address: hello.address,
+            client: hello.client,
+            local,
+            version,
+        }
+    }
+}
+
+/// A [`Handler`]'s answer to a request.
+pub enum Answer {
+    /// An immediate response. It is written together with the other responses to the same read.
+    Now(Response),
+    /// A deferred response. Up to [`Limits::pending_max`] run at once as tasks, and are sent as they complete. If the
+    /// connection ends, the future is dropped at any await point.
+    Later(Pin<Box<dyn Future<Output = Response> + Send>>),
+    /// No response. The caller waits until its deadline.
+    Nothing,
+}
+
+/// Handles the connections and requests of a listener. It runs on the runtime's thread and must not block.
+pub trait Handler: Send + Sync + 'static {
+    /// A handshake has succeeded. An `Err` refuses the peer and tells it the reason.
+    fn connected(&self, peer: &Peer) -> Result<(), String>;
+
+    /// A connection was refused, or was closed because the peer misbehaved.
+    fn refused(&self) {}
+
+    /// The connection of a peer that was not refused is gone. Called exactly once for each.
+    fn disconnected(&self, peer: &Peer);
+
+    /// A request with its id, which is unique within `peer.stream` and rises from 1. Requests of one connection come
+    /// in the order in which they were sent.
+    fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer;
+}
+
+/// Whether a process listens at `address`. Connects without blocking and sends nothing.
+pub fn is_served(address: &UnixAddr) -> bool {
+    address.to_rustix().and_then(connect_without_waiting).is_ok()
+}
+
+fn connect_without_waiting(address: rustix::net::SocketAddrUnix) -> std::io::Result<std::os::fd::OwnedFd> {
+    use rustix::net::{AddressFamily, SocketFlags, SocketType};
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    match rustix::net::connect(&socket, &address) {
+        // A full backlog also proves that there is a listener.
+        Ok(()) | Err(rustix::io::Errno::AGAIN) => Ok(socket),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the pid at the other end of a Unix socket: the process that connected or called `listen`. It is 0 for a
+/// process outside this pid namespace; rustix's credentials type cannot hold that value.
+fn peer_pid(socket: std::os::fd::BorrowedFd<'_>) -> std::io::Result<i32> {
+    use std::os::fd::AsRawFd;
+    let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
+    let mut len = size_of::<libc::ucred>() as libc::socklen_t;
+    let into = (&raw mut credentials).cast();
+    // SAFETY: `credentials` and `len` are valid to write to, and `len` is the size of the former.
+    let code = unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, into, &mut len) };
+    if code == 0 { Ok(credentials.pid) } else { Err(std::io::Error::last_os_error()) }
+}
+
+/// A random stream id for a node.
+fn stream_of_node() -> u64 {
+    random() & !PROCESS_STREAM | 1
+}
+
+/// A random stream id for a PHP process.
+fn stream_of_process() -> u64 {
+    random() | PROCESS_STREAM
+}
+
+/// A random number other than 0.
+fn random() -> u64 {
+    let mut bytes = [0; 8];
+    loop {
+        let filled = rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty());
+        let number = u64::from_ne_bytes(bytes);
+        // Every supported kernel has `getrandom`, so only a signal can make it fail.
+        if filled == Ok(bytes.len()) && number != 0 {
+            return number;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

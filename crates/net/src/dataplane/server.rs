@@ -1,0 +1,409 @@
+//! Accepts connections, runs their handshakes and serves them.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use kv_store::log_throttle::KeyedLogThrottle;
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::connection::{Connection, End};
+use super::gate::{Caller, Gate, Permit};
+use super::io::{Broken, Stream, read_hello, tune};
+use super::sealed::{Channel, HandshakeError};
+use super::{Handler, Limits, Peer, UnixAddr};
+use crate::seal::Seals;
+use crate::seal::channel::MAGIC;
+use crate::wire::encode_response;
+use crate::wire::hello::{Hello, HelloRefused, LocalHello, RefusalCode, decode_hello, encode_answer};
+use crate::wire::message::Response;
+
+/// First and longest pause after a failed accept (out of descriptors, say). The pause doubles each time.
+const ACCEPT_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+
+/// The server closes a PHP process's direct connection after this idle time. The process stops using it earlier.
+const PROCESS_IDLE_MAX: Duration = Duration::from_secs(30);
+
+/// The listener for other hosts.
+pub type PeerListener = TcpListener;
+
+/// The listener for this host's processes.
+pub type HostListener = UnixListener;
+
+/// Listens for peers. Errors: the address is in use, or not this host's.
+pub async fn bind(address: SocketAddr) -> io::Result<PeerListener> {
+    TcpListener::bind(address).await
+}
+
+/// Listens for the host's own processes, and replaces a stale socket file. Errors: another process listens there
+/// (`AddrInUse`), or the file system refuses.
+pub fn bind_unix(address: &UnixAddr) -> io::Result<HostListener> {
+    use std::os::unix::net::UnixListener as Listener;
+    let listener = match address {
+        UnixAddr::Abstract(name) => {
+            use std::os::linux::net::SocketAddrExt;
+            Listener::bind_addr(&std::os::unix::net::SocketAddr::from_abstract_name(name)?)?
+        }
+        UnixAddr::Path(path) => {
+            let listener = match Listener::bind(path) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_stale(path) => {
+                    std::fs::remove_file(path)?;
+                    Listener::bind(path)?
+                }
+                result => result?,
+            };
+            // The node checks each caller itself, so access must not depend on the umask.
+            std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o666))?;
+            listener
+        }
+    };
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
+}
+
+/// Whether `path` is a socket file without a listener.
+fn is_stale(path: &std::path::Path) -> bool {
+    use std::os::unix::fs::FileTypeExt;
+    let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
+    let refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(refused)
+}
+
+/// Serves peers over TCP until `stop` is true or its sender is dropped. Closes all connections before it returns. If
+/// `seals` is set, connections must be encrypted.
+pub async fn serve(
+    listener: TcpListener,
+    hello: Arc<LocalHello>,
+    seals: Option<Arc<Seals>>,
+    limits: Limits,
+    handler: Arc<dyn Handler>,
+    stop: watch::Receiver<bool>,
+) {
+    accept_all(listener, ServerShared::new(hello, seals, limits, handler), stop).await;
+}
+
+/// Like [`serve`], for this host's processes on its Unix socket. A caller must know the segment's token.
+pub async fn serve_unix(
+    listener: UnixListener,
+    hello: Arc<LocalHello>,
+    limits: Limits,
+    handler: Arc<dyn Handler>,
+    stop: watch::Receiver<bool>,
+) {
+    accept_all(listener, ServerShared::new(hello, None, limits, handler), stop).await;
+}
+
+trait Listener: Send + 'static {
+    type Stream: Stream + Send + 'static;
+
+    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
+
+    /// Prepares an accepted socket before the first read. An error refuses the connection.
+    fn admit(stream: &Self::Stream) -> io::Result<()>;
+}
+
+impl Listener for TcpListener {
+    type Stream = TcpStream;
+
+    async fn accept(&self) -> io::Result<(TcpStream, Caller)> {
+        let (stream, address) = TcpListener::accept(self).await?;
+        Ok((stream, Caller::Remote(address.ip())))
+    }
+
+    fn admit(stream: &TcpStream) -> io::Result<()> {
+        tune(stream)
+    }
+}
+
+impl Listener for UnixListener {
+    type Stream = UnixStream;
+
+    async fn accept(&self) -> io::Result<(UnixStream, Caller)> {
+        let (stream, _) = UnixListener::accept(self).await?;
+        Ok((stream, Caller::Local))
+    }
+
+    fn admit(_: &UnixStream) -> io::Result<()> {
+        // No check of the user: pools of several users share a segment and its token.
+        Ok(())
+    }
+}
+
+struct ServerShared {
+    hello: Arc<LocalHello>,
+    seals: Option<Arc<Seals>>,
+    limits: Limits,
+    handler: Arc<dyn Handler>,
+    gate: Arc<Gate>,
+    log_throttle: Mutex<KeyedLogThrottle<Caller>>,
+}
+
+impl ServerShared {
+    fn new(hello: Arc<LocalHello>, seals: Option<Arc<Seals>>, limits: Limits, handler: Arc<dyn Handler>) -> Arc<Self> {
+        Arc::new(Self { hello, seals, limits, handler, gate: Gate::new(limits), log_throttle: Mutex::default() })
+    }
+
+    fn report_refusal(&self, caller: Caller, what: &dyn std::fmt::Display) {
+        self.handler.refused();
+        if !self.log_throttle.lock().due(caller) {
+            return;
+        }
+        match caller {
+            Caller::Remote(address) => tracing::warn!("connection from {address}: {what}"),
+            Caller::Local => tracing::warn!("connection on the host's socket: {what}"),
+        }
+    }
+}
+
+/// Tells the handler that a peer is gone, whatever ended its connection.
+struct Connected<'a> {
+    handler: &'a dyn Handler,
+    peer: &'a Peer,
+}
+
+impl Drop for Connected<'_> {
+    fn drop(&mut self) {
+        self.handler.disconnected(self.peer);
+    }
+}
+
+async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut stop: watch::Receiver<bool>) {
+    let mut connections = JoinSet::new();
+    let mut pause = ACCEPT_PAUSE.0;
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stopped(&mut stop) => break,
+            accepted = listener.accept() => accepted,
+            Some(_) = connections.join_next() => continue,
+        };
+        match accepted {
+            Ok((stream, caller)) => {
+                pause = ACCEPT_PAUSE.0;
+                while connections.try_join_next().is_some() {}
+                let Some(permit) = shared.gate.enter(caller) else {
+                    shared.report_refusal(caller, &"closed at once: too many connections");
+                    continue;
+                };
+                if let Err(error) = L::admit(&stream) {
+                    shared.report_refusal(caller, &error);
+                    continue;
+                }
+                connections.spawn(serve_connection(stream, caller, permit, shared.clone(), stop.clone()));
+            }
+            Err(error) => {
+                tracing::warn!("cannot accept connections: {error}");
+                tokio::select! {
+                    () = stopped(&mut stop) => break,
+                    () = sleep(pause) => pause = (pause * 2).min(ACCEPT_PAUSE.1),
+                }
+            }
+        }
+    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}
+
+/// Completes when `stop` is true or its sender is dropped.
+async fn stopped(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+async fn serve_connection<S: Stream>(
+    stream: S,
+    caller: Caller,
+    mut permit: Permit,
+    shared: Arc<ServerShared>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut read = BytesMut::new();
+    let opening = async {
+        let mut stream = Channel::answer(stream, shared.seals.as_deref()).await?;
+        let hello = receive_hello(&mut stream, &mut read).await;
+        Ok((stream, hello))
+    };
+    let opened = tokio::select! {
+        () = stopped(&mut stop) => return,
+        () = permit.evicted() => return shared.report_refusal(caller, &"closed in the middle of its handshake: too many connections"),
+        opened = timeout(shared.limits.handshake_max, opening) => opened,
+    };
+    permit.end_handshake();
+    let (stream, hello) = match opened {
+        Ok(Ok(opened)) => opened,
+        Ok(Err((stream, why))) => return refuse_handshake(stream, caller, &shared, why).await,
+        Err(_) => return tracing::debug!("no handshake in time"),
+    };
+    let mut connection = Connection::new(stream, read, shared.limits);
+    let hello = match hello {
+        Ok(hello) => hello,
+        Err(Broken::Wire(_)) if connection.begins_with(&MAGIC) => {
+            shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
+            return connection.close().await;
+        }
+        Err(Broken::Wire(error)) => {
+            shared.report_refusal(caller, &format_args!("no handshake: {error}"));
+            connection.queue(|out| encode_response(0, &Response::Error(error.to_string()), out));
+            return connection.close().await;
+        }
+        Err(Broken::DecryptError(why)) => return shared.report_refusal(caller, &why),
+        // Health checks and port scans end here, so this is not a warning.
+        Err(error) => return tracing::debug!("no handshake: {error}"),
+    };
+    let stream_id = hello.stream;
+    let local = caller == Caller::Local;
+    let judged = match local {
+        true => shared.hello.judge_local(&hello),
+        false => shared.hello.judge(&hello),
+    };
+    if judged.is_ok() && !local && hello.is_process() && !permit.admit_process() {
+        // Not logged: the process falls back to its host's node.
+        let reason = "too many direct connections from PHP processes".to_string();
+        connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::NotAdmitted, reason }), out));
+        return connection.close().await;
+    }
+    let admitted = judged.and_then(|version| {
+        let peer = Peer::new(hello, version, local);
+        match shared.handler.connected(&peer) {
+            Ok(()) => Ok(peer),
+            Err(reason) => Err(HelloRefused { code: RefusalCode::NotAdmitted, reason }),
+        }
+    });
+    let peer = match admitted {
+        Ok(peer) => peer,
+        Err(refused) => {
+            shared.report_refusal(caller, &refused);
+            connection.queue(|out| encode_answer(&Err(refused), out));
+            return connection.close().await;
+        }
+    };
+    let connected = Connected { handler: &*shared.handler, peer: &peer };
+    connection.queue(|out| encode_answer(&Ok(shared.hello.hello(stream_id, false)), out));
+    let frames_received = connection.frames_received();
+    let end = tokio::select! {
+        biased;
+        () = stopped(&mut stop) => None,
+        () = is_idle(&frames_received), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
+        end = connection.serve(&peer, &*shared.handler) => Some(end),
+    };
+    connection.abandon();
+    drop(connected);
+    match end {
+        // Leaves the input unread, so that the kernel tells the process that its last request was not read.
+        None if local => connection.hang_up().await,
+        None | Some(End::Broken(Broken::Closed)) => connection.close().await,
+        Some(end @ End::Broken(Broken::Wire(_))) => {
+            shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id));
+            connection.close().await;
+        }
+        Some(End::Broken(Broken::Io(error))) => tracing::debug!("connection of {}: {error}", peer.node_id),
+        Some(end) => shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id)),
+    }
+}
+
+/// Completes when no frame has arrived for at least [`PROCESS_IDLE_MAX`]. Closing then makes room for other callers.
+async fn is_idle(frames_received: &AtomicU64) {
+    let mut before = None;
+    loop {
+        let now = frames_received.load(Ordering::Relaxed);
+        if before.replace(now) == Some(now) {
+            return;
+        }
+        sleep(PROCESS_IDLE_MAX).await;
+    }
+}
+
+/// Closes a connection whose encryption handshake failed. Tells an unencrypted caller that it needs the secret.
+async fn refuse_handshake<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: HandshakeError) {
+    if let HandshakeError::Io(error) = why {
+        return tracing::debug!("no handshake: {error}");
+    }
+    shared.report_refusal(caller, &why);
+    let mut connection = Connection::new(Channel::plain(stream), BytesMut::new(), shared.limits);
+    if let HandshakeError::Plain(_) = why {
+        let reason = "this cluster seals its traffic: ephpm_kv.secret is missing".into();
+        connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::Secret, reason }), out));
+    }
+    connection.close().await;
+}
+
+async fn receive_hello<S: Stream>(stream: &mut S, read: &mut BytesMut) -> Result<Hello, Broken> {
+    Ok(decode_hello(read_hello(stream, read).await?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use super::*;
+    use crate::dataplane::Answer;
+    use crate::wire::hello::{Settings, decode_answer, encode_hello};
+    use crate::wire::message::Request;
+
+    /// A listener whose first three accepts fail with `EMFILE`.
+    struct Failing(TcpListener, AtomicUsize);
+
+    impl Listener for Failing {
+        type Stream = TcpStream;
+
+        async fn accept(&self) -> io::Result<(TcpStream, Caller)> {
+            match self.1.fetch_add(1, Ordering::Relaxed) {
+                0..3 => Err(io::Error::from_raw_os_error(libc::EMFILE)),
+                _ => Listener::accept(&self.0).await,
+            }
+        }
+
+        fn admit(stream: &TcpStream) -> io::Result<()> {
+            tune(stream)
+        }
+    }
+
+    struct Mute;
+
+    impl Handler for Mute {
+        fn connected(&self, _: &Peer) -> Result<(), String> {
+            Ok(())
+        }
+
+        fn disconnected(&self, _: &Peer) {}
+
+        fn handle(&self, _: &Peer, _: u64, _: Request) -> Answer {
+            Answer::Nothing
+        }
+    }
+
+    #[tokio::test]
+    async fn running_out_of_descriptors_ends_no_listener() {
+        let local = |node_id: &str| LocalHello {
+            cluster_id: "test".into(),
+            node_id: node_id.into(),
+            generation: 1,
+            origin: 1,
+            address: None,
+            client: false,
+            settings: Settings { replicas: 2, copy_all_max: 16, slots: 16_384 },
+            token: [0; 16],
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (stop, stopped) = watch::channel(false);
+        let shared = ServerShared::new(Arc::new(local("node")), None, Limits::new(1 << 20), Arc::new(Mute));
+        let serving = tokio::spawn(accept_all(Failing(listener, AtomicUsize::new(0)), shared, stopped));
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let (mut write, mut read) = (BytesMut::new(), BytesMut::new());
+        encode_hello(&local("caller").hello(1, false), &mut write);
+        super::super::io::write_all(&mut stream, &mut write).await.unwrap();
+        let answer = timeout(Duration::from_secs(20), read_hello(&mut stream, &mut read)).await.unwrap().unwrap();
+        assert_eq!(decode_answer(answer).unwrap().unwrap().node_id, "node");
+        // Dropping the sender also stops the server.
+        drop(stop);
+        timeout(Duration::from_secs(20), serving).await.unwrap().unwrap();
+    }
+}

@@ -1,0 +1,615 @@
+//! Encodes messages as frames and decodes them.
+//!
+//! Encoding always succeeds; the sender checks the frame against the cap. Decoding accepts only bytes that encoding can
+//! produce: every count is checked against the remaining bytes, and no byte may be left over.
+
+use bytes::{BufMut, BytesMut};
+use kv_store::error::Cause;
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use kv_store::record::{KeyBuf, KeyState, Limited, RequestId, WriteId};
+use kv_store::store::{Op, Outcome};
+
+use super::WireError;
+use super::body::{
+    COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_incarnation, put_key, put_list, put_option, put_state,
+    put_text, put_ttl,
+};
+use super::frame::{Frame, decode_frame, encode_frame};
+use super::message::{
+    AppliedIds, Batch, Call, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
+};
+
+/// Most copies in a [`Request::Handoff`], and most results in its response. The smallest result
+/// takes one byte on the wire but a hundred in memory.
+pub const SHARES_MAX: usize = 65_536;
+
+mod kind {
+    pub const PING: u8 = 0x01;
+    pub const INCR: u8 = 0x02;
+    pub const SET: u8 = 0x03;
+    pub const DEL: u8 = 0x04;
+    pub const EXPIRE: u8 = 0x05;
+    pub const GET: u8 = 0x06;
+    pub const REPLICATE: u8 = 0x07;
+    pub const SYNC: u8 = 0x08;
+    pub const CLAIM: u8 = 0x09;
+    pub const ANNOUNCE: u8 = 0x0a;
+    pub const SHARE: u8 = 0x0b;
+    pub const RESOLVE: u8 = 0x0c;
+    pub const FLUSH: u8 = 0x0d;
+    pub const SET_NX: u8 = 0x0e;
+    pub const APPEND: u8 = 0x0f;
+    pub const CAS: u8 = 0x10;
+    pub const FETCH: u8 = 0x11;
+    pub const REPLAY: u8 = 0x12;
+    pub const LIMIT: u8 = 0x13;
+    pub const LIMIT_ALL: u8 = 0x14;
+    /// The first range of requests. A new request extends it.
+    #[cfg(test)]
+    pub const REQUESTS: std::ops::RangeInclusive<u8> = PING..=LIMIT_ALL;
+
+    /// Used only in the host's mailbox.
+    pub const UNANSWERED: u8 = 0x70;
+
+    pub const WAS_CONNECTED: u8 = 0x20;
+    pub const DIGEST: u8 = 0x21;
+    pub const OFFER: u8 = 0x22;
+    pub const RECEIPT: u8 = 0x23;
+    pub const UNDO: u8 = 0x24;
+    pub const LOCK_WANTED: u8 = 0x25;
+    pub const ABANDON: u8 = 0x26;
+    pub const RECONCILE: u8 = 0x27;
+    pub const FORGET: u8 = 0x28;
+    pub const INSPECT: u8 = 0x29;
+
+    pub const PONG: u8 = 0x81;
+    pub const REPLY: u8 = 0x82;
+    pub const NOT_OWNER: u8 = 0x83;
+    pub const VOIDED: u8 = 0x84;
+    pub const ACKED: u8 = 0x85;
+    pub const PAGE: u8 = 0x86;
+    pub const CLAIMED: u8 = 0x87;
+    pub const DONE: u8 = 0x88;
+    pub const SHARES: u8 = 0x89;
+    pub const RESULTS: u8 = 0x8a;
+    pub const ANNOUNCED: u8 = 0x8b;
+    pub const ERROR: u8 = 0x8f;
+    pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
+    pub const INSPECTED: u8 = 0xa1;
+}
+
+/// Appends `request` as a frame.
+pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
+    match request {
+        Request::Ping => encode_frame(kind::PING, id, out, |_| ()),
+        Request::Call(call) => encode_call(id, call, out),
+        Request::Replicate(batch) => encode_frame(kind::REPLICATE, id, out, |out| {
+            out.put_u64_le(batch.position);
+            out.put_u64_le(batch.after);
+            put_list(out, &batch.copies, put_copy);
+            put_list(out, &batch.applied, |out, applied| {
+                out.put_u64_le(applied.stream);
+                put_ids(out, &applied.ids);
+            });
+        }),
+        Request::Sync { cursor, slots, owned, wants } => encode_frame(kind::SYNC, id, out, |out| {
+            out.put_u64_le(*cursor);
+            put_slots(out, slots);
+            out.put_u8((*owned).into());
+            put_wants(out, wants.as_ref());
+        }),
+        Request::Fetch { keys, older } => encode_frame(kind::FETCH, id, out, |out| {
+            out.put_u8((*older).into());
+            put_list(out, keys, put_key);
+        }),
+        Request::Claim { slots, synced_to } => encode_frame(kind::CLAIM, id, out, |out| {
+            out.put_u64_le(*synced_to);
+            put_slots(out, slots);
+        }),
+        Request::Announce { slots, term } => encode_frame(kind::ANNOUNCE, id, out, |out| {
+            put_slots(out, slots);
+            out.put_u64_le(*term);
+        }),
+        Request::Handoff(copies) => {
+            // Release 0.1.0 decides by the kind of the message.
+            let kind = if copies.iter().any(|copy| copy.state.diverged.is_some()) { kind::REPLAY } else { kind::SHARE };
+            encode_frame(kind, id, out, |out| put_list(out, copies, put_copy))
+        }
+        Request::Resolve { stream, ids, of: (node_id, origin) } => encode_frame(kind::RESOLVE, id, out, |out| {
+            out.put_u64_le(*stream);
+            put_ids(out, ids);
+            put_text(out, node_id);
+            out.put_u64_le(*origin);
+        }),
+        Request::WasConnected => encode_frame(kind::WAS_CONNECTED, id, out, |_| ()),
+        Request::Digest { small_max, slots } => encode_frame(kind::DIGEST, id, out, |out| {
+            out.put_u32_le(*small_max);
+            put_list(out, slots, |out, (slot, digest)| {
+                out.put_u16_le(*slot);
+                out.put_u64_le(*digest);
+            });
+        }),
+        Request::Offer(copies) => encode_frame(kind::OFFER, id, out, |out| put_list(out, copies, put_copy)),
+        Request::Flush { namespace } => encode_frame(kind::FLUSH, id, out, |out| put_blob(out, namespace)),
+        Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| {
+            put_request_id(out, receipt.request);
+            for write in [receipt.before, receipt.after] {
+                put_incarnation(out, &write.incarnation);
+                out.put_u64_le(write.deleted_at);
+            }
+            put_ttl(out, receipt.ttl_ms);
+        }),
+        Request::Undo(request, call) => encode_frame(kind::UNDO, id, out, |out| {
+            out.put_u64_le(request.stream);
+            let mut frame = BytesMut::new();
+            encode_call(request.id, call, &mut frame);
+            put_blob(out, &frame);
+        }),
+        Request::LockWanted(key, value) => encode_frame(kind::LOCK_WANTED, id, out, |out| {
+            put_key(out, key);
+            put_blob(out, value);
+        }),
+        Request::Abandon(request) => encode_frame(kind::ABANDON, id, out, |out| put_request_id(out, *request)),
+        Request::Reconcile(key) => encode_frame(kind::RECONCILE, id, out, |out| put_key(out, key)),
+        Request::Inspect(origin, query) => encode_frame(kind::INSPECT, id, out, |out| {
+            out.put_u64_le(*origin);
+            put_blob(out, query);
+        }),
+        Request::Forget(node_ids) => {
+            encode_frame(kind::FORGET, id, out, |out| put_list(out, node_ids, |out, node_id| put_text(out, node_id)))
+        }
+    }
+}
+
+/// Appends a PHP process's mailbox message for its node: a frame that names the called node, then the call's frame.
+pub fn encode_unanswered(unanswered: &Unanswered, out: &mut BytesMut) {
+    let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
+    encode_frame(kind::UNANSWERED, 0, out, |out| {
+        put_text(out, node_id);
+        for number in [origin, stream, sent_ms, told] {
+            out.put_u64_le(*number);
+        }
+    });
+    encode_call(*id, call, out);
+}
+
+/// Decodes the output of [`encode_unanswered`]; `None`: the bytes are malformed.
+pub fn decode_unanswered(mut bytes: BytesMut) -> Option<Unanswered> {
+    let cap = bytes.len();
+    let (asked, sent) = (decode_frame(&mut bytes, cap).ok()??, decode_frame(&mut bytes, cap).ok()??);
+    let mut r = Reader::new(asked);
+    let of = (r.text().ok()?, r.u64().ok()?);
+    let (stream, sent_ms, told) = (r.u64().ok()?, r.u64().ok()?, r.u64().ok()?);
+    match decode_request(sent).ok()? {
+        (id, Request::Call(call)) => Some(Unanswered { call, of, stream, id, sent_ms, told }),
+        _ => None,
+    }
+}
+
+fn encode_call(id: u64, Call { key, op }: &Call, out: &mut BytesMut) {
+    match op {
+        Op::Incr { deltas, ttl_ms } => encode_frame(kind::INCR, id, out, |out| {
+            put_key(out, key);
+            put_ttl(out, *ttl_ms);
+            put_list(out, deltas, |out, delta| out.put_i64_le(*delta));
+        }),
+        Op::Set { value, ttl_ms } => encode_frame(kind::SET, id, out, |out| {
+            put_key(out, key);
+            put_ttl(out, *ttl_ms);
+            put_blob(out, value);
+        }),
+        Op::SetNx { value, ttl_ms } => encode_frame(kind::SET_NX, id, out, |out| {
+            put_key(out, key);
+            put_ttl(out, *ttl_ms);
+            put_blob(out, value);
+        }),
+        Op::Append { value } => encode_frame(kind::APPEND, id, out, |out| {
+            put_key(out, key);
+            put_blob(out, value);
+        }),
+        Op::Cas { expected, new, ttl_ms } => encode_frame(kind::CAS, id, out, |out| {
+            put_key(out, key);
+            put_ttl(out, *ttl_ms);
+            put_option(out, expected.as_deref(), put_blob);
+            put_option(out, new.as_deref(), put_blob);
+        }),
+        Op::Limit { rule, hit } => encode_frame(kind::LIMIT, id, out, |out| {
+            put_key(out, key);
+            put_limit(out, rule, hit);
+        }),
+        Op::LimitAll(calls) => encode_frame(kind::LIMIT_ALL, id, out, |out| {
+            put_key(out, key);
+            put_list(out, calls, |out, Limited { key, rule, hit }| {
+                put_key(out, key);
+                put_limit(out, rule, hit);
+            });
+        }),
+        Op::Del => encode_frame(kind::DEL, id, out, |out| put_key(out, key)),
+        Op::Expire { ttl_ms } => encode_frame(kind::EXPIRE, id, out, |out| {
+            put_key(out, key);
+            put_ttl(out, *ttl_ms);
+        }),
+        Op::Get { bytes } => encode_frame(kind::GET, id, out, |out| {
+            put_key(out, key);
+            out.put_u8((*bytes).into());
+        }),
+    }
+}
+
+/// The request in `frame`, with its id. The key and value share the frame's buffer.
+///
+/// Errors: every [`WireError`] but those of frames. After [`WireError::UnknownType`] the connection can go on.
+pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
+    let (kind, id) = (frame.kind, frame.id);
+    let mut reader = Reader::new(frame);
+    let r = &mut reader;
+    let request = match kind {
+        kind::PING => Request::Ping,
+        kind::INCR => call(r.key()?, {
+            let ttl_ms = r.option(Reader::u64)?;
+            let deltas = r.list(8, Reader::i64)?;
+            if deltas.is_empty() {
+                return Err(r.invalid("list of deltas"));
+            }
+            Op::Incr { deltas, ttl_ms }
+        }),
+        kind::SET => call(r.key()?, {
+            let ttl_ms = r.option(Reader::u64)?;
+            Op::Set { value: r.blob()?, ttl_ms }
+        }),
+        kind::SET_NX => call(r.key()?, {
+            let ttl_ms = r.option(Reader::u64)?;
+            Op::SetNx { value: r.blob()?, ttl_ms }
+        }),
+        kind::APPEND => call(r.key()?, Op::Append { value: r.blob()? }),
+        kind::CAS => call(r.key()?, {
+            let ttl_ms = r.option(Reader::u64)?;
+            Op::Cas { expected: r.option(Reader::blob)?, new: r.option(Reader::blob)?, ttl_ms }
+        }),
+        kind::LIMIT => call(r.key()?, {
+            let (rule, hit) = limit(r)?;
+            Op::Limit { rule, hit }
+        }),
+        kind::LIMIT_ALL => call(
+            r.key()?,
+            Op::LimitAll(r.list(KEY_LEN_MIN + LIMIT_LEN, |r| {
+                let key = r.key()?;
+                let (rule, hit) = limit(r)?;
+                Ok(Limited { key, rule, hit })
+            })?),
+        ),
+        kind::DEL => call(r.key()?, Op::Del),
+        kind::EXPIRE => call(r.key()?, Op::Expire { ttl_ms: r.option(Reader::u64)? }),
+        kind::GET => call(r.key()?, Op::Get { bytes: r.flag()? }),
+        kind::REPLICATE => Request::Replicate(Batch {
+            position: r.u64()?,
+            after: r.u64()?,
+            copies: r.list(COPY_LEN_MIN, Reader::copy)?,
+            applied: r.list(12, |r| Ok(AppliedIds { stream: r.u64()?, ids: ids(r)? }))?,
+        }),
+        kind::SYNC => Request::Sync { cursor: r.u64()?, slots: slots(r)?, owned: r.flag()?, wants: wants(r)? },
+        kind::FETCH => Request::Fetch { older: r.flag()?, keys: r.list(KEY_LEN_MIN, Reader::key)? },
+        kind::CLAIM => {
+            let synced_to = r.u64()?;
+            Request::Claim { slots: slots(r)?, synced_to }
+        }
+        kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.u64()? },
+        kind::SHARE | kind::REPLAY => Request::Handoff(shares(r)?),
+        kind::RESOLVE => Request::Resolve { stream: r.u64()?, ids: ids(r)?, of: (r.text()?, r.u64()?) },
+        kind::WAS_CONNECTED => Request::WasConnected,
+        kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list(10, slot_digest)? },
+        kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
+        kind::FLUSH => Request::Flush { namespace: r.blob()? },
+        kind::RECEIPT => Request::Receipt(Receipt {
+            request: request_id(r)?,
+            before: write_id(r)?,
+            after: write_id(r)?,
+            ttl_ms: r.option(Reader::u64)?,
+        }),
+        kind::UNDO => undo(r)?,
+        kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
+        kind::ABANDON => Request::Abandon(request_id(r)?),
+        kind::RECONCILE => Request::Reconcile(r.key()?),
+        kind::INSPECT => Request::Inspect(r.u64()?, r.blob()?),
+        kind::FORGET => Request::Forget(r.list(2, Reader::text)?),
+        kind => return Err(WireError::UnknownType(kind)),
+    };
+    reader.end()?;
+    Ok((id, request))
+}
+
+/// Appends `response` as a frame.
+pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
+    match response {
+        Response::Pong { vouches } => encode_frame(kind::PONG, id, out, |out| out.put_u8((*vouches).into())),
+        Response::Reply(reply) => encode_frame(kind::REPLY, id, out, |out| {
+            put_outcome(out, &reply.outcome);
+            put_option(out, reply.state.as_ref(), put_state);
+            out.put_u8(reply.degraded.into());
+        }),
+        Response::NotOwner { owner, term } => encode_frame(kind::NOT_OWNER, id, out, |out| {
+            put_option(out, owner.as_deref(), put_text);
+            out.put_u64_le(*term);
+        }),
+        Response::Voided => encode_frame(kind::VOIDED, id, out, |_| ()),
+        Response::Acked { position, full, vouches } => encode_frame(kind::ACKED, id, out, |out| {
+            out.put_u64_le(*position);
+            put_list(out, full, |out, place| out.put_u32_le(*place));
+            out.put_u8((*vouches).into());
+        }),
+        Response::Page { copies, next } => encode_frame(kind::PAGE, id, out, |out| {
+            put_list(out, copies, put_copy);
+            put_option(out, *next, |out, next| out.put_u64_le(next));
+        }),
+        Response::Claimed { term, released, owners } => encode_frame(kind::CLAIMED, id, out, |out| {
+            out.put_u64_le(*term);
+            put_slots(out, released);
+            put_list(out, owners, |out, owner| put_text(out, owner));
+        }),
+        Response::Announced { contested } => {
+            encode_frame(kind::ANNOUNCED, id, out, |out| put_slots(out, contested));
+        }
+        Response::Done => encode_frame(kind::DONE, id, out, |_| ()),
+        Response::Shares(shares) => {
+            encode_frame(kind::SHARES, id, out, |out| put_list(out, shares, put_handoff_result));
+        }
+        Response::Results { results, left } => encode_frame(kind::RESULTS, id, out, |out| {
+            out.put_u8((*left).into());
+            put_list(out, results, |out, result| {
+                out.put_u8(match result {
+                    Ok(()) => 0,
+                    Err(NotApplied(_)) => 1,
+                    Err(Unknown(_)) => 2,
+                });
+            });
+        }),
+        Response::WasConnected { connected } => {
+            encode_frame(kind::WAS_CONNECTED_REPLY, id, out, |out| out.put_u8((*connected).into()))
+        }
+        Response::Inspected(answer) => encode_frame(kind::INSPECTED, id, out, |out| put_blob(out, answer)),
+        Response::Error(text) => encode_frame(kind::ERROR, id, out, |out| put_text(out, text)),
+    }
+}
+
+/// The response in `frame`, with the id of its request. Byte values share the frame's buffer.
+///
+/// Errors: every [`WireError`] but those of frames.
+pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
+    let (kind, id) = (frame.kind, frame.id);
+    let mut reader = Reader::new(frame);
+    let r = &mut reader;
+    let response = match kind {
+        kind::PONG => Response::Pong { vouches: r.flag()? },
+        kind::REPLY => {
+            Response::Reply(Reply { outcome: outcome(r)?, state: r.option(Reader::state)?, degraded: r.flag()? })
+        }
+        kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.u64()? },
+        kind::VOIDED => Response::Voided,
+        kind::ACKED => Response::Acked { position: r.u64()?, full: r.list(4, Reader::u32)?, vouches: r.flag()? },
+        kind::PAGE => Response::Page { copies: r.list(COPY_LEN_MIN, Reader::copy)?, next: r.option(Reader::u64)? },
+        kind::CLAIMED => Response::Claimed { term: r.u64()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
+        kind::ANNOUNCED => Response::Announced { contested: slots(r)? },
+        kind::DONE => Response::Done,
+        kind::SHARES => {
+            let mut count = 0;
+            Response::Shares(r.list(1, |r| {
+                count += 1;
+                if count > SHARES_MAX { Err(r.invalid("number of shares")) } else { handoff_result(r) }
+            })?)
+        }
+        kind::RESULTS => {
+            let left = r.flag()?;
+            let results = r.list(1, |r| match r.u8()? {
+                0 => Ok(Ok(())),
+                1 => Ok(Err(NotApplied(Cause::Rejected))),
+                2 => Ok(Err(Unknown(Cause::Forgotten))),
+                _ => Err(r.invalid("call result")),
+            })?;
+            Response::Results { results, left }
+        }
+        kind::WAS_CONNECTED_REPLY => Response::WasConnected { connected: r.flag()? },
+        kind::INSPECTED => Response::Inspected(r.blob()?),
+        kind::ERROR => Response::Error(r.text()?),
+        kind => return Err(WireError::UnknownType(kind)),
+    };
+    reader.end()?;
+    Ok((id, response))
+}
+
+fn call(key: KeyBuf, op: Op) -> Request {
+    Request::Call(Call { key, op })
+}
+
+fn put_request_id(out: &mut BytesMut, request: RequestId) {
+    out.put_u64_le(request.stream);
+    out.put_u64_le(request.id);
+}
+
+fn request_id(r: &mut Reader) -> Result<RequestId, WireError> {
+    Ok(RequestId { stream: r.u64()?, id: r.u64()? })
+}
+
+fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
+    Ok(WriteId { incarnation: r.incarnation()?, deleted_at: r.u64()? })
+}
+
+/// Reads an undo request: a stream, then the frame of the original call.
+fn undo(r: &mut Reader) -> Result<Request, WireError> {
+    let (stream, mut bytes) = (r.u64()?, BytesMut::from(r.blob()?));
+    let len = bytes.len();
+    let frame = decode_frame(&mut bytes, len).ok().flatten();
+    // Nested undo requests would recurse without a limit.
+    match frame.filter(|frame| frame.kind != kind::UNDO).map(decode_request) {
+        Some(Ok((id, Request::Call(call)))) if bytes.is_empty() && call.op.is_conditional() => {
+            Ok(Request::Undo(RequestId { stream, id }, call))
+        }
+        _ => Err(r.invalid("call to undo")),
+    }
+}
+
+fn slot_digest(r: &mut Reader) -> Result<(u16, u64), WireError> {
+    Ok((r.u16()?, r.u64()?))
+}
+
+fn put_ids(out: &mut BytesMut, ids: &[u64]) {
+    put_list(out, ids, |out, id| out.put_u64_le(*id));
+}
+
+fn ids(r: &mut Reader) -> Result<Vec<u64>, WireError> {
+    r.list(8, Reader::u64)
+}
+
+fn shares(r: &mut Reader) -> Result<Vec<KeyState>, WireError> {
+    let copies = r.list(COPY_LEN_MIN, Reader::copy)?;
+    if copies.len() > SHARES_MAX {
+        return Err(r.invalid("number of shares"));
+    }
+    Ok(copies)
+}
+
+fn put_slots(out: &mut BytesMut, slots: &[SlotRange]) {
+    put_list(out, slots, |out, range| {
+        out.put_u16_le(range.first);
+        out.put_u16_le(range.count);
+    });
+}
+
+fn slots(r: &mut Reader) -> Result<Vec<SlotRange>, WireError> {
+    r.list(4, |r| {
+        let range = SlotRange { first: r.u16()?, count: r.u16()? };
+        // The codec does not know the number of slots. It rejects only ranges that are empty or wrap around.
+        match range.first.checked_add(range.count) {
+            Some(end) if end > range.first => Ok(range),
+            _ => Err(r.invalid("slot range")),
+        }
+    })
+}
+
+fn put_wants(out: &mut BytesMut, wants: Option<&Wants>) {
+    match wants {
+        None => out.put_u8(0),
+        Some(Wants::All) => out.put_u8(1),
+        Some(Wants::Slots(slots)) => {
+            out.put_u8(2);
+            put_slots(out, slots);
+        }
+    }
+}
+
+fn wants(r: &mut Reader) -> Result<Option<Wants>, WireError> {
+    match r.u8()? {
+        0 => Ok(None),
+        1 => Ok(Some(Wants::All)),
+        2 => Ok(Some(Wants::Slots(slots(r)?))),
+        _ => Err(r.invalid("wants")),
+    }
+}
+
+/// Bytes of a rule and a hit.
+const LIMIT_LEN: usize = 1 + 8 + 8 + 8 + 1;
+
+fn put_limit(out: &mut BytesMut, rule: &Rule, hit: &Hit) {
+    out.put_u8(rule.policy as u8);
+    out.put_u64_le(rule.limit);
+    out.put_u64_le(rule.window_ms);
+    out.put_i64_le(hit.cost);
+    out.put_u8(hit.counts.into());
+}
+
+fn limit(r: &mut Reader) -> Result<(Rule, Hit), WireError> {
+    let policy = Policy::from_code(r.u8()?).ok_or_else(|| r.invalid("policy"))?;
+    let rule = Rule { policy, limit: r.u64()?, window_ms: r.u64()? };
+    let fits = (1..=LIMIT_MAX).contains(&rule.limit) && (1..=WINDOW_MS_MAX).contains(&rule.window_ms);
+    if !fits {
+        return Err(r.invalid("rate limit"));
+    }
+    Ok((rule, Hit { cost: r.i64()?, counts: r.flag()? }))
+}
+
+fn put_outcome(out: &mut BytesMut, outcome: &Outcome) {
+    match outcome {
+        Outcome::Values(values) => {
+            out.put_u8(0);
+            put_list(out, values, |out, value| match value {
+                Ok(value) => {
+                    out.put_u8(0);
+                    out.put_i64_le(*value);
+                }
+                Err(refusal) => {
+                    out.put_u8(1);
+                    out.put_u8(refusal.code());
+                }
+            });
+        }
+        Outcome::Done(done) => {
+            out.put_u8(1);
+            out.put_u8((*done).into());
+        }
+        Outcome::Decided(decision) => {
+            out.put_u8(3);
+            put_decision(out, decision);
+        }
+        Outcome::DecidedAll(decisions) => {
+            out.put_u8(4);
+            put_list(out, decisions, put_decision);
+        }
+        Outcome::Refused(refusal) => {
+            out.put_u8(2);
+            out.put_u8(refusal.code());
+        }
+    }
+}
+
+fn outcome(r: &mut Reader) -> Result<Outcome, WireError> {
+    match r.u8()? {
+        0 => Ok(Outcome::Values(r.list(2, |r| {
+            Ok(match r.flag()? {
+                false => Ok(r.i64()?),
+                true => Err(r.refusal()?),
+            })
+        })?)),
+        1 => Ok(Outcome::Done(r.flag()?)),
+        2 => Ok(Outcome::Refused(r.refusal()?)),
+        3 => Ok(Outcome::Decided(decision(r)?)),
+        4 => Ok(Outcome::DecidedAll(r.list(25, decision)?)),
+        _ => Err(r.invalid("outcome")),
+    }
+}
+
+fn put_decision(out: &mut BytesMut, Decision { allowed, remaining, reset_ms, retry_ms }: &Decision) {
+    out.put_u8((*allowed).into());
+    [remaining, reset_ms, retry_ms].into_iter().for_each(|number| out.put_u64_le(*number));
+}
+
+fn decision(r: &mut Reader) -> Result<Decision, WireError> {
+    Ok(Decision { allowed: r.flag()?, remaining: r.u64()?, reset_ms: r.u64()?, retry_ms: r.u64()? })
+}
+
+fn put_handoff_result(out: &mut BytesMut, handoff_result: &HandoffResult) {
+    match handoff_result {
+        HandoffResult::Merged(state) => {
+            out.put_u8(0);
+            put_state(out, state);
+        }
+        HandoffResult::Ended(state) => {
+            out.put_u8(1);
+            put_option(out, state.as_ref(), put_state);
+        }
+        HandoffResult::NotOwner => out.put_u8(2),
+        HandoffResult::Full => out.put_u8(3),
+    }
+}
+
+fn handoff_result(r: &mut Reader) -> Result<HandoffResult, WireError> {
+    match r.u8()? {
+        0 => Ok(HandoffResult::Merged(r.state()?)),
+        1 => Ok(HandoffResult::Ended(r.option(Reader::state)?)),
+        2 => Ok(HandoffResult::NotOwner),
+        3 => Ok(HandoffResult::Full),
+        _ => Err(r.invalid("handoff result")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

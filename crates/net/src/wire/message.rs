@@ -1,0 +1,279 @@
+//! Defines the requests and responses; `codec` encodes them.
+//!
+//! In both, "sender" and "receiver" mean the sender and the receiver of the request.
+
+use bytes::Bytes;
+use kv_store::error::CallResult;
+use kv_store::record::{KeyBuf, KeyState, RequestId, State, WriteId};
+use kv_store::store::{Op, Outcome};
+
+/// One operation on one key, ordered by the key's owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// The key.
+    pub key: KeyBuf,
+    /// The operation.
+    pub op: Op,
+}
+
+impl Call {
+    /// Whether it replaces the data of a session.
+    pub fn writes_session(&self) -> bool {
+        matches!(self.op, Op::Set { .. }) && self.key.as_key().is_session()
+    }
+}
+
+/// The reply to a [`Call`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    /// The result for the caller.
+    pub outcome: Outcome,
+    /// The key's state afterwards, so that the caller's host reads its own write; `None`: no such key. Long bytes come
+    /// as a placeholder: the caller has them, or reads them when it needs them.
+    pub state: Option<State>,
+    /// Answered without the owner.
+    pub degraded: bool,
+}
+
+/// A PHP process's direct call to the owner that got no reply. The host's node resolves it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unanswered {
+    /// The call.
+    pub call: Call,
+    /// Node id and origin of the called node.
+    pub of: (String, u64),
+    /// The stream that it was sent on.
+    pub stream: u64,
+    /// Its id on that stream.
+    pub id: u64,
+    /// When it was sent, in milliseconds since the host booted.
+    pub sent_ms: u64,
+    /// Stamp of the moment when the caller got an estimate. A later delete also cancels the call's increments.
+    pub told: u64,
+}
+
+/// Identifies the write of a `setnx`, `cas` or `append`, so that any host can undo exactly that write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The call.
+    pub request: RequestId,
+    /// The key's last write before the call.
+    pub before: WriteId,
+    /// The call's write.
+    pub after: WriteId,
+    /// Remaining TTL of the previous value, in milliseconds; `None`: no expiry.
+    pub ttl_ms: Option<u64>,
+}
+
+/// One batch of replication from an owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// Counts the batches of one sender generation from 1.
+    pub position: u64,
+    /// Position of the previous batch for this receiver. If the receiver is at another position, it pulls.
+    pub after: u64,
+    /// The latest state of each changed key.
+    pub copies: Vec<KeyState>,
+    /// Request ids whose effect is in `copies` or in an earlier batch.
+    pub applied: Vec<AppliedIds>,
+}
+
+/// Request ids that an owner has applied, of one stream (one connection of one caller's host).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppliedIds {
+    /// The stream, a random number that its opener chose.
+    pub stream: u64,
+    /// The ids.
+    pub ids: Vec<u64>,
+}
+
+/// The copies that a host wants in later batches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wants {
+    /// Every key. Large values come as placeholders, unless the host is their replica.
+    All,
+    /// Only the keys in these slots, with their bytes.
+    Slots(Vec<SlotRange>),
+}
+
+/// A range of consecutive slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotRange {
+    /// The first slot.
+    pub first: u16,
+    /// How many, at least 1.
+    pub count: u16,
+}
+
+/// The owner's answer to the handoff of one share or diverged write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HandoffResult {
+    /// The owner merged the share or applied the write. Holds the owner's state.
+    Merged(State),
+    /// Dropped: the share's incarnation has ended, or the key was written meanwhile. Holds the owner's state, if any.
+    Ended(Option<State>),
+    /// The receiver does not own the key, or does not hold the lease; the share stays with its host.
+    NotOwner,
+    /// The receiver has no room; the share stays with its host.
+    Full,
+}
+
+/// A request to a peer, or from a PHP process to its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Checks that the receiver is alive.
+    Ping,
+    /// An operation on a key that the receiver should own.
+    Call(Call),
+    /// Copies from an owner.
+    Replicate(Batch),
+    /// Asks for one page of a pull. Large values come as placeholders, unless the sender is their replica in the
+    /// receiver's view, gets a spare copy, or wants only certain slots.
+    Sync {
+        /// 0 for the first page, then `next` of the previous page.
+        cursor: u64,
+        /// The slots to pull; empty: all.
+        slots: Vec<SlotRange>,
+        /// If set, only keys that the receiver owns; otherwise its copies, too.
+        owned: bool,
+        /// The copies that the sender wants in later batches; `None`: no change.
+        wants: Option<Wants>,
+    },
+    /// Asks for these keys with their bytes. The receiver returns those that it has, in order, as many as fit.
+    Fetch {
+        /// The keys.
+        keys: Vec<KeyBuf>,
+        /// If the receiver has only a placeholder, it returns the value that the placeholder replaced.
+        older: bool,
+    },
+    /// Asks for the handover of slots that the sender should own. An empty list asks which members may hold the lease;
+    /// release 0.1.0 names none.
+    Claim {
+        /// The slots.
+        slots: Vec<SlotRange>,
+        /// The sender has all of the receiver's batches up to this position.
+        synced_to: u64,
+    },
+    /// The sender owns these slots since `term`. An empty list asks the receiver to announce its own slots.
+    Announce {
+        /// The slots.
+        slots: Vec<SlotRange>,
+        /// The term.
+        term: u64,
+    },
+    /// Hinted handoff: the owner replays the states that are diverged writes, and merges the shares of the others.
+    /// Release 0.1.0 needs either all or none of them to be diverged.
+    Handoff(Vec<KeyState>),
+    /// Asks for the results of these requests, and voids those that are not applied yet.
+    Resolve {
+        /// Their stream.
+        stream: u64,
+        /// Their ids.
+        ids: Vec<u64>,
+        /// Node id and origin of the node that the requests were sent to.
+        of: (String, u64),
+    },
+    /// Ends every incarnation of a namespace in the slots that the receiver owns.
+    Flush {
+        /// The namespace; empty is a namespace too.
+        namespace: Bytes,
+    },
+    /// Asks whether the receiver has stayed with its cluster, without an absence long enough to make it isolated.
+    WasConnected,
+    /// Digests of the sender's slots, for anti-entropy.
+    Digest {
+        /// The digests cover the bytes of values up to this length.
+        small_max: u32,
+        /// Each slot with its digest.
+        slots: Vec<(u16, u64)>,
+    },
+    /// States that the receiver, as their owner, lacks; or copies of sessions.
+    Offer(Vec<KeyState>),
+    /// The sender has applied a conditional call. An earlier release of protocol 1 answers this variant and all later
+    /// ones with an error.
+    Receipt(Receipt),
+    /// The caller of this conditional call got `false`: the receiver undoes the call in its copy.
+    Undo(RequestId, Call),
+    /// A request waits for this lock, whose value names a process of the receiver's host. Answered with Voided if that
+    /// process does not hold it any more.
+    LockWanted(KeyBuf, Bytes),
+    /// From a PHP process, in the mailbox: it has stopped waiting for this request to its node.
+    Abandon(RequestId),
+    /// From a PHP process: exchange this session with the members that can be reached.
+    Reconcile(KeyBuf),
+    /// From a PHP process: remove these dead voters.
+    Forget(Vec<String>),
+    /// An encoded `inspect::Query` for the host with this origin. The node of a PHP process passes it on.
+    Inspect(u64, Bytes),
+}
+
+/// The answer to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Response {
+    /// To Ping.
+    Pong {
+        /// The receiver has the sender in its view.
+        vouches: bool,
+    },
+    /// To Call.
+    Reply(Reply),
+    /// To Call and Claim: the receiver is not the owner.
+    NotOwner {
+        /// The owner's node id; `None`: the receiver knows of no owner, for example during a takeover.
+        owner: Option<String>,
+        /// The owner's term.
+        term: u64,
+    },
+    /// To Call: a Resolve voided the id first, or the call arrived too late; nothing was applied. Also to LockWanted.
+    Voided,
+    /// To Replicate.
+    Acked {
+        /// The batch's position.
+        position: u64,
+        /// Indexes of the batch's copies that did not fit in memory.
+        full: Vec<u32>,
+        /// The receiver has the sender in its view and knows no later owner of the batch's keys.
+        vouches: bool,
+    },
+    /// To Sync and Fetch.
+    Page {
+        /// The copies.
+        copies: Vec<KeyState>,
+        /// For Sync, the cursor of the next page; for Fetch, the number of keys handled. `None`: nothing remains.
+        next: Option<u64>,
+    },
+    /// To Claim: the receiver now owns none of the slots, and the sender has all keys of the released ones.
+    Claimed {
+        /// The highest term that the receiver knows for the slots.
+        term: u64,
+        /// The slots that the receiver owned until now.
+        released: Vec<SlotRange>,
+        /// Members that own some of the remaining slots and are alive in the receiver's view.
+        owners: Vec<String>,
+    },
+    /// To Announce.
+    Announced {
+        /// The announced slots that the receiver owns itself, or for which it knows a later owner.
+        contested: Vec<SlotRange>,
+    },
+    /// To every request that has no other answer.
+    Done,
+    /// To Share and Replay, in order.
+    Shares(Vec<HandoffResult>),
+    /// To Resolve.
+    Results {
+        /// One result for each id, in order.
+        results: Vec<CallResult>,
+        /// The receiver knows that the called node has left gracefully.
+        left: bool,
+    },
+    /// To WasConnected.
+    WasConnected {
+        /// The receiver has stayed with its cluster.
+        connected: bool,
+    },
+    /// To Inspect: an encoded `inspect::Answer`.
+    Inspected(Bytes),
+    /// The request could not be understood or served; nothing was applied.
+    Error(String),
+}

@@ -1,0 +1,45 @@
+//! Groups increments of one key into one request.
+
+use kv_net::wire::message::{Call, Reply};
+use kv_store::error::Refusal;
+use kv_store::record::KeyBuf;
+use kv_store::store::{Op, Outcome};
+
+/// The key, TTL and sign that increments must share to be combined.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    key: KeyBuf,
+    ttl_ms: Option<u64>,
+    negative: bool,
+}
+
+impl Group {
+    /// The group of a call of one delta; `None` for everything else.
+    pub fn of(call: &Call) -> Option<Self> {
+        match &call.op {
+            Op::Incr { deltas, ttl_ms } if deltas.len() == 1 => {
+                Some(Self { key: call.key.clone(), ttl_ms: *ttl_ms, negative: deltas[0] < 0 })
+            }
+            _ => None,
+        }
+    }
+
+    /// One call for these deltas of the group.
+    pub fn call(&self, deltas: Vec<i64>) -> Call {
+        Call { key: self.key.clone(), op: Op::Incr { deltas, ttl_ms: self.ttl_ms } }
+    }
+}
+
+/// The reply to the increment at `index` of a combined call. It omits the key's state, which is stored once per call.
+pub fn part_of(reply: &Reply, index: usize) -> Reply {
+    let outcome = match &reply.outcome {
+        Outcome::Values(values) => match values.get(index) {
+            Some(value) => Outcome::Values(vec![*value]),
+            None => Outcome::Refused(Refusal::NoOwner),
+        },
+        other => other.clone(),
+    };
+    // The incarnation is for the test build, which reports it.
+    let state = if cfg!(any(test, feature = "testing")) { reply.state.clone() } else { None };
+    Reply { outcome, state, degraded: reply.degraded }
+}

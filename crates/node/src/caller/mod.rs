@@ -1,0 +1,63 @@
+//! The decisions that a PHP thread makes without the node: the route of a call, and the degraded reply.
+//!
+//! These functions use only the segment. They never wait and open no connection. The bridge, the router and the
+//! simulation share them.
+//!
+//! # Why a call is degraded
+//!
+//! | cause | decided in |
+//! |---|---|
+//! | the host has not joined, and the slot has no owner | [`route`] |
+//! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`route`] |
+//! | this host's node is dead or paused | [`route`] |
+//! | the owner holds no lease (`node::status`), or the slot moved mid-call | the owner's [`still_holds_lease`] |
+//! | the call got [no reply](kv_store::error::NoReply) | `Router::decide_as`, `SegmentAccess::ask_node`, `SegmentAccess::ask_on` |
+//! | no quorum confirmed a conditional operation | `Router::confirm` |
+//! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
+//!
+//! [`Why`] names the reason for users.
+
+mod degraded;
+mod group;
+mod route;
+mod why;
+
+pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
+pub use group::{Group, part_of};
+use kv_net::wire::message::{Call, Reply, Request};
+use kv_store::record::{KeyState, RequestId};
+use kv_store::segment::Segment;
+use kv_store::store::Store;
+pub use route::{
+    ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_read,
+    still_holds_lease,
+};
+pub use why::Why;
+
+/// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
+/// call returns.
+pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
+    if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
+        store.apply_copy(&KeyState { key: call.key.clone(), state: state.clone() }, true);
+    }
+}
+
+/// Whether a PHP thread tells its node when it stops waiting for this call. For a conditional call, the thread has
+/// returned `false`. For a session write, it has written the local copy, and a late write would replace newer ones.
+pub fn can_be_abandoned(call: &Call) -> bool {
+    call.op.is_conditional() || call.writes_session()
+}
+
+/// Tells the node, if necessary, that a PHP thread has stopped waiting for the call with this ticket.
+pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
+    if can_be_abandoned(call) {
+        leave_for_node(segment, &Request::Abandon(ticket));
+    }
+}
+
+/// Leaves a request for this host's node, or for the next one. A full mailbox drops it.
+pub fn leave_for_node(segment: &Segment, request: &Request) {
+    let mut message = bytes::BytesMut::new();
+    kv_net::wire::encode_request(0, request, &mut message);
+    segment.leave_mail(&message);
+}

@@ -1,0 +1,61 @@
+//! Names the reason for a degraded answer, from the facts that the node publishes.
+
+use std::sync::atomic::Ordering;
+
+use kv_store::reason::Reason;
+use kv_store::segment::Segment;
+use kv_store::segment::table::Owner;
+
+/// A reason, and the host that it applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Why {
+    /// What is wrong.
+    pub reason: Reason,
+    /// The index of that member in the table; `None`: this host.
+    pub member: Option<u16>,
+}
+
+impl Why {
+    /// Why a call was degraded just now. `slot`: that of its key, if it has one. `timed_out`: it got no reply.
+    #[cold]
+    pub fn of(segment: &Segment, slot: Option<u16>, timed_out: bool, now_ms: u64) -> Self {
+        let (table, annex) = (segment.table(), segment.annex());
+        let here = |reason| Self { reason, member: None };
+        if annex.host_reason.get() != Some(Reason::Settings)
+            && (table.node_is_silent(now_ms) || table.node_pid.load(Ordering::Relaxed) == 0)
+        {
+            return here(Reason::NoNode);
+        }
+        if !table.holds_lease(now_ms) {
+            // The node publishes its reason when it takes the lease back.
+            let is_taken_back = table.lease_until_ms.load(Ordering::Acquire) == 0;
+            return here(if is_taken_back {
+                annex.host_reason.get().unwrap_or(Reason::NotJoined)
+            } else {
+                Reason::NoQuorum
+            });
+        }
+        let reason_of = |index: u16| annex.member_reasons[usize::from(index)].get();
+        let member = match slot.map(|slot| table.owner(slot)) {
+            Some(owner @ Owner::Member(index)) if !table.is_self(owner) => Some(index),
+            _ => (0..table.members.len() as u16).find(|index| reason_of(*index).is_some()),
+        };
+        let reason = match member {
+            Some(index) if timed_out || !table.member(index).is_present() => reason_of(index).unwrap_or(Reason::Silent),
+            Some(index) => reason_of(index).unwrap_or(Reason::Moving),
+            None if timed_out => Reason::NoNode,
+            None => Reason::Moving,
+        };
+        Self { reason, member }
+    }
+
+    /// The label, a colon and a sentence.
+    pub fn describe(self, segment: &Segment) -> String {
+        let (label, words, state) = (self.reason.label(), self.reason.words(), segment.table().reason.get());
+        match self.member {
+            Some(index) => format!("{label}: {} {words}", segment.table().member(index).node_id.get()),
+            None if state.is_empty() => format!("{label}: this host {words}"),
+            None => format!("{label}: {state}"),
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Hinted handoff: sends this host's shares and diverged writes to the owners of their keys, until an owner answers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::dataplane::age::CHANGE_AGE_MAX;
+use kv_net::wire::message::{HandoffResult, Request, Response};
+use kv_store::placement;
+use kv_store::record::{Body, KeyBuf, KeyState, Share, State};
+use kv_store::store::{Joined, Replayed, Store};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::peers::Peers;
+use crate::replicator::{BATCH_BYTES_MAX, weight};
+
+/// Most shares in one request.
+const SHARES_MAX: usize = 512;
+
+/// Most keys that are listed as waiting.
+const PARKED_MAX: usize = 10_000;
+
+/// Most keys that are retried at a time.
+const RETRY_MAX: usize = 1_000;
+
+/// Pause after an attempt that found no owner.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Pause after the owner could not accept a key, or while this host has no lease.
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+
+/// Delivers shares and diverged writes to their owners, and receives those of other hosts.
+pub struct HintedHandoff {
+    store: Store,
+    peers: Arc<Peers>,
+    inner: Mutex<HandoffState>,
+}
+
+#[derive(Default)]
+struct HandoffState {
+    /// Keys that cannot be delivered yet, with the earliest time for a retry. At most [`PARKED_MAX`]: the pending flag
+    /// in the store is authoritative, and the store's next rescan finds the keys that are not listed.
+    parked: BTreeMap<KeyBuf, Instant>,
+    /// Number of keys in flight.
+    sent: u64,
+}
+
+impl HintedHandoff {
+    /// Creates the handoff for this host's store and peers.
+    pub fn new(store: Store, peers: Arc<Peers>) -> Self {
+        Self { store, peers, inner: Mutex::default() }
+    }
+
+    /// Takes changed entries that other hosts own. Sends those with a diverged write or a share of this host to the
+    /// owner.
+    pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
+        let mut by_owner: BTreeMap<(String, bool), Vec<KeyState>> = BTreeMap::new();
+        for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.own_share(copy).is_some()) {
+            match self.reachable_owner(&copy.key) {
+                Some(owner) => by_owner.entry((owner, copy.state.diverged.is_some())).or_default().push(copy),
+                None => self.park(copy.key, Duration::ZERO),
+            }
+        }
+        for ((owner, _), copies) in by_owner {
+            for chunk in chunks(copies) {
+                self.inner.lock().sent += chunk.len() as u64;
+                let (handoff, owner) = (self.clone(), owner.clone());
+                tokio::spawn(async move { handoff.send(&owner, chunk).await });
+            }
+        }
+        self.publish();
+    }
+
+    /// Retries the keys whose owner is now reachable. An entry that has expired here is not sent. The base of a
+    /// diverged write may outlive it, so this host fetches the owner's state instead.
+    pub fn retry(self: &Arc<Self>) {
+        let ready: Vec<KeyBuf> = {
+            let mut inner = self.inner.lock();
+            let now = Instant::now();
+            let due = inner.parked.iter().filter(|(key, at)| **at <= now && self.has_route(key));
+            let ready: Vec<KeyBuf> = due.map(|(key, _)| key.clone()).take(RETRY_MAX).collect();
+            for key in &ready {
+                inner.parked.remove(key);
+            }
+            ready
+        };
+        let mut gone: BTreeMap<String, Vec<KeyBuf>> = BTreeMap::new();
+        for key in ready {
+            if !self.store.mark_pending(key.as_key())
+                && let Some(owner) = self.reachable_owner(&key)
+            {
+                gone.entry(owner).or_default().push(key);
+            }
+        }
+        for (owner, keys) in gone {
+            let handoff = self.clone();
+            tokio::spawn(async move { handoff.fetch_from_owner(&owner, keys).await });
+        }
+        self.publish();
+    }
+
+    /// Fetches `owner`'s states of these keys and stores them.
+    async fn fetch_from_owner(&self, owner: &str, mut keys: Vec<KeyBuf>) {
+        while !keys.is_empty() {
+            match self.peers.fetch(owner, &mut keys, false).await {
+                Some(copies) => copies.iter().for_each(|copy| _ = self.store.apply_copy(copy, true)),
+                None => return keys.into_iter().for_each(|key| self.park(key, PAUSE)),
+            }
+        }
+    }
+
+    /// Whether no key is waiting or in flight.
+    pub fn all_delivered(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.parked.is_empty() && inner.sent == 0
+    }
+
+    /// Any key that cannot be delivered yet.
+    #[cfg(feature = "testing")]
+    pub fn any_parked(&self) -> Option<KeyBuf> {
+        self.inner.lock().parked.keys().next().cloned()
+    }
+
+    fn park(&self, key: KeyBuf, pause: Duration) {
+        // A share that this host counted while it was the owner is not marked as pending yet.
+        let _ = self.store.mark_pending(key.as_key());
+        let mut inner = self.inner.lock();
+        if inner.parked.len() < PARKED_MAX {
+            inner.parked.insert(key, Instant::now() + pause);
+        }
+    }
+
+    fn publish(&self) {
+        let inner = self.inner.lock();
+        let pending = inner.parked.len() as u64 + inner.sent;
+        self.peers.table().shares_pending.store(pending, Ordering::Relaxed);
+    }
+
+    fn own_share(&self, copy: &KeyState) -> Option<Share> {
+        let origin = self.store.segment().origin();
+        match &copy.state.body {
+            Body::Counter(shares) => {
+                shares.iter().find(|share| share.origin == origin && !share.is_compaction()).copied()
+            }
+            Body::Bytes(_) | Body::Placeholder { .. } | Body::Tombstone(_) => None,
+        }
+    }
+
+    fn reachable_owner(&self, key: &KeyBuf) -> Option<String> {
+        let owner = self.peers.owner_of(placement::slot(key.as_key().name))?;
+        self.peers.is_up(&owner).then_some(owner)
+    }
+
+    /// Whether the key's owner is this host or is reachable.
+    fn has_route(&self, key: &KeyBuf) -> bool {
+        self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
+    }
+
+    async fn send(self: Arc<Self>, owner: &str, copies: Vec<KeyState>) {
+        let count = copies.len() as u64;
+        match self.peers.ask(owner, Request::Handoff(copies.clone()), CHANGE_AGE_MAX).await {
+            Ok(Response::Shares(results)) if results.len() == copies.len() => {
+                for (copy, result) in copies.into_iter().zip(results) {
+                    self.settle(copy, result);
+                }
+            }
+            _ => copies.into_iter().for_each(|copy| self.park(copy.key, PAUSE)),
+        }
+        self.inner.lock().sent -= count;
+        self.publish();
+    }
+
+    fn settle(&self, sent: KeyState, result: HandoffResult) {
+        let applied = matches!(result, HandoffResult::Merged(_));
+        match result {
+            HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => self.settle_with(sent, state, applied),
+            // If this host has no lease either, the owner is unlikely to get one soon.
+            HandoffResult::NotOwner if self.holds_lease() => self.park(sent.key, PAUSE),
+            HandoffResult::NotOwner | HandoffResult::Ended(None) | HandoffResult::Full => {
+                self.park(sent.key, LONG_PAUSE)
+            }
+        }
+    }
+
+    /// Applies the state with which the owner has answered.
+    fn settle_with(&self, sent: KeyState, state: State, applied: bool) {
+        let share = self.own_share(&sent);
+        let answer = KeyState { key: sent.key, state };
+        if let Some(diverged) = sent.state.diverged {
+            self.store.settle_replay(&answer, diverged, applied);
+        }
+        match share {
+            Some(share) if applied => self.store.acknowledge_share(answer.key.as_key(), &share, &answer.state),
+            _ => _ = self.store.apply_copy(&answer, true),
+        }
+        if sent.state.diverged.is_some() && !applied {
+            // The owner rejected the write. Increments on top of it are now sent as a plain share.
+            self.store.mark_dirty(answer.key.as_key());
+        } else if !applied && self.store.is_pending(answer.key.as_key()) {
+            // An owner's state may rank below this host's. It then ends nothing.
+            self.park(answer.key, LONG_PAUSE);
+        }
+    }
+
+    fn holds_lease(&self) -> bool {
+        self.peers.table().holds_lease(self.store.clock().now_ms())
+    }
+
+    /// As the owner, replays another host's diverged writes and merges its shares.
+    pub fn receive(&self, copies: &[KeyState]) -> Response {
+        Response::Shares(copies.iter().map(|copy| self.receive_one(copy)).collect())
+    }
+
+    fn receive_one(&self, copy: &KeyState) -> HandoffResult {
+        match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
+            Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
+                Joined::Merged(state) => HandoffResult::Merged(state),
+                Joined::Ended(state) => HandoffResult::Ended(state),
+                // The sender keeps the share and retries.
+                Joined::Early => HandoffResult::NotOwner,
+                Joined::Full => HandoffResult::Full,
+            },
+            Some(term) if self.holds_lease() => match self.store.replay(copy, term) {
+                Replayed::Applied(state) => HandoffResult::Merged(state),
+                Replayed::Yielded(state) => HandoffResult::Ended(state),
+                Replayed::Full => HandoffResult::Full,
+            },
+            _ => HandoffResult::NotOwner,
+        }
+    }
+}
+
+/// Splits the copies into chunks that each fit in one request.
+fn chunks(copies: Vec<KeyState>) -> Vec<Vec<KeyState>> {
+    let (mut chunks, mut bytes) = (Vec::<Vec<KeyState>>::new(), 0);
+    for copy in copies {
+        bytes += weight(&copy);
+        match chunks.last_mut() {
+            Some(chunk) if chunk.len() < SHARES_MAX && bytes <= BATCH_BYTES_MAX => chunk.push(copy),
+            _ => {
+                bytes = weight(&copy);
+                chunks.push(vec![copy]);
+            }
+        }
+    }
+    chunks
+}

@@ -1,0 +1,110 @@
+//! Answers an operator's questions about one host's segment. See `docs/design/inspection.md`.
+//!
+//! A PHP thread answers for its own host, and a node for the others. Queries and answers travel in the postcard format:
+//! add variants at the end, and change none.
+
+mod client;
+mod page;
+mod pattern;
+mod redact;
+mod usage;
+
+use kv_store::error::Refusal;
+use kv_store::metrics::{OpKind, Path};
+use kv_store::placement;
+use kv_store::record::Key;
+use kv_store::segment::refusals::Refused;
+use kv_store::segment::samples::Totals;
+use kv_store::store::{Store, Versioned};
+pub use page::{Action, Found, Page, PageQuery, Selection};
+pub use redact::{MASK, redact};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+pub use usage::{Group, usage};
+
+/// A question to one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// Lists, counts or deletes some keys.
+    Page(PageQuery),
+    /// The limits that have refused hits there.
+    Refusals,
+    /// Its version, state and activity.
+    Report,
+    /// The version of a key that it owns: namespace, name, and the version that the caller knows.
+    Version(Vec<u8>, Vec<u8>, u64),
+}
+
+/// The answer to the [`Query`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "see `Query`")]
+pub enum Answer {
+    Page(Page),
+    Refusals(Vec<Refused>),
+    Report(Report),
+    Version(Versioned),
+}
+
+/// A host's account of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are those of `ephpm_kv_hosts()`")]
+pub struct Report {
+    pub version: String,
+    pub state: String,
+    pub reason: String,
+    pub entries: u64,
+    pub memory_used: u64,
+    pub memory_total: u64,
+    /// Totals with their age in milliseconds. The last ones are of this moment.
+    pub history: Vec<(u64, Totals)>,
+}
+
+/// Answers a query, with bounded work. Errors: Damaged, Busy; NoOwner if the query is for an owner.
+pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
+    let (table, annex, now_ms) = (store.segment().table(), store.segment().annex(), store.clock().now_ms());
+    Ok(match query {
+        Query::Page(query) => Answer::Page(page::page(store, query)?),
+        Query::Refusals => Answer::Refusals(annex.refusals.list(now_ms)),
+        Query::Version(_, name, _) if !table.owns(placement::slot(name)) || !table.holds_lease(now_ms) => {
+            return Err(Refusal::NoOwner);
+        }
+        Query::Version(namespace, name, last) => {
+            Answer::Version(store.versioned(Key { namespace, name }, *last, true)?)
+        }
+        Query::Report => {
+            let stats = store.stats();
+            Answer::Report(Report {
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                state: table.state().name().to_owned(),
+                reason: table.current_reason(now_ms),
+                entries: stats.entries,
+                memory_used: stats.bytes_used,
+                memory_total: stats.bytes_total,
+                history: annex.samples.list(now_ms).into_iter().chain([(0, totals(store))]).collect(),
+            })
+        }
+    })
+}
+
+/// The bytes of a query or an answer.
+pub fn encode(message: &impl Serialize) -> bytes::Bytes {
+    postcard::to_allocvec(message).expect("postcard encodes these types").into()
+}
+
+/// Decodes them; `None`: they are invalid, or of a later release.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes).ok()
+}
+
+/// Samples the host's activity, if that is due. Otherwise it costs a clock read and one load.
+#[inline]
+pub fn sample_if_due(store: &Store) {
+    store.segment().annex().samples.take_if_due(store.clock().now_ms(), || totals(store));
+}
+
+fn totals(store: &Store) -> Totals {
+    let metrics = store.segment().metrics();
+    let [local, remote, degraded] = [Path::Local, Path::Remote, Path::Degraded]
+        .map(|path| OpKind::ALL.iter().map(|op| metrics.ops(*op, path)).sum::<u64>());
+    [local + remote + degraded, remote, degraded, metrics.rejected(), store.stats().bytes_used]
+}

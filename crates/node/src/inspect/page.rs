@@ -1,0 +1,161 @@
+//! One page of a walk: selects keys, and lists, counts or deletes them.
+
+use std::borrow::Cow;
+
+use kv_store::error::Refusal;
+use kv_store::placement;
+use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END};
+use kv_store::store::{Store, Ttl, Value, WriteRole};
+use serde::{Deserialize, Serialize};
+
+use super::client::Client;
+use super::pattern::Pattern;
+use super::redact::redact;
+
+/// The work of one page, in entries. It takes well under a millisecond, and its keys fit in a frame.
+const BUDGET: usize = 16_384;
+
+/// The keys that a walk selects in its namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Selection {
+    /// Scripts' keys that match this pattern, with session ids masked.
+    Pattern(Vec<u8>),
+    /// Scripts' keys with this prefix. A count masks session ids first, so that it cannot be used to guess one.
+    Prefix(Vec<u8>),
+    /// The limits of this client.
+    Client(Vec<u8>),
+    /// PHP's sessions.
+    Sessions,
+    /// The keys that name the user of an existing session, with their values.
+    SessionUsers,
+}
+
+/// What happens to the selected keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the names say it")]
+pub enum Action {
+    List,
+    Count,
+    Delete,
+}
+
+/// The request for a page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageQuery {
+    /// `None`: every namespace.
+    pub namespace: Option<Vec<u8>>,
+    /// Which keys.
+    pub selection: Selection,
+    /// What to do with them.
+    pub action: Action,
+    /// Only keys that this host owns.
+    pub owned: bool,
+    /// Where the walk goes on; first 0.
+    pub position: u64,
+    /// The page ends after so many keys.
+    pub keys_max: u32,
+}
+
+/// A listed key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Found {
+    /// Its namespace, if the query has none.
+    pub namespace: Vec<u8>,
+    /// Its name.
+    pub name: Vec<u8>,
+    /// Its value, for [`Selection::SessionUsers`].
+    pub value: Vec<u8>,
+}
+
+/// A page. It may be empty and still have a next one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// The listed keys.
+    pub found: Vec<Found>,
+    /// How many keys were selected, or deleted.
+    pub count: u64,
+    /// The next position; `None`: the walk has ended.
+    pub next: Option<u64>,
+}
+
+pub(super) fn page(store: &Store, query: &PageQuery) -> Result<Page, Refusal> {
+    let is_scripts = |key: Key<'_>| !key.is_limit() && !key.name.starts_with(SESSION_PREFIX);
+    let mut page = match &query.selection {
+        Selection::Pattern(pattern) => {
+            let pattern = Pattern::new(pattern);
+            walk(store, query, &pattern.prefix(), |key, work| {
+                is_scripts(key).then(|| redact(Some(store), key, work)).filter(|name| pattern.matches(name, work))
+            })
+        }
+        Selection::Prefix(prefix) if query.action == Action::Count => walk(store, query, prefix, |key, work| {
+            is_scripts(key).then(|| redact(Some(store), key, work)).filter(|name| name.starts_with(prefix))
+        }),
+        Selection::Prefix(prefix) => walk(store, query, prefix, |key, _| is_scripts(key).then(|| key.name.into())),
+        Selection::Client(client) => {
+            let client = Client::new(client);
+            walk(store, query, b"", |key, _| (key.is_limit() && client.has(store, key)).then(|| key.name.into()))
+        }
+        Selection::Sessions => walk(store, query, SESSION_PREFIX, |key, _| key.is_session().then(Cow::default)),
+        Selection::SessionUsers => {
+            walk(store, query, SESSION_PREFIX, |key, _| key.is_session_user().then(|| key.name.into()))
+        }
+    }?;
+    let namespace = query.namespace.as_deref().unwrap_or_default();
+    if query.selection == Selection::SessionUsers {
+        for found in &mut page.found {
+            found.value = user_of(store, Key { namespace, name: &found.name })?;
+        }
+        page.found.retain(|found| !found.value.is_empty());
+    } else if query.action == Action::Delete {
+        let deleted =
+            page.found.drain(..).map(|found| delete(store, Key { namespace, name: &found.name }).map(u64::from));
+        page.count = deleted.sum::<Result<u64, Refusal>>()?;
+    }
+    Ok(page)
+}
+
+/// `select` gets each key with `prefix`. It returns the name to list, and may add to the work.
+fn walk(
+    store: &Store,
+    query: &PageQuery,
+    prefix: &[u8],
+    select: impl for<'k> Fn(Key<'k>, &mut usize) -> Option<Cow<'k, [u8]>>,
+) -> Result<Page, Refusal> {
+    let (mut found, mut count) = (Vec::new(), 0);
+    let next = store.walk_keys(query.position, BUDGET, |entry| {
+        let (key, mut work) = (entry.key, entry.key.name.len() / 8);
+        // For a few bytes, these loops are several times faster than a call of memcmp.
+        let is_candidate = key.name.iter().take(prefix.len()).eq(prefix)
+            && query.namespace.as_ref().is_none_or(|it| it.iter().eq(key.namespace));
+        if !is_candidate || query.owned && !store.segment().table().owns(placement::slot(key.name)) {
+            return work / 8;
+        }
+        if let Some(name) = select(key, &mut work) {
+            count += 1;
+            if query.action != Action::Count {
+                let namespace = if query.namespace.is_none() { key.namespace.to_vec() } else { Vec::new() };
+                found.push(Found { namespace, name: name.into_owned(), value: Vec::new() });
+            }
+        }
+        if found.len() >= query.keys_max as usize { BUDGET } else { work }
+    })?;
+    Ok(Page { found, count, next })
+}
+
+/// The value of a user's key; empty if its session has ended.
+fn user_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Refusal> {
+    let session = Key { name: &key.name[..=key.name.len() - SESSION_USER_END.len()], ..key };
+    if store.ttl(session)? == Ttl::NoKey {
+        return Ok(Vec::new());
+    }
+    Ok(store
+        .read(key, |value| if let Value::Bytes(bytes) = value { bytes.into_owned() } else { Vec::new() })?
+        .unwrap_or_default())
+}
+
+fn delete(store: &Store, key: Key<'_>) -> Result<bool, Refusal> {
+    let table = store.segment().table();
+    let own_term = || table.own_term(placement::slot(key.name)).filter(|_| table.holds_lease(store.clock().now_ms()));
+    let term = if store.options().clustered { own_term().ok_or(Refusal::NoOwner)? } else { 0 };
+    store.del(key, WriteRole::Owner { term })
+}

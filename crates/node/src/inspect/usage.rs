@@ -1,0 +1,74 @@
+//! Says what takes a host's memory, by namespace, kind and the first word of the keys.
+
+use std::collections::BTreeMap;
+
+use kv_store::error::Refusal;
+use kv_store::record::{LIMIT_PREFIX, SESSION_PREFIX};
+use kv_store::store::Store;
+
+/// Further prefixes count as the empty one.
+const GROUPS_MAX: usize = 2_000;
+/// A prefix is shorter than any session id.
+const PREFIX_MAX: usize = 21;
+
+/// Keys that are alike.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are those of `ephpm_kv_usage()`")]
+pub struct Group {
+    pub namespace: Vec<u8>,
+    pub kind: &'static str,
+    pub prefix: Vec<u8>,
+    pub entries: u64,
+    pub bytes: u64,
+}
+
+/// The groups of this host's live entries, largest first. It takes no lock. Error: Damaged.
+pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
+    let (mut groups, mut name) = (BTreeMap::<Vec<u8>, Group>::new(), Vec::new());
+    store.walk_keys(0, usize::MAX, |entry| {
+        let key = entry.key;
+        let kind = match () {
+            () if key.is_limit() => "limits",
+            () if key.name.starts_with(SESSION_PREFIX) => "sessions",
+            () if entry.is_counter => "counters",
+            () => "values",
+        };
+        let namespace = key.namespace.strip_prefix(&[LIMIT_PREFIX]).unwrap_or(key.namespace);
+        for prefix in [prefix_of(key.name), b""] {
+            name.clear();
+            [kind.as_bytes(), &[namespace.len() as u8], namespace, prefix]
+                .iter()
+                .for_each(|part| name.extend_from_slice(part));
+            if let Some(group) = groups.get_mut(&name) {
+                (group.entries, group.bytes) = (group.entries + 1, group.bytes + entry.bytes as u64);
+            } else if groups.len() < GROUPS_MAX || prefix.is_empty() {
+                groups.insert(
+                    name.clone(),
+                    Group {
+                        namespace: namespace.to_vec(),
+                        kind,
+                        prefix: prefix.to_vec(),
+                        entries: 1,
+                        bytes: entry.bytes as u64,
+                    },
+                );
+            } else {
+                continue;
+            }
+            break;
+        }
+        0
+    })?;
+    let mut groups: Vec<Group> = groups.into_values().collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.bytes));
+    Ok(groups)
+}
+
+/// Up to the first colon, or else another separator. A short name without one ends before its first digit.
+fn prefix_of(name: &[u8]) -> &[u8] {
+    let head = &name[..name.len().min(PREFIX_MAX)];
+    let after = |separators: &[u8]| head.iter().position(|byte| separators.contains(byte)).map(|at| at + 1);
+    let letters =
+        if name.len() <= PREFIX_MAX { head.iter().take_while(|byte| !byte.is_ascii_digit()).count() } else { 0 };
+    &head[..after(b":").or_else(|| after(b"_./|-")).unwrap_or(letters)]
+}

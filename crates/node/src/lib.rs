@@ -1,0 +1,21 @@
+//! The background runtime of a host, and the decisions that PHP threads share with it. Nothing here knows PHP.
+//!
+//! [`run`] starts the parts: `router` decides calls, `ownership` moves slots, `replicator` spreads copies, and
+//! `hinted_handoff` delivers what was counted without an owner. PHP threads run [`caller`], [`session`] and [`inspect`].
+
+pub mod caller;
+mod hinted_handoff;
+pub mod inspect;
+mod node;
+mod ownership;
+mod peers;
+mod replicator;
+mod router;
+pub mod session;
+
+pub use node::{
+    INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address, host_address, run,
+    seals_of, settings_of, stop_signals,
+};
+#[cfg(feature = "testing")]
+pub use node::{fault_injection, internals};

@@ -1,0 +1,148 @@
+//! Injected faults, in test builds only. They prove that the checkers of the tests can fail.
+//!
+//! `EPHPM_KV_INJECT=NAME:N` injects the named fault at every N-th opportunity.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::placement;
+use kv_store::record::{Body, KeyBuf, KeyState};
+use kv_store::segment::table::Owner;
+use kv_store::store::{Op, Outcome, Store, Value};
+use parking_lot::Mutex;
+
+/// The name of the fault, and N.
+static FAULT: LazyLock<Option<(String, u64)>> = LazyLock::new(|| {
+    let text = std::env::var("EPHPM_KV_INJECT").ok()?;
+    let (name, every) = text.split_once(':')?;
+    Some((name.to_owned(), every.parse().ok().filter(|every| *every > 0)?))
+});
+
+fn period(fault: &str) -> Option<u64> {
+    FAULT.as_ref().filter(|(name, _)| name == fault).map(|(_, every)| *every)
+}
+
+/// Counts an opportunity for `fault`. Returns whether to inject it now.
+fn is_due(fault: &str) -> bool {
+    static OPPORTUNITIES: AtomicU64 = AtomicU64::new(1);
+    period(fault).is_some_and(|every| OPPORTUNITIES.fetch_add(1, Ordering::Relaxed).is_multiple_of(every))
+}
+
+/// `lock-kept`: whether this request closes its session and keeps the lock.
+pub fn keeps_lock() -> bool {
+    is_due("lock-kept")
+}
+
+/// Wraps the handler of peers' requests, and corrupts some of them.
+pub(super) struct FaultyHandler<H> {
+    inner: H,
+    store: Store,
+    /// The last bytes of each replicated key, for `stale`.
+    previous: Mutex<HashMap<KeyBuf, Bytes>>,
+}
+
+impl<H: Handler> FaultyHandler<H> {
+    pub(super) fn new(inner: H, store: Store) -> Self {
+        Self { inner, store, previous: Mutex::default() }
+    }
+
+    /// Answers an increment without counting it. `drop` (the owner) and `slip` (a frozen slot) return the next value, `repeat`
+    /// the current one.
+    fn false_reply(&self, call: &Call) -> Option<Reply> {
+        let Op::Incr { deltas, .. } = &call.op else { return None };
+        let (table, slot) = (self.store.segment().table(), placement::slot(call.key.as_key().name));
+        let owns = table.owns(slot);
+        let adds = if owns { is_due("drop") } else { table.owner(slot) == Owner::Frozen && is_due("slip") };
+        if !(adds || owns && is_due("repeat")) {
+            return None;
+        }
+        let count = |value: Value<'_>| if let Value::Int(count) = value { count } else { 0 };
+        let mut value = self.store.read(call.key.as_key(), count).ok()??;
+        let values = deltas.iter().map(|delta| {
+            value += if adds { *delta } else { 0 };
+            Ok(value)
+        });
+        Some(Reply { outcome: Outcome::Values(values.collect()), state: None, degraded: false })
+    }
+
+    /// `resurrect`: the state that comes back after this delete.
+    fn to_resurrect(&self, call: &Call) -> Option<KeyState> {
+        let key = call.key.as_key();
+        let due =
+            call.op == Op::Del && self.store.segment().table().owns(placement::slot(key.name)) && is_due("resurrect");
+        let state = due.then(|| self.store.state(key))?.filter(|state| !state.is_tombstone())?;
+        Some(KeyState { key: call.key.clone(), state })
+    }
+
+    /// `share-dropped` and `share-twice`: the shares of other hosts count nothing, or twice.
+    fn corrupt_shares(&self, copy: &mut KeyState) {
+        let Body::Counter(shares) = &mut copy.state.body else { return };
+        let factor = if is_due("share-dropped") {
+            0
+        } else if is_due("share-twice") {
+            2
+        } else {
+            return;
+        };
+        for share in shares.iter_mut().filter(|share| ![0, self.store.segment().origin()].contains(&share.origin)) {
+            // Without a later sequence, another delivery of the same share would win.
+            (share.amount, share.sequence) = (share.amount.wrapping_mul(factor), share.sequence + 1);
+        }
+    }
+
+    /// `stale`: a copy gets the new stamp and keeps its previous bytes.
+    fn corrupt_bytes(&self, copy: &mut KeyState) {
+        if let (Some(_), Body::Bytes(bytes)) = (period("stale"), &mut copy.state.body)
+            && let Some(previous) = self.previous.lock().insert(copy.key.clone(), bytes.clone())
+            && previous != *bytes
+            && is_due("stale")
+        {
+            *bytes = previous;
+        }
+    }
+}
+
+impl<H: Handler> Handler for FaultyHandler<H> {
+    fn handle(&self, peer: &Peer, id: u64, mut request: Request) -> Answer {
+        let mut deleted = None;
+        match &mut request {
+            Request::Call(call) => match self.false_reply(call) {
+                Some(reply) => return Answer::Now(Response::Reply(reply)),
+                None => deleted = self.to_resurrect(call),
+            },
+            Request::Handoff(copies) => {
+                copies.iter_mut().filter(|it| it.state.diverged.is_none()).for_each(|copy| self.corrupt_shares(copy))
+            }
+            Request::Replicate(batch) => {
+                // `lose`: the node acknowledges a copy and does not store it.
+                batch.copies.retain(|_| !is_due("lose"));
+                batch.copies.iter_mut().for_each(|copy| self.corrupt_bytes(copy));
+            }
+            _ => {}
+        }
+        let answer = self.inner.handle(peer, id, request);
+        if let Some(mut copy) = deleted
+            && let Some(tombstone) = self.store.state(copy.key.as_key())
+        {
+            (copy.state.term, copy.state.stamp) = (tombstone.term, tombstone.stamp + 1);
+            self.store.apply_copy(&copy, false);
+        }
+        answer
+    }
+
+    fn connected(&self, peer: &Peer) -> Result<(), String> {
+        self.inner.connected(peer)
+    }
+
+    fn disconnected(&self, peer: &Peer) {
+        self.inner.disconnected(peer);
+    }
+
+    fn refused(&self) {
+        self.inner.refused();
+    }
+}

@@ -1,0 +1,233 @@
+//! The node: composition root of everything that runs in the background of a host. One per host segment.
+
+mod diagnosis;
+#[cfg(feature = "testing")]
+pub mod fault_injection;
+mod gossip_numbers;
+mod host_socket;
+mod inspect;
+#[cfg(feature = "testing")]
+pub mod internals;
+mod isolation;
+mod leave;
+mod lifecycle;
+mod log;
+mod position;
+mod rest;
+mod serve;
+mod shutdown;
+mod snapshots;
+mod standalone;
+mod start;
+mod status;
+mod timers;
+mod wake;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+pub use host_socket::{calls_address, host_address};
+pub use inspect::INSPECT_TIMEOUT;
+use kv_net::cluster::{Membership, NodeInfo, View, Vote};
+use kv_net::dataplane::link::Dialer;
+use kv_net::wire::codec::decode_unanswered;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_net::wire::{decode_frame, decode_request};
+use kv_store::config::Config;
+use kv_store::record::RequestId;
+use kv_store::segment::Segment;
+use kv_store::segment::position::{ClusterPosition, WakeState};
+use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::store::{Op, Store};
+pub use lifecycle::{seals_of, settings_of};
+pub use log::LogSink;
+use parking_lot::Mutex;
+pub use shutdown::stop_signals;
+pub use start::{Job, LAST_CALLS, NO_CLUSTER, NodeRole, RunsAs, Start, run};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use self::diagnosis::Fault;
+use self::rest::Rest;
+use self::wake::WaitsFor;
+use crate::caller::{apply_degraded, can_be_abandoned};
+use crate::hinted_handoff::HintedHandoff;
+use crate::ownership::Ownership;
+use crate::peers::{PeerEvent, Peers};
+use crate::replicator::Replicator;
+use crate::replicator::scope::Rules;
+use crate::router::{Done, Router};
+
+/// A running node: the parts that its tasks and handlers share.
+pub struct Node {
+    /// The settings.
+    pub config: Config,
+    /// The host's shared memory.
+    pub segment: Arc<Segment>,
+    /// The keys in the segment.
+    pub store: Store,
+    /// The connections to the other nodes.
+    pub peers: Arc<Peers>,
+    /// Decides the calls of this host and serves those of others.
+    pub router: Arc<Router>,
+    /// Sends and receives copies.
+    pub replicator: Arc<Replicator>,
+    /// Delivers shares and diverged writes to their owners.
+    pub handoff: Arc<HintedHandoff>,
+    /// Claims and releases slots.
+    pub ownership: Arc<Ownership>,
+    /// The view and the voters.
+    pub membership: Mutex<Membership>,
+    /// Owners, with their generation, that have answered a call under their lease while this node joined.
+    answering: Mutex<BTreeSet<(String, u64)>>,
+    /// The node is handing over its slots and shares.
+    leaving: watch::Sender<bool>,
+    rest: Rest,
+    /// The node takes no more calls.
+    pub closing: AtomicBool,
+    /// Why the node does not join yet, after a stop of the whole cluster.
+    waits_for: Mutex<Option<WaitsFor>>,
+    /// What is wrong with each seed, while the node has not joined.
+    seed_faults: Mutex<Vec<Fault>>,
+}
+
+impl Node {
+    /// Puts a node together over the host's `store`, with `dialer` for its connections; nothing runs yet.
+    /// `seeds_others`: the seeds name another node. The receiver gets the events of its links.
+    pub fn over(
+        config: Config,
+        store: Store,
+        me: NodeInfo,
+        dialer: Arc<dyn Dialer>,
+        seeds_others: bool,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
+        let segment = store.segment().clone();
+        segment.set_node_resting(false);
+        let kept = Vote::parse(&segment.annex().vote.get()).filter(|_| !me.client);
+        let mut membership = Membership::new(me, seeds_others);
+        membership.resume(kept.unwrap_or_default());
+        membership.set_failover(config.two_host_failover);
+        let view = membership.view(store.clock().now_ms());
+        let (events, news) = mpsc::unbounded_channel();
+        let peers = Arc::new(Peers::new(segment.clone(), dialer, view.clone(), events));
+        peers.set_view(view);
+        let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
+        if segment.annex().position.wake() == WakeState::Waiting {
+            replicator.close();
+        }
+        let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
+        let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
+        let node = Self {
+            router: Arc::new(Router::new(
+                store.clone(),
+                peers.clone(),
+                replicator.clone(),
+                Duration::from_millis(config.timeout_ms),
+            )),
+            segment,
+            store,
+            peers,
+            replicator,
+            handoff,
+            ownership,
+            membership: Mutex::new(membership),
+            answering: Mutex::default(),
+            leaving: watch::channel(false).0,
+            rest: Rest::default(),
+            closing: AtomicBool::new(false),
+            waits_for: Mutex::default(),
+            seed_faults: Mutex::default(),
+            config,
+        };
+        (Arc::new(node), news)
+    }
+
+    /// Handles the messages in the segment's mailbox.
+    fn read_mail(&self) {
+        self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
+            Some(unanswered) => self.router.resolve_unanswered(unanswered),
+            None => match request_in(message) {
+                Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
+                Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),
+                _ => tracing::error!("cannot decode a message from a PHP process"),
+            },
+        });
+    }
+
+    /// Takes the call of a PHP thread, see [`Router::submit`].
+    pub fn submit(&self, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        self.end_rest();
+        if can_be_abandoned(&call) {
+            self.read_mail();
+        }
+        self.router.submit(ticket, call, deadline, done);
+    }
+
+    /// Answers a call that arrives while the node is closing. `None`: its caller must decide it. An increment goes into
+    /// this host's share, because its caller may have timed out and then relies on the node.
+    pub fn answer_closing(&self, call: &Call) -> Option<Reply> {
+        matches!(call.op, Op::Incr { .. }).then(|| apply_degraded(&self.store, call))
+    }
+
+    /// The host's position in the history of its cluster.
+    fn position(&self) -> &ClusterPosition {
+        &self.segment.annex().position
+    }
+
+    /// Coarse monotonic milliseconds.
+    fn now_ms(&self) -> u64 {
+        self.store.clock().now_ms()
+    }
+
+    /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
+    async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
+        self.router.flush_buffered().await;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let view: Arc<View> = self.peers.view();
+        let mut asked = tokio::task::JoinSet::new();
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let request = Request::Flush { namespace: namespace.clone().into() };
+            asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
+        }
+        let table = self.segment.table();
+        // A slot whose owner has left the view cannot be flushed.
+        let asked_of = |slot: u16| match table.owner(slot) {
+            Owner::Member(index) => table.member(index).is_present(),
+            Owner::Nobody | Owner::Frozen => false,
+        };
+        let mut all = view.joined && view.quorum && (0..SLOTS as u16).all(asked_of);
+        all &= self.router.flush_owned(&namespace).await;
+        while let Some(done) = asked.join_next().await {
+            all &= done.unwrap_or(false);
+        }
+        all
+    }
+
+    /// How soon a pong must come for calls to be sent: as soon as an answer must.
+    fn call_timeout(&self) -> Duration {
+        Duration::from_millis(self.config.timeout_ms)
+    }
+
+    /// News of the link to `node_id`.
+    async fn link_news(self: &Arc<Self>, node_id: String, event: PeerEvent) {
+        self.end_rest();
+        match event {
+            PeerEvent::Up => {
+                self.replicator.connected(&node_id);
+                self.ownership.link_up(&node_id);
+                if self.peers.ping(&node_id, self.call_timeout()).await {
+                    self.membership.lock().ping(&node_id, true, self.now_ms());
+                }
+            }
+            PeerEvent::Down(reason) => self.peers.no_connection(&node_id, reason),
+        }
+    }
+}
+
+fn request_in(message: &[u8]) -> Option<Request> {
+    let frame = decode_frame(&mut message.into(), message.len()).ok()??;
+    decode_request(frame).ok().map(|(_, request)| request)
+}

@@ -1,0 +1,178 @@
+//! Keeps the host's [`ClusterPosition`] current, and exchanges it by gossip. See `docs/design/snapshots.md`.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+
+use kv_net::cluster::{GossipHandle, GossipState, Phase, View};
+use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
+use kv_store::store::TOMBSTONE_GRACE_MS;
+
+use super::Node;
+use super::gossip_numbers::number_of;
+use super::isolation::{grace_margin_ms, grace_short_ms};
+use super::status::awaited;
+
+/// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
+const NUMBERS: [&str; 4] = ["wake", "runs", "tombstones", "time"];
+/// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
+const FOUNDING_SHIFT: u32 = 20;
+
+/// What another member says about its position.
+pub(super) struct Report<'a> {
+    pub node_id: &'a str,
+    pub is_ready: bool,
+    pub is_leaving: bool,
+    pub wake: WakeState,
+    /// It is ready and owns slots under the lease. For a release without snapshots, ready is enough.
+    pub is_running: bool,
+    pub tombstones_ms: u64,
+    pub cluster_time: u64,
+}
+
+/// The reports of the other members of the view.
+pub(super) fn reports<'a>(gossip_state: &GossipState, view: &'a View) -> Vec<Report<'a>> {
+    let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+    others
+        .map(|member| {
+            let (node_id, is_ready) = (member.info.node_id.as_str(), member.phase == Phase::Ready);
+            let [wake, runs, tombstones_ms, time] = NUMBERS.map(|name| number_of(gossip_state, view, node_id, name));
+            Report {
+                node_id,
+                is_ready,
+                is_leaving: member.phase.leaves(),
+                wake: WakeState::of(wake.unwrap_or(0)),
+                is_running: is_ready && runs != Some(0),
+                tombstones_ms: tombstones_ms.unwrap_or(0),
+                cluster_time: time.unwrap_or(0),
+            }
+        })
+        .collect()
+}
+
+/// Updates the position of a member. Times are coarse monotonic milliseconds.
+pub(super) struct Recorder {
+    ticked_ms: u64,
+    /// The node holds the lease, or held it when it began to leave.
+    is_current: bool,
+    /// For how much longer the tombstones stay frozen.
+    frozen_for_ms: u64,
+    /// The voters before this node began to leave.
+    voters: BTreeSet<String>,
+    published: [Option<u64>; 4],
+    published_epoch: u64,
+    /// How often the cluster time is published, and the smallest jump that needs a new snapshot.
+    precision_ms: u64,
+    grace_ms: u64,
+}
+
+impl Recorder {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            ticked_ms: node.now_ms(),
+            is_current: false,
+            frozen_for_ms: 0,
+            voters: BTreeSet::new(),
+            published: [None; 4],
+            published_epoch: 0,
+            precision_ms: grace_margin_ms() / 3,
+            grace_ms: grace_short_ms(&node.config),
+        }
+    }
+
+    /// Runs once in each round of the membership.
+    pub(super) async fn tick(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) {
+        if view.me().info.client {
+            return;
+        }
+        let now = node.now_ms();
+        let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
+        let (was_current, leaving) = (self.is_current, *node.leaving.borrow());
+        if !leaving {
+            self.is_current = node.segment.table().holds_lease(now);
+        }
+        self.freeze_tombstones(node.position(), was_current, elapsed_ms);
+        if self.is_current {
+            let has_jumped = self.advance(node, view, others, elapsed_ms.min(self.precision_ms));
+            if self.record_voters(node, view, leaving) && !leaving || has_jumped {
+                node.segment.annex().snapshot.wanted.store(1, Relaxed);
+            }
+        }
+        self.publish(node, gossip, view.epoch).await;
+    }
+
+    /// Tombstones must last for a span of cluster time. So they get back the time in which that stood still.
+    fn freeze_tombstones(&mut self, position: &ClusterPosition, was_current: bool, elapsed_ms: u64) {
+        if self.is_current {
+            self.frozen_for_ms = self.frozen_for_ms.saturating_sub(elapsed_ms);
+            if self.frozen_for_ms == 0 {
+                position.frozen_until_ms.store(0, Relaxed);
+            }
+            return;
+        }
+        if was_current || self.frozen_for_ms == 0 || position.wake() != WakeState::Awake {
+            position.frozen_until_ms.store(self.ticked_ms + TOMBSTONE_GRACE_MS, Relaxed);
+        }
+        self.frozen_for_ms = (self.frozen_for_ms + elapsed_ms).min(self.grace_ms);
+    }
+
+    /// Advances the cluster time, and catches up with members whose keys this host has. Returns whether it jumped.
+    fn advance(&self, node: &Node, view: &View, others: &[Report<'_>], elapsed_ms: u64) -> bool {
+        let (position, clock) = (node.position(), node.store.clock());
+        let before = position.cluster_time.load(Relaxed);
+        let (is_new, in_sync) = (before <= NEVER_JOINED, awaited(node, view).next().is_none());
+        let theirs = others
+            .iter()
+            .filter(|other| is_new || in_sync && other.is_ready)
+            .map(|other| other.cluster_time)
+            .max()
+            .unwrap_or(0);
+        let founds = position.forced.swap(0, Relaxed) != 0 || is_new && theirs <= NEVER_JOINED;
+        let time =
+            before.saturating_add(elapsed_ms).max(if founds { clock.wall_ms() << FOUNDING_SHIFT } else { theirs });
+        position.cluster_time.store(time, Relaxed);
+        position.tombstones_ms.store(self.grace_ms - 3 * self.precision_ms, Relaxed);
+        position.leased_at.store(node.segment.hlc(clock), Relaxed);
+        time - before > self.precision_ms
+    }
+
+    /// Records the hosts that may go on after this one. Returns whether they have changed.
+    fn record_voters(&mut self, node: &Node, view: &View, leaving: bool) -> bool {
+        let membership = node.membership.lock();
+        let mut voters = view.voters.names();
+        if !leaving {
+            voters.retain(|voter| membership.last_phase(voter) != Some(Phase::Gone));
+            if voters == self.voters {
+                return false;
+            }
+            self.voters.clone_from(&voters);
+        } else if node.closing.load(Relaxed) {
+            // Once this node is gone, the others no longer wait for it after a stop. So it must wait for them.
+            return false;
+        } else if view.owners_eligible().iter().any(|member| !member.is_me) {
+            voters.retain(|voter| !view.is_me(voter) && !membership.last_phase(voter).is_some_and(Phase::leaves));
+            voters.extend(view.owners_eligible().iter().map(|member| member.info.node_id.clone()));
+        } else {
+            voters.clone_from(&self.voters);
+        }
+        node.position().set_voters(&voters);
+        true
+    }
+
+    async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) {
+        let (position, runs) = (node.position(), self.is_current && node.ownership.holds_any());
+        let mut time = position.cluster_time.load(Relaxed);
+        let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
+        if let [.., Some(last)] = self.published
+            && !is_news
+            && time.abs_diff(last) < self.precision_ms
+        {
+            time = last;
+        }
+        let values = [position.wake() as u64, runs.into(), position.tombstones_ms.load(Relaxed), time];
+        for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
+            if published.replace(value) != Some(value) {
+                gossip.set_number(name, value).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Dispatches requests: from peers over TCP, and from the host's processes over its socket.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::wire::message::{Request, Response};
+use kv_store::metrics::Plane;
+use kv_store::record::RequestId;
+use tokio::time::Instant;
+
+use super::Node;
+use super::isolation::was_connected;
+use super::{inspect, wake};
+
+/// How much earlier the node answers than its caller gives up, so that the answer is there in time.
+const MARGIN: Duration = Duration::from_millis(5);
+
+/// Answers peers.
+pub struct PeerHandler(pub Arc<Node>);
+
+impl Handler for PeerHandler {
+    fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        let answer = self.answer(peer, id, request);
+        // Peers take this host for one that was killed.
+        if self.0.segment.is_damaged() { Answer::Later(Box::pin(std::future::pending())) } else { answer }
+    }
+
+    fn connected(&self, peer: &Peer) -> Result<(), String> {
+        if !peer.is_process() {
+            self.0.replicator.connected(&peer.node_id);
+        }
+        Ok(())
+    }
+
+    fn disconnected(&self, _: &Peer) {}
+
+    fn refused(&self) {
+        self.0.segment.metrics().refuse(Plane::Data, 1);
+    }
+}
+
+impl PeerHandler {
+    fn answer(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        let node = &self.0;
+        match request {
+            Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
+            Request::Call(call) if call.op.is_conditional() => {
+                let (router, served) = (node.router.clone(), node.router.serve(peer, id, &call));
+                to_the_end(async move { router.confirm_served(&call, served).await })
+            }
+            Request::Call(call) => Answer::Now(node.router.serve(peer, id, &call).response),
+            Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
+            Request::Sync { cursor, slots, owned, wants } => {
+                Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
+            }
+            Request::Fetch { keys, older } => Answer::Now(node.replicator.fetch(&keys, older)),
+            Request::Claim { slots, synced_to } => {
+                to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
+            }
+            Request::Announce { slots, term } => Answer::Now(node.ownership.take_announcement(peer, &slots, term)),
+            Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
+            Request::Resolve { stream, ids, of: (node_id, origin) } => {
+                let results = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
+                Answer::Now(Response::Results { results, left: node.peers.has_left(&node_id, origin) })
+            }
+            Request::Digest { small_max, slots } => {
+                node.replicator.take_digest(peer, small_max, slots);
+                Answer::Now(Response::Done)
+            }
+            Request::Offer(copies) => Answer::Now(node.replicator.take_offer(copies)),
+            Request::Receipt(receipt) => {
+                node.router.take_receipt(receipt);
+                Answer::Now(Response::Done)
+            }
+            Request::Undo(request, call) => {
+                node.router.take_undo(request, &call);
+                Answer::Now(Response::Done)
+            }
+            Request::LockWanted(key, value) => {
+                Answer::Now(if node.router.is_orphan(&key, &value) { Response::Voided } else { Response::Done })
+            }
+            Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
+                Answer::Now(Response::Error("not a request of a peer".to_string()))
+            }
+            Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::answer(node.clone(), origin, query))),
+            Request::WasConnected => Answer::Now(Response::WasConnected { connected: was_connected(node) }),
+            Request::Flush { namespace } => {
+                let (node, caller) = (node.clone(), peer.node_id.clone());
+                Answer::Later(Box::pin(async move {
+                    if node.router.flush_owned(&namespace).await {
+                        // The caller's copies are gone before its call returns.
+                        let (_, foreign) = node.replicator.flush_to(&caller, u64::MAX, node.call_timeout()).await;
+                        node.handoff.take(foreign);
+                        Response::Done
+                    } else {
+                        Response::Error("slots are changing their owner".to_string())
+                    }
+                }))
+            }
+        }
+    }
+}
+
+/// An answer that is worked out in a task of its own: a connection that is lost must not leave slots frozen, or an
+/// operation half decided.
+fn to_the_end(answer: impl Future<Output = Response> + Send + 'static) -> Answer {
+    let answered = tokio::spawn(answer);
+    Answer::Later(Box::pin(async move {
+        answered.await.unwrap_or_else(|_| Response::Error("the node is shutting down".to_string()))
+    }))
+}
+
+/// Answers processes of the segment.
+pub(super) struct HostHandler(pub(super) Arc<Node>);
+
+impl Handler for HostHandler {
+    fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        let node = self.0.clone();
+        let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
+        match request {
+            Request::Ping => Answer::Now(Response::Pong { vouches: true }),
+            request if node.closing.load(Ordering::Relaxed) => {
+                let reply = if let Request::Call(call) = &request { node.answer_closing(call) } else { None };
+                Answer::Now(
+                    reply.map_or_else(|| Response::Error("the node is shutting down".to_string()), Response::Reply),
+                )
+            }
+            Request::Call(call) => {
+                let (done, reply) = tokio::sync::oneshot::channel();
+                node.submit(
+                    RequestId { stream: peer.stream, id },
+                    call,
+                    deadline,
+                    Box::new(move |reply| drop(done.send(reply))),
+                );
+                Answer::Later(Box::pin(async move {
+                    match reply.await {
+                        Ok(reply) => Response::Reply(reply),
+                        Err(_) => Response::Error("the node is shutting down".to_string()),
+                    }
+                }))
+            }
+            Request::Flush { namespace } => Answer::Later(Box::pin(async move {
+                if node.flush_everywhere(namespace.to_vec(), deadline).await {
+                    Response::Done
+                } else {
+                    Response::Error("an owner is unreachable".to_string())
+                }
+            })),
+            Request::Reconcile(key) => Answer::Later(Box::pin(async move {
+                node.router.clone().reconcile(key, deadline).await;
+                Response::Done
+            })),
+            Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::pass_on(node, origin, query))),
+            Request::Forget(node_ids) => {
+                let forgotten =
+                    wake::forget(&node, &node_ids).unwrap_or_else(|| node.membership.lock().forget(&node_ids));
+                if forgotten.is_ok() {
+                    tracing::warn!(?node_ids, "ephpm_kv_forget() has removed voters");
+                }
+                Answer::Now(forgotten.map_or_else(Response::Error, |()| Response::Done))
+            }
+            _ => Answer::Now(Response::Error("not a request of a host's process".to_string())),
+        }
+    }
+
+    fn connected(&self, _: &Peer) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn disconnected(&self, _: &Peer) {}
+}
+
+/// The node's share of a caller's `timeout_ms`.
+pub fn deadline_of(timeout_ms: u64) -> Duration {
+    let timeout = Duration::from_millis(timeout_ms);
+    timeout.saturating_sub(MARGIN).max(timeout / 2)
+}

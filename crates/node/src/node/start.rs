@@ -1,0 +1,247 @@
+//! Starts a node on a thread or in a process, and cleans up when it has ended.
+
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+
+use kv_net::dataplane::UnixAddr;
+use kv_net::wire::message::Call;
+use kv_store::config::Config;
+use kv_store::error::SetupError;
+use kv_store::metrics::Lost;
+use kv_store::reason::Reason;
+use kv_store::record::RequestId;
+use kv_store::segment::Segment;
+use kv_store::segment::annex::Usage;
+use kv_store::segment::descriptors::Descriptors;
+use kv_store::segment::table::NodeState;
+use kv_store::snapshot::Snapshots;
+
+use super::log::LogSink;
+use super::snapshots::Writer;
+use super::{lifecycle, standalone};
+use crate::router::Done;
+
+/// How long another process may hold the node mutex that runs no node, in milliseconds.
+const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
+
+/// Time between two checks of whether the segment is damaged.
+const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// The reason for the state of a standalone host.
+pub const NO_CLUSTER: &str = "no cluster is configured";
+/// The time that calls in progress get before the last snapshot of a closing segment.
+pub const LAST_CALLS: Duration = Duration::from_millis(20);
+
+/// A request from a PHP thread of the node's own process.
+pub enum Job {
+    /// Decide this call by the deadline.
+    Call {
+        /// The caller's name for it.
+        ticket: RequestId,
+        /// The call.
+        call: Call,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives the reply.
+        done: Done,
+    },
+    /// End every incarnation of a namespace, at every owner.
+    Flush {
+        /// The namespace.
+        namespace: Vec<u8>,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives whether every owner did.
+        done: Box<dyn FnOnce(bool) + Send>,
+    },
+    /// Leave gracefully within this time, and exit.
+    Stop {
+        /// For leaving.
+        timeout: Duration,
+    },
+}
+
+/// Where the node runs, and how its own process's PHP threads (if it has any) reach it.
+pub enum RunsAs {
+    /// A thread of a PHP process.
+    Thread {
+        /// Jobs of this process.
+        jobs: Receiver<Job>,
+        /// Signals new `jobs`: an eventfd that this process shares with the node's thread.
+        wake_fd: RawFd,
+    },
+    /// A process of its own, which ends when no PHP process of the segment is left.
+    Process,
+}
+
+/// The role of the node on its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeRole {
+    /// The host's node: on the host's port, and the one to attach to.
+    Host,
+    /// The host's node serves another segment: this one is a client on a port that the system gives, until that one
+    /// has gone.
+    Guest,
+    /// The node of a CLI script: always a client, on a port that the system picks.
+    Script,
+}
+
+/// The arguments of a node.
+pub struct Start {
+    /// The settings.
+    pub config: Config,
+    /// Its role on the host.
+    pub node_role: NodeRole,
+    /// Owns nothing. Always so for guests and scripts.
+    pub client: bool,
+    /// The identity.
+    pub node_id: String,
+    /// The identity if it has to be a guest after all.
+    pub guest_id: String,
+    /// The host segment; its claim is taken by the node's thread.
+    pub segment: Arc<Segment>,
+    /// Where it runs.
+    pub runs_as: RunsAs,
+    /// Hash of its settings and of the module's file.
+    pub config_hash: u64,
+    /// Where to log.
+    pub log: LogSink,
+    /// The snapshots that it writes.
+    pub snapshots: Option<Snapshots>,
+    /// The host sockets of a standalone node.
+    pub local_sockets: Vec<UnixAddr>,
+}
+
+impl Start {
+    /// The descriptors of the log and of the snapshot's directory.
+    pub fn files(&self) -> Vec<RawFd> {
+        self.snapshots.iter().map(|it| it.file.descriptor()).chain([self.log.descriptor()]).collect()
+    }
+}
+
+/// Runs the node on this thread until it is stopped. Returns at once when another process of the segment has one.
+///
+/// The thread must be the node's alone. In a PHP process it must have all signals blocked, and gets a descriptor table
+/// of its own, so that PHP's children inherit none of the node's descriptors, and the node holds none of PHP's.
+pub fn run(start: Start) {
+    let segment = start.segment.clone();
+    // Other processes hold it only for a moment, to probe it.
+    let Ok((node_mutex, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) else { return };
+    if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
+        let Descriptors { memory, hangup, alive } = segment.descriptors();
+        let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
+        isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
+    }
+    let table = segment.table();
+    forget_predecessor(&segment);
+    let in_cluster = start.config.starts_cluster();
+    segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
+    match (in_cluster, start.config.refusal.as_deref()) {
+        (true, _) => table.set_state(NodeState::Joining, "starting"),
+        (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
+    }
+    segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
+    table.node_pid.store(std::process::id(), Ordering::Release);
+    let guard = start.log.install();
+    let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start)));
+    let reason = match ended {
+        Ok(Ok(())) => String::new(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the node panicked".to_string(),
+    };
+    let reason = if segment.is_damaged() { segment.damage() } else { reason };
+    if !reason.is_empty() {
+        tracing::error!(reason = %reason, "node ended");
+    }
+
+    table.lease_until_ms.store(0, Ordering::Release);
+    table.set_lease_status_held(false);
+    table.members_live.store(0, Ordering::Release);
+    if in_cluster || !reason.is_empty() {
+        table.set_state(NodeState::Alone, &reason);
+    }
+    if let Some(writer) = writer {
+        if segment.annex().usage() == Usage::Closing {
+            std::thread::sleep(LAST_CALLS);
+        }
+        writer.finish();
+    }
+    drop(guard);
+    table.node_pid.store(0, Ordering::Release);
+    // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
+    // can overwrite.
+    std::mem::forget(node_mutex);
+}
+
+/// Clears the state that a previous node left in the table.
+pub fn forget_predecessor(segment: &Segment) {
+    let table = segment.table();
+    // This node must claim the previous node's slots again.
+    for slot in 0..kv_store::segment::table::SLOTS as u16 {
+        table.set_owner(slot, kv_store::segment::table::Owner::Nobody, table.term(slot));
+    }
+    table.lease_until_ms.store(0, Ordering::Release);
+    table.set_lease_status_held(false);
+    table.set_complete(false, table.copies_dropped());
+    segment.annex().snapshot.writing.store(0, Ordering::Release);
+    segment.annex().started_for_hash.store(table.wanted_config_hash.load(Ordering::Acquire), Ordering::Release);
+    // A node that was killed took the answers to these with it.
+    let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
+    segment.metrics().lose(Lost::Unresolved, unresolved);
+}
+
+/// Waits until the segment is found damaged.
+pub(super) async fn damaged(segment: &Segment) {
+    while !segment.is_damaged() {
+        tokio::time::sleep(DAMAGE_LOOK_EVERY).await;
+    }
+}
+
+fn run_runtime(start: Start) -> Result<(), SetupError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .enable_time()
+        .max_blocking_threads(2)
+        .thread_keep_alive(Duration::from_secs(5))
+        .build()
+        .map_err(|error| SetupError::new("ephpm_kv node", error))?;
+    let segment = start.segment.clone();
+    runtime.block_on(async {
+        if !start.config.starts_cluster() {
+            return standalone::live(start).await;
+        }
+        tokio::select! {
+            () = lifecycle::live(start) => {}
+            () = damaged(&segment) => {}
+        }
+    });
+    // A name that is being looked up must not hold the end of PHP up.
+    runtime.shutdown_timeout(Duration::from_millis(10));
+    Ok(())
+}
+
+/// Gives this thread a descriptor table of its own that holds 0 to 2 and `keep`.
+fn isolate_descriptors(keep: &[RawFd]) {
+    let mut keep: Vec<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).collect();
+    keep.sort_unstable();
+    keep.dedup();
+    let mut first = 3;
+    for fd in keep.into_iter().chain([u32::MAX]) {
+        if first < fd || fd == u32::MAX {
+            let last = if fd == u32::MAX { u32::MAX } else { fd - 1 };
+            // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of
+            // the table, which no other thread uses.
+            let result =
+                unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE as libc::c_uint) };
+            if result != 0 {
+                // An old kernel: the node works, but PHP's children keep its descriptors open.
+                return;
+            }
+        }
+        first = fd.saturating_add(1);
+    }
+}

@@ -1,0 +1,198 @@
+//! Brings a host that has loaded a snapshot back into its cluster. See `docs/design/snapshots.md`.
+//!
+//! If the cluster runs, the host drops its copies. Otherwise the host with the newest snapshot waits for a quorum of
+//! its voters. Then the hosts merge their copies, except those that are older than the newest host's tombstones.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, Release};
+
+use kv_net::cluster::{GossipHandle, Phase, View, Voters};
+use kv_store::segment::position::{NEVER_JOINED, WakeState};
+use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::store::{COMPACTION_KEPT_S, Inherited};
+
+use super::Node;
+use super::isolation::{away_max_ms, end_unconfirmed, enter_quarantine, forget_copies};
+use super::position::Report;
+use crate::ownership::TERMS_UNSEEN;
+
+/// If cluster time has grown by this much more than the wall clock, the cluster was founded anew. In milliseconds.
+const CLOCKS_APART_MS: u64 = 86_400_000;
+
+/// Why a host does not join yet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum WaitsFor {
+    #[error("waiting for hosts that may have newer data; answers are degraded (ephpm_kv_forget() removes dead hosts; missing: {})", .0.join(", "))]
+    Voters(Vec<String>),
+    #[error("{0} has the newest snapshot and waits for more hosts; answers are degraded")]
+    Newest(String),
+}
+
+/// Keeps or drops the copies, as soon as the reports allow. Runs before the node connects to new members of `view`.
+/// Returns whether the view has changed.
+pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) -> bool {
+    let (position, table) = (node.position(), node.segment.table());
+    let own_time = position.cluster_time.load(Relaxed);
+    let is_ahead = |other: &Report<'_>| other.cluster_time.saturating_sub(own_time) > other.tombstones_ms;
+    let newest = others.iter().max_by_key(|other| (other.cluster_time, other.node_id));
+    let newer = newest.filter(|it| (it.cluster_time, it.node_id) > (own_time, &view.me().info.node_id));
+    // Gossip may still report a host that has stopped. Only its batches prove that it runs.
+    let sends = |it: &Report<'_>| view.member(it.node_id).is_some_and(|member| node.replicator.hears(&member.info));
+    let cluster_runs = others.iter().any(|other| other.is_running && sends(other));
+    let is_unclear = others.iter().any(|other| other.is_ready && !sends(other));
+    let has_source = others.iter().any(|other| other.is_ready || other.wake.has_snapshot());
+    let waits_for = match (newer, position.wake()) {
+        _ if cluster_runs || view.me().info.client || view.me().phase != Phase::Joining => None,
+        (Some(newer), _) if newer.wake == WakeState::Waiting => Some(WaitsFor::Newest(newer.node_id.to_owned())),
+        (None, WakeState::Waiting) => missing_voters(node, view, others),
+        // The hosts for which it dropped its copies have stopped. An empty cluster would make them drop theirs.
+        (_, WakeState::Dropped) if !has_source => missing_voters(node, view, others),
+        _ => None,
+    };
+
+    let waits = waits_for.is_some()
+        || !cluster_runs && (is_unclear || view.me().info.client || newer.is_some_and(|it| it.is_leaving));
+    *node.waits_for.lock() = waits_for;
+    match position.wake() {
+        WakeState::Waiting if waits => {}
+        WakeState::Waiting if cluster_runs => drop_copies(node, others).await,
+        WakeState::Waiting | WakeState::Kept if others.iter().any(is_ahead) => drop_copies(node, others).await,
+        WakeState::Waiting => {
+            position.set_wake(WakeState::Kept);
+            node.replicator.open();
+        }
+        WakeState::Kept if position.voters().contains(&view.me().info.node_id) => node.membership.lock().start_alone(),
+        WakeState::Awake if table.is_isolated() && others.iter().any(|it| it.wake.has_snapshot() && is_ahead(it)) => {
+            enter_quarantine(node, gossip).await;
+            drop_copies(node, others).await;
+            table.connected_ms.store(0, Release);
+            table.set_isolated(false);
+            return true;
+        }
+        WakeState::Awake | WakeState::Kept | WakeState::Dropped => {}
+    }
+    false
+}
+
+/// Ends the waking of a node that has caught up with the ready members. `false`: it must not become ready yet.
+pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
+    let (wake, founds) = (node.position().wake(), !others.iter().any(|other| other.is_ready));
+    // A host without data leaves the founding to those with data.
+    let yields = founds && wake != WakeState::Kept && others.iter().any(|other| other.wake.has_snapshot());
+    let has_data = wake == WakeState::Awake && node.position().cluster_time.load(Relaxed) > NEVER_JOINED;
+    if wake == WakeState::Waiting || node.waits_for.lock().is_some() || yields && !has_data {
+        return false;
+    }
+    if wake == WakeState::Dropped && node.store.stats().pending != 0 {
+        if fetch_unconfirmed(node, others).await.is_none() {
+            return false;
+        }
+        end_unconfirmed(node).await;
+    } else if wake == WakeState::Kept && founds {
+        // Clients that outlived the stop may have copies of later terms than the snapshots.
+        change_terms(node, |term| term + (TERMS_UNSEEN << 32));
+    }
+    node.position().set_wake(WakeState::Awake);
+    true
+}
+
+/// Asks the members for the keys of kept shares that no pull has brought: their slots may have no owner yet. `None`: a
+/// member has not answered.
+async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
+    let mut cursor = Some(0);
+    while let Some(from) = cursor {
+        let unconfirmed;
+        (unconfirmed, cursor) = node.store.unconfirmed_keys(from);
+        for other in others.iter().filter(|other| other.is_ready || other.wake == WakeState::Kept) {
+            let mut keys = unconfirmed.clone();
+            while !keys.is_empty() {
+                node.peers
+                    .fetch(other.node_id, &mut keys, false)
+                    .await?
+                    .iter()
+                    .for_each(|copy| _ = node.store.apply_copy(copy, false));
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    Some(())
+}
+
+/// The voters that this host must wait for.
+fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<WaitsFor> {
+    let voters = node.position().voters();
+    let report = |voter: &str| others.iter().find(|other| other.node_id == voter && node.peers.is_reachable(voter));
+    let missing: Vec<String> =
+        voters.iter().filter(|voter| !view.is_me(voter) && report(voter).is_none()).cloned().collect();
+    let has_data = |voter: &str| view.is_me(voter) || report(voter).is_some_and(|it| it.cluster_time > NEVER_JOINED);
+    let is_quorum = if node.position().orderly.load(Relaxed) != 0 {
+        voters.iter().cloned().collect::<Voters>().is_quorum(has_data)
+    } else {
+        // After a crash, the other half may have confirmed writes that the snapshots of this half lack.
+        2 * voters.iter().filter(|voter| has_data(voter)).count() > voters.len()
+    };
+    // A large value is only on its owner and its replicas.
+    let has_all = is_quorum && missing.len() <= node.config.replicas as usize;
+    (!has_all && !missing.is_empty()).then_some(WaitsFor::Voters(missing))
+}
+
+/// Drops everything but undelivered shares and diverged writes, and pulls as a new host does.
+async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>]) {
+    let position = node.position();
+    let (own_time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.load(Relaxed));
+    let stopped_ms = node.store.clock().wall_ms().saturating_sub(leased_at >> 16);
+    let newest = others.iter().map(|other| other.cluster_time).filter(|time| *time > NEVER_JOINED).max();
+    let missed_ms = newest.map_or(stopped_ms, |time| time.saturating_sub(own_time));
+    if position.wake().has_snapshot() && own_time > NEVER_JOINED && missed_ms > stopped_ms + CLOCKS_APART_MS {
+        tracing::warn!(
+            "the cluster has begun anew without this host: pulling its keys, and keeping the snapshot as a rejected file"
+        );
+        let status = &node.segment.annex().snapshot;
+        status.keep_file.store(1, Relaxed);
+        status.wanted.store(1, Relaxed);
+    } else {
+        tracing::info!("other hosts have newer data than the snapshot: pulling their keys");
+    }
+    // After a crash, the owners may already have these writes, and only tombstones would show that they were deleted
+    // since. After an orderly stop they have only an older amount, which they recognise until its compaction record ends.
+    let is_remembered = leased_at == 0 || stopped_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);
+    let may_deliver = missed_ms < away_max_ms(false) || position.orderly.load(Relaxed) != 0 && is_remembered;
+    let inherited = Inherited {
+        origins: position.predecessors(),
+        expired: !may_deliver,
+        loaded_at: position.loaded_at.load(Relaxed),
+        leased_at,
+    };
+    // From here on, a snapshot of this host is no source of data.
+    position.cluster_time.store(NEVER_JOINED, Relaxed);
+    position.set_voters(&others.iter().map(|other| other.node_id.to_owned()).collect());
+    node.replicator.close();
+    change_terms(node, |_| 0);
+    forget_copies(node, &if position.wake().has_snapshot() { inherited } else { Inherited::default() }).await;
+    position.set_wake(WakeState::Dropped);
+}
+
+/// Changes the terms of the slots without an owner.
+fn change_terms(node: &Node, change: impl Fn(u64) -> u64) {
+    let table = node.segment.table();
+    for slot in (0..SLOTS as u16).filter(|slot| table.owner(*slot) == Owner::Nobody) {
+        table.set_owner(slot, Owner::Nobody, change(table.term(slot)));
+    }
+}
+
+/// Stops waiting for these hosts, because an operator knows that they are dead. `None`: this host does not wait.
+pub(super) fn forget(node: &Node, node_ids: &[String]) -> Option<Result<(), String>> {
+    let missing = match node.waits_for.lock().clone()? {
+        WaitsFor::Newest(node_id) => return Some(Err(format!("{node_id:?} has the newest snapshot: call it there"))),
+        WaitsFor::Voters(missing) => missing,
+    };
+    if let Some(node_id) = node_ids.iter().find(|node_id| !missing.contains(node_id)) {
+        return Some(Err(format!("{node_id:?} is not a voter; the missing voters are {missing:?}")));
+    }
+    let mut voters = node.position().voters();
+    voters.retain(|voter| !node_ids.contains(voter));
+    voters.insert(node.peers.view().me().info.node_id.clone());
+    node.position().set_voters(&voters);
+    node.position().forced.store(1, Relaxed);
+    Some(Ok(()))
+}

@@ -1,0 +1,293 @@
+//! Sends and receives announcements of slot ownership, and resolves conflicts between two owners of a slot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_net::cluster::View;
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::{Request, Response, SlotRange};
+use kv_store::record::{Body, KeyState};
+use kv_store::segment::table::{Owner, SLOTS};
+use tokio::time::Instant;
+
+use super::{IDLE_SCAN_EVERY, Ownership};
+use crate::replicator::{ranges_of, slots_of};
+
+/// Timeout of an announcement.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time between two reminders to a node that should claim slots from this one.
+const REMIND_EVERY: Duration = Duration::from_millis(200);
+
+/// If a slot is out of place for this long, this node asks the intended owner. A takeover takes less time.
+const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
+
+impl Ownership {
+    /// Announces to `node_id` that this node owns `ranges` in `term`. After a failure, all slots are announced later.
+    pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: u64) {
+        let request = Request::Announce { slots: ranges.to_vec(), term };
+        let (ownership, node_id) = (self.clone(), node_id.to_string());
+        tokio::spawn(async move {
+            let told = ownership.peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await;
+            match told {
+                Ok(Response::Announced { contested }) => ownership.contest(&contested),
+                _ => drop(ownership.inner.lock().unannounced.insert(node_id)),
+            }
+        });
+    }
+
+    /// Announces a takeover before this node writes in its term. Returns whether a quorum has accepted the term. Then
+    /// every later owner hears of it, and takes a higher one.
+    pub(super) async fn announce_to_quorum(&self, view: &View, ranges: &[SlotRange], term: u64) -> bool {
+        let mut asked = tokio::task::JoinSet::new();
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let request = Request::Announce { slots: ranges.to_vec(), term };
+            asked.spawn(async move { (peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await, node_id) });
+        }
+        let mut accepted = BTreeSet::new();
+        while !view.voters.is_quorum(|node_id| view.is_me(node_id) || accepted.contains(node_id)) {
+            match asked.join_next().await {
+                Some(Ok((Ok(Response::Announced { contested }), node_id))) if contested.is_empty() => {
+                    accepted.insert(node_id);
+                }
+                Some(_) => {}
+                None => return false,
+            }
+        }
+        true
+    }
+
+    /// Announces all slots of this node to `node_id`, which may have missed announcements while it was disconnected.
+    pub fn link_up(self: &Arc<Self>, node_id: &str) {
+        for (term, slots) in self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot))) {
+            self.announce(node_id, &ranges_of(&slots), term);
+        }
+    }
+
+    /// Like [`Self::link_up`], at most once in [`REMIND_EVERY`]. Without the limit, two owners of a slot would answer
+    /// each other for ever, each time with one announcement for each term.
+    fn announce_throttled(self: &Arc<Self>, node_id: &str) {
+        {
+            let mut inner = self.inner.lock();
+            if inner.announced_at.get(node_id).is_some_and(|at| at.elapsed() < REMIND_EVERY) {
+                return;
+            }
+            inner.announced_at.insert(node_id.to_string(), Instant::now());
+        }
+        self.link_up(node_id);
+    }
+
+    fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<u64, Vec<u16>> {
+        let table = self.peers.table();
+        let mut by_term: BTreeMap<u64, Vec<u16>> = BTreeMap::new();
+        slots.for_each(|slot| by_term.entry(table.term(slot)).or_default().push(slot));
+        by_term
+    }
+
+    /// Records that a peer contests slots of this node. If this node should own them, it claims them again.
+    fn contest(&self, ranges: &[SlotRange]) {
+        if ranges.is_empty() {
+            return;
+        }
+        let mut inner = self.inner.lock();
+        inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.peers.table().holds(*slot)));
+        inner.stale = true;
+    }
+
+    /// Whether this node may hold the lease. `able`: it has joined and a quorum replies. `held`: its lease has not run
+    /// out. After a gap, every member must first confirm its slots. Another node may have taken them over, and a key
+    /// must not have two authoritative owners.
+    pub fn may_hold_lease(self: &Arc<Self>, able: bool, held: bool) -> bool {
+        let mut inner = self.inner.lock();
+        let lease = &mut inner.lease;
+        if !able || lease.held && !held {
+            lease.lose();
+        }
+        // A node without slots needs no confirmation.
+        lease.confirmed = lease.confirmed || able && !lease.asking && !self.holds_any();
+        if able && lease.confirmed {
+            lease.held = true;
+        } else if able && !lease.asking {
+            lease.asking = true;
+            let (ownership, round) = (self.clone(), lease.round);
+            tokio::spawn(async move {
+                let agreed = ownership.ask_for_confirmation().await;
+                let lease = &mut ownership.inner.lock().lease;
+                lease.asking = false;
+                lease.confirmed = agreed && lease.round == round;
+            });
+        }
+        lease.held
+    }
+
+    /// Announces all slots of this node to every member. Returns whether all agreed, and none sees a member that this
+    /// node does not see. That one may hold the lease for a slot that this node took over without a quorum.
+    async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
+        let view = self.peers.view();
+        let mut asked = tokio::task::JoinSet::new();
+        // A frozen slot counts too: it stays with this node if its handover fails.
+        let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let announcements =
+                held.iter().map(|(term, slots)| Request::Announce { slots: ranges_of(slots), term: *term });
+            for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
+                let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+                asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
+            }
+        }
+        let mut confirmed = true;
+        while let Some(answer) = asked.join_next().await {
+            match answer {
+                Ok(Ok(Response::Announced { contested })) => {
+                    confirmed &= contested.is_empty();
+                    self.contest(&contested);
+                }
+                Ok(Ok(Response::Claimed { owners, .. })) => {
+                    confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
+                }
+                _ => confirmed = false,
+            }
+        }
+        // If the view has changed, a new member may not have been asked.
+        confirmed && self.sync_provisional(&view).await && self.peers.view().epoch == view.epoch
+    }
+
+    /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
+    /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
+    async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
+        let is_provisional = |slot: &u16| self.provisional().contains(*slot) && self.peers.table().holds(*slot);
+        let by_term = self.by_term((0..SLOTS as u16).filter(is_provisional));
+        if !view.quorum && !by_term.is_empty() {
+            return false;
+        }
+        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let others: Vec<String> = others.map(|member| member.info.node_id.clone()).collect();
+        for (term, slots) in by_term {
+            let asked = self.collect_copies(&others, &ranges_of(&slots)).await;
+            if asked.is_none_or(|asked| asked.len() < others.len()) {
+                return false;
+            }
+            // In this order every key gets the term, also one that a thread begins during the walk.
+            slots.iter().for_each(|slot| self.provisional().set(*slot, false));
+            self.adopt_keys(&slots, term, true).await;
+            self.fetch_missing_values();
+        }
+        true
+    }
+
+    /// Announces all slots to the connected nodes that missed an announcement.
+    pub(super) fn retry_announcements(self: &Arc<Self>) {
+        let reachable: BTreeSet<String> = {
+            let mut inner = self.inner.lock();
+            let unannounced = std::mem::take(&mut inner.unannounced);
+            let (reachable, later) = unannounced.into_iter().partition(|node_id| self.peers.is_up(node_id));
+            inner.unannounced = later;
+            reachable
+        };
+        reachable.iter().for_each(|node_id| self.link_up(node_id));
+    }
+
+    /// Reminds the intended owners of slots that are not in place.
+    ///
+    /// - If this node owns the slot, it announces that. The intended owner may believe that it is the only owner.
+    /// - If the slot stays outranked or with another owner, this node asks the intended owner for an announcement. That
+    ///   member may never have heard of the other owner, which may have died or forgotten its term.
+    pub(super) fn remind(self: &Arc<Self>) {
+        let table = self.peers.table();
+        let mut by_node: BTreeMap<(String, u64), Vec<u16>> = BTreeMap::new();
+        let mut silent: BTreeSet<String> = BTreeSet::new();
+        {
+            let mut inner = self.inner.lock();
+            let every = if inner.in_place { IDLE_SCAN_EVERY } else { REMIND_EVERY };
+            if inner.reminded.elapsed() < every {
+                return;
+            }
+            inner.reminded = Instant::now();
+            let outranked = self.peers.outranked_slots();
+            let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
+            for slot in (0..SLOTS as u16).filter(|slot| !Self::should_own(&inner, *slot)) {
+                let Some(at) = inner.placement.as_ref().and_then(|placement| placement.owner(slot)) else { continue };
+                let wanted = &inner.eligible[usize::from(at)];
+                let in_place = indexes[usize::from(at)].is_some_and(|index| table.owner(slot) == Owner::Member(index));
+                if table.owns(slot) {
+                    by_node.entry((wanted.clone(), table.term(slot))).or_default().push(slot);
+                } else if (!in_place || outranked.contains(&slot)) && !silent.contains(wanted) {
+                    silent.insert(wanted.clone());
+                }
+            }
+            inner.in_place = by_node.is_empty() && silent.is_empty();
+            let since = *inner.misplaced_since.get_or_insert_with(Instant::now);
+            if silent.is_empty() {
+                inner.misplaced_since = None;
+            } else if since.elapsed() < MISPLACED_MAX {
+                silent.clear();
+            } else {
+                inner.misplaced_since = Some(Instant::now());
+            }
+        }
+        for ((node_id, term), slots) in by_node {
+            self.announce(&node_id, &ranges_of(&slots), term);
+        }
+        silent.iter().for_each(|node_id| self.announce(node_id, &[], 0));
+    }
+
+    /// Serves the announcement that `peer` owns `ranges` in `term`. Empty `ranges` ask this node to announce its slots.
+    pub fn take_announcement(self: &Arc<Self>, peer: &Peer, ranges: &[SlotRange], term: u64) -> Response {
+        let Some(index) = self.peers.index_of_generation(peer) else {
+            return Response::Error("the sender is not in the view: retry later".to_string());
+        };
+        if ranges.is_empty() {
+            self.announce_throttled(&peer.node_id);
+        }
+        let table = self.peers.table();
+        let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
+        let outranked = self.peers.outranked_slots();
+        for slot in ranges.iter().flat_map(slots_of) {
+            let (mine, before) = (table.holds(slot), table.owner(slot));
+            if mine && Self::should_own(&self.inner.lock(), slot) {
+                // Both nodes own it after a partition. This node is the intended owner, so it claims a higher term.
+                self.inner.lock().contested.insert(slot);
+                contested.push(slot);
+            } else if self.peers.learn_owner(slot, index, term) {
+                takes_over |= before != Owner::Member(index);
+                if mine {
+                    superseded.push(slot);
+                }
+            } else if table.owner(slot) != Owner::Member(index) || term < table.term(slot) || outranked.contains(&slot)
+            {
+                // Another owner, or the peer before a restart, had a higher term. Its copies would outrank new writes.
+                contested.push(slot);
+            }
+        }
+        if takes_over {
+            self.peers.has_taken_over(&peer.node_id);
+        }
+        if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
+            // The peer may not know that this node owns them.
+            self.announce_throttled(&peer.node_id);
+        }
+        if !superseded.is_empty() {
+            // This node did not know that it was replaced. Hinted handoff delivers its shares to the new owner.
+            tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
+            let ownership = self.clone();
+            tokio::spawn(async move {
+                let origin = ownership.store.segment().origin();
+                let mark = |copy: &KeyState| {
+                    if has_share_of(copy, origin) {
+                        let _ = ownership.store.mark_pending(copy.key.as_key());
+                    }
+                };
+                ownership.visit(&superseded, mark).await;
+            });
+        }
+        self.inner.lock().stale = true;
+        self.peers.changed.notify_waiters();
+        Response::Announced { contested: ranges_of(&contested) }
+    }
+}
+
+fn has_share_of(copy: &KeyState, origin: u64) -> bool {
+    matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|share| share.origin == origin && !share.is_compaction()))
+}

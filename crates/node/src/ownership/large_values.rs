@@ -1,0 +1,169 @@
+//! Fetches the bytes of large values for which a new owner has only placeholders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_store::placement;
+use kv_store::record::{KeyBuf, KeyState};
+use kv_store::store::Held;
+use tokio::time::Instant;
+
+use super::Ownership;
+
+/// Time between two rounds of fetches: at first, and after [`GIVE_UP_AFTER`].
+const ASK_EVERY: Duration = Duration::from_millis(100);
+const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
+
+/// How long to retry when no member has the bytes. They may be in flight.
+const GIVE_UP_AFTER: Duration = Duration::from_millis(2_000);
+
+/// How long to retry while a member is silent or away. It may only be paused or partitioned.
+const GIVE_UP_ON_SILENCE_AFTER: Duration = Duration::from_secs(30);
+
+/// A value whose bytes this host lacks.
+struct Lacking {
+    held: Held,
+    /// When the search began.
+    since: Instant,
+    /// The fallback: the newest earlier version with bytes, either fetched or kept here when it was replaced.
+    older: Option<KeyState>,
+}
+
+impl Lacking {
+    fn offer(&mut self, copy: KeyState) {
+        if copy.state.has_owners_bytes() && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state))
+        {
+            self.older = Some(copy);
+        }
+    }
+}
+
+/// The values without bytes, by key.
+type Missing = BTreeMap<KeyBuf, Lacking>;
+
+impl Ownership {
+    /// The placeholders in the slots that match `wanted`.
+    fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> BTreeMap<KeyBuf, Held> {
+        let (mut placeholders, mut cursor) = (BTreeMap::new(), Some(0));
+        while let Some(from) = cursor {
+            let (values, next) = self.store.values(from, 0);
+            let lacking = values.into_iter().filter(|held| !held.whole);
+            let lacking = lacking.filter(|held| wanted(placement::slot(held.key.as_key().name)));
+            placeholders.extend(lacking.map(|held| (held.key.clone(), held)));
+            cursor = next;
+        }
+        placeholders
+    }
+
+    /// Those of the ascending `slots` that have a placeholder on this host.
+    pub(super) fn lacking_bytes(&self, slots: &[u16]) -> BTreeSet<u16> {
+        let placeholders = self.placeholders(&|slot| slots.binary_search(&slot).is_ok());
+        placeholders.keys().map(|key| placement::slot(key.as_key().name)).collect()
+    }
+
+    /// Fetches the large values of slots that this node is about to claim.
+    pub(super) async fn prefetch_bytes(&self, slots: &BTreeSet<u16>) {
+        self.fetch_bytes(&|slot| slots.contains(&slot), Missing::new()).await;
+    }
+
+    /// Asks the members for the bytes of the placeholders in the `wanted` slots. `known` is the previous round's
+    /// result. Returns the values that are still missing, and whether all members replied and none is away.
+    async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
+        let mut lacking = |held: Held| {
+            let before = known.remove(&held.key).filter(|lacking| lacking.held == held);
+            let mut lacking = before.unwrap_or_else(|| Lacking { held, since: Instant::now(), older: None });
+            self.store.replaced(lacking.held.key.as_key()).into_iter().for_each(|copy| lacking.offer(copy));
+            lacking
+        };
+        let placeholders = self.placeholders(wanted).into_iter();
+        let mut missing: Missing = placeholders.map(|(key, held)| (key, lacking(held))).collect();
+        let view = self.peers.view();
+        let mut all_answered = !self.peers.misses_anyone();
+        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+            if missing.is_empty() {
+                break;
+            }
+            all_answered &= self.fetch_from(&member.info.node_id, &mut missing).await;
+        }
+        (missing, all_answered)
+    }
+
+    /// Asks one member for the `missing` values. Returns whether it replied.
+    async fn fetch_from(&self, node_id: &str, missing: &mut Missing) -> bool {
+        let mut keys: Vec<KeyBuf> = missing.keys().cloned().collect();
+        while !keys.is_empty() {
+            let Some(copies) = self.peers.fetch(node_id, &mut keys, true).await else { return false };
+            for copy in copies {
+                let lacks = || self.store.held(copy.key.as_key()).is_some_and(|held| !held.whole);
+                // A key that has ended meanwhile must not be recreated.
+                if lacks() {
+                    self.store.apply_copy(&copy, false);
+                }
+                // Check again: the value may have been replaced, or the copy may not have fitted.
+                if !lacks() {
+                    missing.remove(&copy.key);
+                } else if let Some(lacking) = missing.get_mut(&copy.key) {
+                    lacking.offer(copy);
+                }
+            }
+        }
+        true
+    }
+
+    /// Starts fetching the missing bytes of this node's keys. If no reachable member has the bytes, the value is lost,
+    /// and the key falls back to its newest version with bytes. If there is none, the key is deleted, so that it can be
+    /// used again and no host reports an unreadable value.
+    pub fn fetch_missing_values(self: &Arc<Self>) {
+        if !self.fetching.swap(true, Ordering::AcqRel) {
+            let ownership = self.clone();
+            tokio::spawn(async move {
+                ownership.fetch_until_done().await;
+                ownership.fetching.store(false, Ordering::Release);
+            });
+        }
+    }
+
+    async fn fetch_until_done(&self) {
+        let mut missing = Missing::new();
+        loop {
+            let all_answered;
+            (missing, all_answered) = self.fetch_bytes(&|slot| self.peers.table().owns(slot), missing).await;
+            let timeout = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
+            let (gone, left): (Missing, Missing) =
+                missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= timeout);
+            self.give_up(gone);
+            missing = left;
+            if missing.is_empty() {
+                return;
+            }
+            // Slow down later, because a member with an older version sends it in every round.
+            let soon = missing.values().any(|lacking| lacking.since.elapsed() < GIVE_UP_AFTER);
+            tokio::time::sleep(if soon { ASK_EVERY } else { ASK_LATER_EVERY }).await;
+        }
+    }
+
+    /// Declares values lost. Does nothing without quorum and lease: the other side of a partition may have the bytes.
+    fn give_up(&self, missing: Missing) {
+        let table = self.peers.table();
+        if !self.peers.view().quorum || !table.holds_lease(self.store.clock().now_ms()) {
+            return;
+        }
+        let (mut older, mut deleted) = (0, 0);
+        for (key, Lacking { held, older: copy, .. }) in missing {
+            let slot = placement::slot(key.as_key().name);
+            if self.peers.table().owns(slot) && self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
+                *(if copy.is_some() { &mut older } else { &mut deleted }) += 1;
+            }
+        }
+        if older + deleted > 0 {
+            self.store.segment().metrics().values_lost.fetch_add(older + deleted, Ordering::Relaxed);
+            tracing::error!(
+                older,
+                deleted,
+                "large values are lost: no reachable member has their bytes (ephpm_kv.replicas)"
+            );
+        }
+    }
+}

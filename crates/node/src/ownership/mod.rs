@@ -1,0 +1,590 @@
+//! Moves each slot to the member that placement chooses. See `docs/design/claims.md`.
+//!
+//! A node claims its slots from every live member. In a handover, the owner freezes the slots, sends its last changes
+//! and releases them. In a takeover the owner is gone. The claimant then waits until that owner's lease has run out,
+//! and merges the other members' copies.
+
+mod announce;
+mod large_values;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kv_net::cluster::membership::{Member, View};
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::{Request, Response, SlotRange};
+use kv_store::placement::Placement;
+use kv_store::record::{KeyState, term_after};
+use kv_store::segment::annex::SlotBits;
+use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::store::Store;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::hinted_handoff::HintedHandoff;
+use crate::peers::{Peers, TAKEOVER_MAX};
+use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
+
+/// Length of the lease, in milliseconds. PHP threads can give authoritative answers this long after their node is gone.
+pub const LEASE_MS: u64 = 1_000;
+
+/// A node that left the view this long ago no longer holds the lease. The margin is needed because that node may notice
+/// the partition a little later than its peers do.
+const LEASE_OVER_MS: u64 = LEASE_MS + 250;
+
+/// A takeover skips this many terms. Partitioned owners may have handed slots over while their leases ran out. Their
+/// writes in those terms must not outrank writes that a quorum confirms.
+pub const TERMS_UNSEEN: u64 = 16;
+
+/// Timeout of one claim at one member.
+const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long an owner tries to send its last changes to a claimant.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long a member that does not answer claims may hold a takeover up.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_000);
+
+/// Time between two scans of all slots when nothing has changed. The second applies while all slots are in place.
+const SCAN_EVERY: Duration = Duration::from_millis(200);
+const IDLE_SCAN_EVERY: Duration = Duration::from_secs(1);
+
+/// The ownership of slots on this node.
+pub struct Ownership {
+    store: Store,
+    peers: Arc<Peers>,
+    replicator: Arc<Replicator>,
+    handoff: Arc<HintedHandoff>,
+    claiming: AtomicBool,
+    /// The node is shutting down. Slots that it could not hand over stay frozen.
+    closed: AtomicBool,
+    /// A task is fetching the missing bytes of large values.
+    fetching: AtomicBool,
+    inner: Mutex<OwnershipState>,
+}
+
+struct OwnershipState {
+    /// The intended owner of each slot, computed from `eligible`.
+    placement: Option<Placement>,
+    eligible: Vec<String>,
+    /// This node's index in `eligible`.
+    self_index: Option<u16>,
+    /// When members left the view, in coarse monotonic milliseconds.
+    gone: BTreeMap<String, u64>,
+    /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
+    contested: BTreeSet<u16>,
+    /// Whether something has changed since the last scan of the slots, and the time of that scan.
+    stale: bool,
+    scanned_at: Instant,
+    /// Nodes that an announcement did not reach.
+    unannounced: BTreeSet<String>,
+    /// The time since which some member has not replied to claims.
+    silent_since: Option<Instant>,
+    reminded: Instant,
+    /// At `reminded`, no slot needed a reminder.
+    in_place: bool,
+    /// The time since which some slot intended for another member has been outranked, or not with that member.
+    misplaced_since: Option<Instant>,
+    /// By node id: when [`Ownership::announce_throttled`] last announced to that node.
+    announced_at: BTreeMap<String, Instant>,
+    lease: LeaseState,
+}
+
+/// Tracks whether this node may hold the lease.
+#[derive(Default)]
+struct LeaseState {
+    /// The node held the lease at the last check.
+    held: bool,
+    /// Every member has confirmed this node's slots.
+    confirmed: bool,
+    /// A round of confirmation is in progress.
+    asking: bool,
+    /// Grows when the lease is lost, so that replies from an earlier round are ignored.
+    round: u64,
+}
+
+impl LeaseState {
+    fn lose(&mut self) {
+        (self.held, self.confirmed, self.round) = (false, false, self.round + 1);
+    }
+}
+
+/// The members' combined replies to a claim.
+#[derive(Default)]
+struct Claims {
+    /// Largest term that any of them knows.
+    term: u64,
+    /// Slots that their owner handed over with all their data. The other slots need a takeover.
+    released: BTreeSet<u16>,
+    /// The nodes that agreed. They own none of the slots now.
+    answered: Vec<String>,
+    /// A member refused, or a reply names an owner that has not agreed.
+    kept: bool,
+    /// The other owners that the replies name.
+    others: BTreeSet<String>,
+    /// Members that did not reply, and those in `unsynced`.
+    silent: Vec<String>,
+    /// Members that were not asked, because this host does not have all their keys yet.
+    unsynced: Vec<String>,
+}
+
+impl Ownership {
+    /// Starts without a placement; [`Ownership::set_view`] computes it.
+    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, handoff: Arc<HintedHandoff>) -> Self {
+        let inner = OwnershipState {
+            placement: None,
+            eligible: Vec::new(),
+            self_index: None,
+            gone: BTreeMap::new(),
+            contested: BTreeSet::new(),
+            stale: true,
+            scanned_at: Instant::now(),
+            unannounced: BTreeSet::new(),
+            silent_since: None,
+            reminded: Instant::now(),
+            in_place: false,
+            misplaced_since: None,
+            announced_at: BTreeMap::new(),
+            lease: LeaseState::default(),
+        };
+        Self {
+            store,
+            peers,
+            replicator,
+            handoff,
+            claiming: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+            fetching: AtomicBool::new(false),
+            inner: Mutex::new(inner),
+        }
+    }
+
+    /// Applies a new view. Recomputes the placement if the eligible members have changed.
+    pub fn set_view(&self, before: &View, view: &View) {
+        let now_ms = self.store.clock().now_ms();
+        let mut inner = self.inner.lock();
+        let has_left = |member: &&Member| !member.info.client && view.member(&member.info.node_id).is_none();
+        for member in before.members.iter().filter(has_left) {
+            inner.gone.insert(member.info.node_id.clone(), now_ms);
+        }
+        // Drop the nodes whose lease has run out, so that their slots can be claimed.
+        inner.gone.retain(|node_id, gone_ms| view.member(node_id).is_none() && now_ms < *gone_ms + LEASE_OVER_MS);
+        inner.unannounced.retain(|node_id| view.member(node_id).is_some());
+        inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
+        inner.stale = true;
+        let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
+        if eligible != inner.eligible || inner.placement.is_none() {
+            inner.placement = Some(Placement::compute(&eligible));
+            inner.self_index = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
+            inner.eligible = eligible;
+        }
+    }
+
+    /// Whether this node should own `slot`.
+    fn should_own(inner: &OwnershipState, slot: u16) -> bool {
+        inner.self_index.is_some()
+            && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.self_index)
+    }
+
+    /// The node id of the member that should own `slot`.
+    fn wanted(inner: &OwnershipState, slot: u16) -> Option<&str> {
+        inner.placement.as_ref()?.owner_id(slot)
+    }
+
+    /// Whether this node owns any slot, or is handing one over.
+    pub fn holds_any(&self) -> bool {
+        (0..SLOTS as u16).any(|slot| self.peers.table().holds(slot))
+    }
+
+    /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.
+    pub fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        let table = self.peers.table();
+        for slot in (0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot)) {
+            table.set_owner(slot, Owner::Frozen, table.term(slot));
+        }
+    }
+
+    /// Whether every slot is where it should be, as far as this node knows.
+    pub fn is_settled(&self) -> bool {
+        let table = self.peers.table();
+        let inner = self.inner.lock();
+        (0..SLOTS as u16).all(|slot| match table.owner(slot) {
+            Owner::Member(index) => {
+                Self::wanted(&inner, slot).is_some_and(|wanted| self.peers.index_of(wanted) == Some(index))
+            }
+            Owner::Nobody | Owner::Frozen => false,
+        })
+    }
+
+    /// Claims the slots that this node should own, and reminds other members of the slots that they should claim.
+    pub async fn tick(self: &Arc<Self>) {
+        // Scan all slots only after a change, and periodically.
+        let due = {
+            let inner = self.inner.lock();
+            let every = if inner.in_place { IDLE_SCAN_EVERY } else { SCAN_EVERY };
+            inner.stale || inner.scanned_at.elapsed() >= every
+        };
+        if due && !self.claiming.swap(true, Ordering::AcqRel) {
+            {
+                let mut inner = self.inner.lock();
+                inner.in_place &= !inner.stale;
+                (inner.stale, inner.scanned_at) = (false, Instant::now());
+            }
+            let settled = self.acquire().await;
+            self.inner.lock().stale |= !settled;
+            self.claiming.store(false, Ordering::Release);
+        }
+        self.remind();
+        self.retry_announcements();
+    }
+
+    /// Runs one round of claims. Returns `false` if another round is needed.
+    async fn acquire(self: &Arc<Self>) -> bool {
+        let view = self.peers.view();
+        let slots = self.to_claim();
+        if slots.is_empty() {
+            let now_ms = self.store.clock().now_ms();
+            let mut inner = self.inner.lock();
+            inner.silent_since = None;
+            inner.gone.retain(|_, gone_ms| now_ms < *gone_ms + LEASE_OVER_MS);
+            return inner.gone.is_empty();
+        }
+        let ranges = ranges_of(&slots);
+        // Fetch large values before a handover, while the old owner can still serve them.
+        let handovers: BTreeSet<u16> = slots.iter().copied().filter(|slot| self.has_owner(*slot)).collect();
+        self.prefetch_bytes(&handovers).await;
+        let owners: BTreeMap<u16, (Owner, u64)> =
+            slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
+        let asked_at = Instant::now();
+        let claims = self.claim_from_all(&view, &ranges).await;
+        let slots = self.granted(slots, &claims);
+        if slots.is_empty() {
+            return false;
+        }
+        let ranges = ranges_of(&slots);
+        let orphans = slots.iter().any(|slot| !claims.released.contains(slot));
+        let mut sure = true;
+        if orphans {
+            let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
+            let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
+            let Some(asked) = self.collect_copies(&members, &ranges).await else { return false };
+            // Every quorum has a member with each confirmed write. A member counts only if it agreed to the claim
+            // before the pull. Otherwise it could still confirm writes of an owner that this node cannot see.
+            let agrees =
+                |node_id: &str| asked.contains(node_id) && claims.answered.iter().any(|other| other == node_id);
+            sure = view.voters.is_quorum(|node_id| view.is_me(node_id) || agrees(node_id));
+            // The members keep that promise only for `TAKEOVER_MAX`.
+            sure &= asked_at.elapsed() < TAKEOVER_MAX / 2;
+        }
+        let table = self.peers.table();
+        let Some(index) = table.self_index() else { return false };
+        // The view may have changed meanwhile. A slot may now be intended for another node, or its owner may have
+        // returned and hold the lease.
+        let is_back = |slot: u16| match table.owner(slot) {
+            Owner::Member(owner) if owner != index => {
+                let cell = table.member(owner);
+                cell.is_present() && view.member(&cell.node_id.get()).is_none()
+            }
+            _ => false,
+        };
+        // Another node may also have announced the slot.
+        let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
+        let may_take =
+            |slot: &u16| Self::should_own(&self.inner.lock(), *slot) && !is_back(*slot) && !has_changed(*slot);
+        let mut slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
+        let known = claims.term.max(self.peers.highest_term(&slots));
+        let is_takeover = orphans && sure;
+        let unseen = if is_takeover && known != 0 { TERMS_UNSEEN << 32 } else { 0 };
+        let term = term_after(known + unseen, self.store.segment().origin());
+        if is_takeover && !slots.is_empty() && !self.announce_to_quorum(&view, &ranges_of(&slots), term).await {
+            return false;
+        }
+        slots.retain(may_take);
+        if slots.is_empty() {
+            return false;
+        }
+        let ranges = ranges_of(&slots);
+        // Include members that joined meanwhile: when they connected, these slots were not announced yet.
+        let view = self.peers.view();
+        // If this node was paused during the claim, another node may have taken the slots long ago.
+        let answered = self.peers.quorum_answered_ago().is_some_and(|ago| ago < Duration::from_millis(LEASE_MS));
+        sure &= view.quorum && answered;
+        self.note_taken(&slots, sure);
+        for slot in &slots {
+            table.set_owner(*slot, Owner::Member(index), term);
+        }
+        tracing::info!(slots = slots.len(), term = term >> 32, "took ownership of slots");
+        for member in view.members.iter().filter(|member| !member.is_me) {
+            self.announce(&member.info.node_id, &ranges, term);
+        }
+        // A host may have missed keys while the slots moved, so `adopt_keys` resends every key to all hosts.
+        self.peers.changed.notify_waiters();
+        self.adopt_keys(&slots, term, sure).await;
+        self.fetch_missing_values();
+        false
+    }
+
+    /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
+    /// and the node gives up the lease.
+    fn note_taken(&self, slots: &[u16], sure: bool) {
+        let mut inner = self.inner.lock();
+        inner.silent_since = None;
+        for slot in slots {
+            inner.contested.remove(slot);
+            self.provisional().set(*slot, !sure);
+        }
+        if !sure {
+            inner.lease.lose();
+            // PHP threads must see this now, not at the next renewal.
+            self.peers.table().lease_until_ms.store(0, Ordering::Release);
+            self.peers.table().set_lease_status_held(false);
+        }
+    }
+
+    /// Valid only for the slots that this node holds.
+    fn provisional(&self) -> &SlotBits {
+        &self.store.segment().annex().provisional
+    }
+
+    /// Whether a member of the view other than this node owns `slot`.
+    fn has_owner(&self, slot: u16) -> bool {
+        let table = self.peers.table();
+        matches!(table.owner(slot), Owner::Member(index)
+            if !table.owns(slot) && table.member(index).is_present())
+    }
+
+    /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and every key is
+    /// replicated again. The keys get `term` only if this host is `sure` that it has their newest state.
+    async fn adopt_keys(&self, slots: &[u16], term: u64, sure: bool) {
+        self.visit(slots, |copy| {
+            // A slot may have been handed over meanwhile. Its shares and diverged writes then need the new owner.
+            if self.peers.table().holds(kv_store::placement::slot(copy.key.as_key().name)) {
+                // This also marks the key for replication.
+                self.store.adopt_as_owner(copy.key.as_key(), term, sure);
+            }
+        })
+        .await;
+    }
+
+    /// The slots to claim. Those whose owner is gone, but whose lease may still run, are left out.
+    fn to_claim(&self) -> Vec<u16> {
+        let table = self.peers.table();
+        let now_ms = self.store.clock().now_ms();
+        let mut inner = self.inner.lock();
+        inner.contested.extend(self.peers.outranked_slots());
+        inner.contested.retain(|slot| self.peers.table().holds(*slot));
+        let may_hold_lease = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_OVER_MS);
+        let may_hold_lease: Vec<u16> = may_hold_lease.filter_map(|(node_id, _)| table.index_of(node_id)).collect();
+        let mut slots = Vec::new();
+        for slot in 0..SLOTS as u16 {
+            if !Self::should_own(&inner, slot) {
+                continue;
+            }
+            match table.owner(slot) {
+                owner if table.is_self(owner) => {
+                    if inner.contested.contains(&slot) {
+                        slots.push(slot);
+                    }
+                }
+                Owner::Member(index) if may_hold_lease.contains(&index) => {}
+                Owner::Frozen => {}
+                Owner::Member(_) | Owner::Nobody => slots.push(slot),
+            }
+        }
+        slots
+    }
+
+    /// Asks every member to release the slots.
+    async fn claim_from_all(&self, view: &View, ranges: &[SlotRange]) -> Claims {
+        let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
+        // A client owns nothing, but it may be the only node that remembers a killed owner's term.
+        let contested = !self.inner.lock().contested.is_empty();
+        for member in view.members.iter().filter(|member| !member.is_me && (contested || !member.info.client)) {
+            let synced_to = || self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
+            let Some(synced_to) = member.info.client.then_some(0).or_else(synced_to) else {
+                claims.silent.push(member.info.node_id.clone());
+                claims.unsynced.push(member.info.node_id.clone());
+                continue;
+            };
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let request = Request::Claim { slots: ranges.to_vec(), synced_to };
+            asked.spawn(async move {
+                let answer = peers.ask(&node_id, request, CLAIM_TIMEOUT).await;
+                (node_id, answer)
+            });
+        }
+        while let Some(Ok((node_id, answer))) = asked.join_next().await {
+            let is_client = view.member(&node_id).is_some_and(|member| member.info.client);
+            match answer {
+                Ok(Response::Claimed { term, .. }) if is_client => {
+                    claims.term = claims.term.max(term);
+                    claims.answered.push(node_id);
+                }
+                _ if is_client => {}
+                Ok(Response::Claimed { term, released, owners }) => {
+                    claims.term = claims.term.max(term);
+                    claims.others.extend(owners);
+                    claims.released.extend(released.iter().flat_map(slots_of));
+                    claims.answered.push(node_id);
+                }
+                Ok(Response::NotOwner { term, .. }) => {
+                    claims.term = claims.term.max(term);
+                    claims.kept = true;
+                }
+                Ok(_) => claims.kept = true,
+                Err(_) => claims.silent.push(node_id),
+            }
+        }
+        // An owner that a reply names must agree too. If only this node cannot reach it, it may still hold the lease.
+        claims.kept |= claims.others.iter().any(|owner| !claims.answered.contains(owner) && !view.is_me(owner));
+        claims
+    }
+
+    /// The slots that these replies allow this node to take. A released slot is always granted, the others only if no
+    /// member keeps any. A silent member blocks them for [`SILENCE_TIMEOUT`]. After that it blocks only its own slots
+    /// and the contested ones, because the table does not name their second owner.
+    fn granted(&self, slots: Vec<u16>, claims: &Claims) -> Vec<u16> {
+        let (waits, contested) = {
+            let mut inner = self.inner.lock();
+            if claims.silent.is_empty() {
+                inner.silent_since = None;
+                (false, BTreeSet::new())
+            } else {
+                let waits = inner.silent_since.get_or_insert_with(Instant::now).elapsed() < SILENCE_TIMEOUT;
+                (waits, inner.contested.clone())
+            }
+        };
+        let silent: Vec<u16> = claims.silent.iter().filter_map(|node_id| self.peers.index_of(node_id)).collect();
+        let table = self.peers.table();
+        let free = |slot: &u16| {
+            let owner_is_silent = matches!(table.owner(*slot), Owner::Member(index) if silent.contains(&index));
+            let theirs = owner_is_silent || contested.contains(slot);
+            claims.released.contains(slot) || !claims.kept && !waits && !theirs
+        };
+        slots.into_iter().filter(free).collect()
+    }
+
+    /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
+    /// connected member was interrupted, and the caller must retry.
+    async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
+        let mut asked = BTreeSet::new();
+        for node_id in members {
+            match self.replicator.pull(node_id, ranges.to_vec()).await {
+                // Copies that do not fit are lost to this owner. Refusing the slots would lose all of them.
+                Pulled::All | Pulled::NoRoom => _ = asked.insert(node_id.clone()),
+                Pulled::Interrupted if self.peers.is_up(node_id) => return None,
+                Pulled::Interrupted => {}
+            }
+        }
+        Some(asked)
+    }
+
+    /// Visits the entries of `slots`.
+    async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&KeyState)) {
+        let wanted: BTreeSet<u16> = slots.iter().copied().collect();
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let (copies, next) = self.store.scan_up_to(from, 256 * 1024, &|key| {
+                wanted.contains(&kv_store::placement::slot(key.name)).then_some(0)
+            });
+            copies.iter().for_each(&mut visit);
+            cursor = next;
+            // The node's other tasks run on this thread too.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The owners of `slots` other than this node and `claimant`, in two lists. Those in the first may hold the lease,
+    /// because they are in the view or have only just left it. Those in the second are gone.
+    fn other_owners(&self, claimant: &str, slots: &[u16]) -> (Vec<String>, Vec<String>) {
+        let table = self.peers.table();
+        let owners: BTreeSet<u16> = slots
+            .iter()
+            .filter_map(|slot| match table.owner(*slot) {
+                Owner::Member(index) if !table.owns(*slot) => Some(index),
+                _ => None,
+            })
+            .collect();
+        let possible = self.possible_lease_holders();
+        let node_ids = owners.into_iter().map(|index| table.member(index).node_id.get());
+        node_ids.filter(|node_id| node_id != claimant).partition(|node_id| possible.contains(node_id))
+    }
+
+    /// The nodes that may hold the lease by this node's vouching: those in the view, and those that have just left it.
+    fn possible_lease_holders(&self) -> BTreeSet<String> {
+        let (view, now_ms) = (self.peers.view(), self.store.clock().now_ms());
+        let inner = self.inner.lock();
+        let lately = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_MS).map(|(node_id, _)| node_id);
+        view.members.iter().map(|member| &member.info.node_id).chain(lately).cloned().collect()
+    }
+
+    /// Serves a claim. If `peer` should own the slots, freezes this node's part of them, flushes it and releases it.
+    /// The reply to a claim without slots names every node that may hold the lease.
+    pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
+        if ranges.is_empty() {
+            let view = self.peers.view();
+            let is_client = |node_id: &String| view.member(node_id).is_some_and(|member| member.info.client);
+            let owners = self.possible_lease_holders().into_iter().filter(|node_id| !is_client(node_id)).collect();
+            return Response::Claimed { term: 0, released: Vec::new(), owners };
+        }
+        let table = self.peers.table();
+        let me = self.peers.view().me().info.node_id.clone();
+        let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
+        let term = self.peers.highest_term(&slots);
+        if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen) {
+            return Response::NotOwner { owner: None, term };
+        }
+        let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
+        {
+            let inner = self.inner.lock();
+            // If this node should own one of the slots, it may be claiming it right now. Two concurrent claims must not
+            // both succeed.
+            let ours = slots.iter().any(|slot| Self::should_own(&inner, *slot));
+            let others = mine.iter().any(|slot| Self::wanted(&inner, *slot) != Some(peer.node_id.as_str()));
+            if ours || others {
+                return Response::NotOwner { owner: Some(me), term };
+            }
+        }
+        let (owners, gone) = self.other_owners(&peer.node_id, &slots);
+        // If one of these owners returns during the takeover, this node must not vouch for it.
+        gone.iter().for_each(|node_id| self.peers.fence(node_id, &peer.node_id));
+        if mine.is_empty() {
+            return Response::Claimed { term, released: Vec::new(), owners };
+        }
+        for slot in &mine {
+            table.set_owner(*slot, Owner::Frozen, table.term(*slot));
+        }
+        // An owner sends no placeholder of its own, so the flush leaves these slots incomplete.
+        let incomplete = self.lacking_bytes(&mine);
+        let (flushed, foreign) = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
+        self.handoff.take(foreign);
+        let successor = if flushed { self.peers.index_of(&peer.node_id) } else { None };
+        let next = match successor.or_else(|| table.self_index()) {
+            None => Owner::Nobody,
+            Some(_) if successor.is_none() && self.closed.load(Ordering::Acquire) => Owner::Frozen,
+            Some(index) => Owner::Member(index),
+        };
+        // An announcement may have given some to another owner meanwhile.
+        let released: Vec<u16> = mine.into_iter().filter(|slot| table.owner(*slot) == Owner::Frozen).collect();
+        for slot in &released {
+            table.set_owner(*slot, next, table.term(*slot));
+        }
+        // Other members may have newer copies of a slot that was provisional, contested or without the lease. The reply
+        // lists neither these nor incomplete slots as released, so the claimant pulls from all members.
+        let stale = !table.holds_lease(self.store.clock().now_ms());
+        let contested = self.inner.lock().contested.clone();
+        let (unsure, released): (Vec<u16>, Vec<u16>) = released.into_iter().partition(|slot| {
+            stale || incomplete.contains(slot) || contested.contains(slot) || self.provisional().contains(*slot)
+        });
+        self.peers.changed.notify_waiters();
+        if successor.is_some() {
+            tracing::info!(peer = %peer.node_id, slots = released.len() + unsure.len(), "handed slots over");
+            Response::Claimed { term, released: ranges_of(&released), owners }
+        } else {
+            Response::NotOwner { owner: Some(me), term }
+        }
+    }
+}

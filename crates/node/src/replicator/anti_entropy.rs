@@ -1,0 +1,395 @@
+//! Anti-entropy: owners send a digest of each slot, and a host repairs the slots that differ twice.
+//!
+//! The two sides never scan at the same moment, so one difference means nothing. If a later scan on both sides gives
+//! the same two digests, nothing has changed in between and the copy is wrong. The host then pulls the slot again:
+//!
+//! - If the owner lacks a key whose copy has the owner's term, the owner has ended it. The host drops the copy.
+//! - If the owner lacks a key of another term, it never received the key. The host offers it, unless it is a
+//!   placeholder.
+//! - If a state or tombstone is newer than the owner's, the host offers it.
+//! - If a counter has a departed host's share that the owner lacks, the host offers it. The takeover may have happened
+//!   while this host was absent or paused.
+//! - The owner's own share of a former incarnation follows the owner's state. If the owner lacks it, it has ended.
+//!
+//! A digest is the sum of a hash of each live entry (key, value, term, stamp, incarnation). Pages without entries cost
+//! nothing to scan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::membership::remember_ms;
+use kv_net::dataplane::Peer;
+use kv_net::dataplane::age::CHANGE_AGE_MAX;
+use kv_net::wire::message::{Request, Response};
+use kv_store::config::testing_number;
+use kv_store::log_throttle::LogThrottle;
+use kv_store::placement;
+use kv_store::record::{Body, Key, KeyBuf, KeyState};
+use kv_store::segment::table::{NodeState, SLOTS};
+use kv_store::store::{Applied, Digests};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::scope::Wanted;
+use super::{BATCH_BYTES_MAX, PAGE_TIMEOUT, Replicator, ranges_of};
+
+/// Time between two comparisons.
+const COMPARE_EVERY_MS: u64 = 10_000;
+
+/// The same interval during `FAST_FOR` after a peer was unreachable. Copies must agree soon after a partition, and no
+/// batch or pull reports the keys that expired during it.
+const FAST_EVERY: Duration = Duration::from_secs(1);
+const FAST_FOR: Duration = Duration::from_secs(6);
+
+/// Pages of the store that one step scans.
+const PAGES_PER_STEP: usize = 4;
+
+/// The shortest pause between two steps. Above it, a pause is the step's duration times a factor. A scan thus uses
+/// about 1% of a processor, or 10% in fast mode.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_FACTOR_FAST: u32 = 10;
+
+/// Timeout for sending digests.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Most slots of one owner that are repaired at a time; the others wait for the next comparison.
+const REPAIRS_MAX: usize = 256;
+
+/// The digests of one owner's slots.
+struct OwnerDigests {
+    at: Instant,
+    small_max: u32,
+    slots: Vec<(u16, u64)>,
+}
+
+/// The digests that this host has received, and the results of comparing them.
+#[derive(Default)]
+pub(super) struct Comparing {
+    /// By owner: its latest digests, if they arrived after the last scan began.
+    received: BTreeMap<String, OwnerDigests>,
+    /// By owner and slot: the two digests that differed (the owner's first), and when the scan that found this ended.
+    differed: BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>,
+    repaired_log: LogThrottle,
+    /// Origins of the members that are present or may return.
+    remembered: BTreeSet<u64>,
+    /// Origins that have shares here and belong to no remembered member, and since when.
+    gone: BTreeMap<u64, Instant>,
+}
+
+/// A period of frequent comparisons.
+#[derive(Default)]
+pub(super) struct FastMode {
+    until: Mutex<Option<Instant>>,
+    begun: Notify,
+}
+
+impl FastMode {
+    /// Starts or extends the period.
+    pub(super) fn begin(&self) {
+        *self.until.lock() = Some(Instant::now() + FAST_FOR);
+        self.begun.notify_one();
+    }
+
+    fn is_active(&self) -> bool {
+        self.until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Waits until the next comparison is due.
+    async fn pause(&self, every: Duration) {
+        if !self.is_active() {
+            tokio::select! {
+                biased;
+                () = self.begun.notified() => {}
+                () = tokio::time::sleep(every) => return,
+            }
+        }
+        tokio::time::sleep(FAST_EVERY.min(every)).await;
+    }
+}
+
+impl Replicator {
+    /// Stores the digests of `peer`'s slots for the next comparison.
+    pub fn take_digest(&self, peer: &Peer, small_max: u32, slots: Vec<(u16, u64)>) {
+        self.comparing
+            .lock()
+            .received
+            .insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), small_max, slots });
+    }
+
+    /// Runs the anti-entropy loop: scan, compare, send digests, repair, compact.
+    pub async fn run_anti_entropy(self: Arc<Self>, small_max: u32) {
+        let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
+        loop {
+            self.fast_mode.pause(every).await;
+            // Digests that arrive from now on wait for the next scan, which begins after they were sent.
+            let received = std::mem::take(&mut self.comparing.lock().received);
+            let begun = Instant::now();
+            let digests = self.scan(small_max).await;
+            if digests.missed() {
+                continue;
+            }
+            let repairs = self.slots_to_repair(received, &digests, begun.elapsed());
+            // Send before repairing: peers assume that the digests are current.
+            self.send_digests(&digests);
+            for (owner, slots) in repairs {
+                self.repair(&owner, &slots).await;
+            }
+            self.compact(&digests).await;
+        }
+    }
+
+    /// Sets the origins of all members that are present or may return.
+    pub fn remember(&self, origins: BTreeSet<u64>) {
+        self.comparing.lock().remembered = origins;
+    }
+
+    /// In the keys that this host owns, compacts the shares of departed segments into its own share.
+    async fn compact(&self, digests: &Digests) {
+        let table = self.peers.table();
+        let gone = self.gone(digests);
+        if !table.holds_lease(self.store.clock().now_ms()) || !table.is_lease_status_held() {
+            return;
+        }
+        let mut compacted = 0;
+        for (key, origins) in digests.shared() {
+            let (owner, term) = table.ownership(placement::slot(key.as_key().name));
+            let mine = table.is_self(owner);
+            if mine && (origins.is_empty() || origins.iter().any(|origin| gone.contains(origin))) {
+                compacted += u32::from(self.store.compact(key.as_key(), term, &|origin| gone.contains(&origin)));
+                tokio::task::yield_now().await;
+            }
+        }
+        if compacted > 0 {
+            tracing::debug!(keys = compacted, "compacted the shares of departed segments");
+        }
+    }
+
+    /// Origins with shares here that have belonged to no remembered member for `remember_ms`.
+    fn gone(&self, digests: &Digests) -> BTreeSet<u64> {
+        let mut comparing = self.comparing.lock();
+        let Comparing { remembered, gone, .. } = &mut *comparing;
+        if remembered.is_empty() {
+            return BTreeSet::new();
+        }
+        let origins = digests.shared().iter().flat_map(|(_, origins)| origins);
+        let unknown: BTreeSet<u64> = origins.copied().filter(|origin| !remembered.contains(origin)).collect();
+        gone.retain(|origin, _| unknown.contains(origin));
+        for origin in unknown {
+            gone.entry(origin).or_insert_with(Instant::now);
+        }
+        let long = |since: &Instant| since.elapsed() >= Duration::from_millis(remember_ms());
+        gone.iter().filter(|(_, since)| long(since)).map(|(origin, _)| *origin).collect()
+    }
+
+    async fn scan(&self, small_max: u32) -> Digests {
+        let remembered = self.comparing.lock().remembered.clone();
+        let mut digests = Digests::new(small_max, remembered);
+        loop {
+            let begun = Instant::now();
+            if self.store.digest(&mut digests, PAGES_PER_STEP) {
+                return digests;
+            }
+            let factor = if self.fast_mode.is_active() { PAUSE_FACTOR_FAST } else { PAUSE_FACTOR };
+            tokio::time::sleep((begun.elapsed() * factor).max(PAUSE_MIN)).await;
+        }
+    }
+
+    /// Sends the digests of this host's slots to every peer that keeps copies and is not behind.
+    fn send_digests(self: &Arc<Self>, digests: &Digests) {
+        let table = self.peers.table();
+        if !table.holds_lease(self.store.clock().now_ms()) {
+            return;
+        }
+        let own = (0..SLOTS as u16).filter(|slot| table.owns(*slot));
+        let slots: Vec<(u16, u64)> = own.map(|slot| (slot, digests.of(slot))).collect();
+        if slots.is_empty() {
+            return;
+        }
+        let up_to_date = |receiver: &super::Receiver| {
+            let nothing = matches!(&receiver.wants, Some(Wanted::Slots(set)) if set.is_empty());
+            !receiver.behind && !nothing
+        };
+        let receivers: Vec<String> = {
+            let inner = self.inner.lock();
+            let current = inner.receivers.iter().filter(|(_, receiver)| up_to_date(receiver));
+            current.map(|(node_id, _)| node_id.clone()).collect()
+        };
+        for node_id in receivers {
+            let request = Request::Digest { small_max: digests.small_max(), slots: slots.clone() };
+            let replicator = self.clone();
+            tokio::spawn(async move { drop(replicator.peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
+        }
+    }
+
+    /// Returns the slots that have differed twice, by owner. `took` is the duration of this host's scan.
+    fn slots_to_repair(
+        &self,
+        received: BTreeMap<String, OwnerDigests>,
+        digests: &Digests,
+        took: Duration,
+    ) -> BTreeMap<String, Vec<u16>> {
+        // The owner's scan must have begun after the difference was seen, and takes about as long as this host's. After
+        // a partition, a needless repair is better than a late one.
+        let wait = if self.fast_mode.is_active() { Duration::ZERO } else { took };
+        let mut repairs: BTreeMap<String, Vec<u16>> = BTreeMap::new();
+        let mut comparing = self.comparing.lock();
+        let mut before = std::mem::take(&mut comparing.differed);
+        for (owner, OwnerDigests { at, small_max, slots }) in received {
+            let Some(have) = self.synced_part(&owner).filter(|_| small_max == digests.small_max()) else { continue };
+            let (last, mut differ, mut due) = (before.remove(&owner).unwrap_or_default(), BTreeMap::new(), Vec::new());
+            for (slot, digest) in slots {
+                let not_ours = matches!(&have, Wanted::Slots(set) if !set.contains(slot));
+                let both = [digest, digests.of(slot)];
+                if not_ours || both[0] == both[1] || self.peers.owner_of(slot).as_deref() != Some(&owner) {
+                    continue;
+                }
+                let last = last.get(&slot).filter(|(last, _)| *last == both);
+                if last.is_some_and(|(_, since)| at >= *since + wait) && due.len() < REPAIRS_MAX {
+                    due.push(slot);
+                } else {
+                    differ.insert(slot, last.copied().unwrap_or_else(|| (both, Instant::now())));
+                }
+            }
+            if !due.is_empty() {
+                repairs.insert(owner.clone(), due);
+            }
+            comparing.differed.insert(owner, differ);
+        }
+        // Keep the differences of owners that have sent no new digests.
+        before.retain(|owner, _| self.synced_part(owner).is_some());
+        comparing.differed.append(&mut before);
+        repairs.values_mut().for_each(|slots| slots.sort_unstable());
+        repairs
+    }
+
+    /// The part of `owner`'s keys that this host has pulled without a gap since. `None`: a difference may be in
+    /// transit.
+    fn synced_part(&self, owner: &str) -> Option<Wanted> {
+        let generation = self.peers.view().member(owner).map(|member| member.info.generation)?;
+        let inner = self.inner.lock();
+        inner.senders.get(owner).filter(|sender| sender.generation == generation)?.have.clone()
+    }
+
+    /// Pulls the slots from `owner`, repairs this host's copies, and offers the states that the owner lacks.
+    async fn repair(&self, owner: &str, slots: &[u16]) {
+        let (mut known, mut offers, mut repaired, mut cursor) = (BTreeSet::new(), Vec::new(), 0, 0);
+        let Some(origin) = self.peers.view().member(owner).map(|member| member.info.origin) else { return };
+        let live_origins = [self.store.segment().origin(), origin];
+        loop {
+            let request = Request::Sync { cursor, slots: ranges_of(slots), owned: true, wants: None };
+            let Ok(Response::Page { copies, next }) = self.peers.ask(owner, request, PAGE_TIMEOUT).await else {
+                return;
+            };
+            for copy in copies {
+                repaired += u64::from(self.repair_copy(&copy, origin));
+                let term = self.peers.table().term(placement::slot(copy.key.as_key().name));
+                let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, &live_origins));
+                if let Some(state) = more {
+                    offers.push(KeyState { key: copy.key.clone(), state });
+                }
+                known.insert(copy.key);
+            }
+            match next {
+                Some(next) => cursor = next,
+                None => break,
+            }
+        }
+        repaired += self.drop_or_offer(slots, &known, &mut offers).await + offers.len() as u64;
+        for offer in offers {
+            drop(self.peers.ask(owner, Request::Offer(vec![offer]), CHANGE_AGE_MAX).await);
+        }
+        if repaired == 0 {
+            return;
+        }
+        self.store.segment().metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
+        if self.comparing.lock().repaired_log.due() {
+            tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "repaired copies that differed from their owner's");
+        }
+    }
+
+    /// Applies the owner's state. Returns whether that was a repair, and not just a change that a batch is about to
+    /// bring.
+    fn repair_copy(&self, copy: &KeyState, owner: u64) -> bool {
+        let fresh = self.store.changed_within(&copy.state, CHANGE_AGE_MAX.as_millis() as u64);
+        let contradicted = self.store.contradicts(copy, owner);
+        if contradicted {
+            self.store.drop_copy(copy.key.as_key());
+        }
+        self.store.apply_copy(copy, true) == Applied::Stored && (contradicted || !fresh)
+    }
+
+    /// Handles the keys in `slots` that the owner lacks: drops those that it has ended, and adds the others to
+    /// `offers`. Returns how many it dropped.
+    async fn drop_or_offer(&self, slots: &[u16], known: &BTreeSet<KeyBuf>, offers: &mut Vec<KeyState>) -> u64 {
+        let table = self.peers.table();
+        let unknown = |key: Key<'_>| {
+            slots.binary_search(&placement::slot(key.name)).is_ok() && !known.contains(&KeyBuf::new(key))
+        };
+        let (mut dropped, mut cursor) = (0, Some(0));
+        while let Some(from) = cursor {
+            let (copies, next) = self.store.scan(from, BATCH_BYTES_MAX, &unknown);
+            for copy in copies {
+                let key = copy.key.as_key();
+                // Hinted handoff delivers this host's own shares and diverged writes.
+                if matches!(copy.state.body, Body::Tombstone(_)) || self.store.is_pending(key) {
+                    continue;
+                }
+                // A placeholder is not offered: a host with the bytes offers those.
+                let is_placeholder = matches!(copy.state.body, Body::Placeholder { .. });
+                if is_placeholder || copy.state.term == table.term(placement::slot(key.name)) {
+                    dropped += u64::from(self.store.drop_copy(key));
+                } else {
+                    offers.push(copy);
+                }
+            }
+            cursor = next;
+            tokio::task::yield_now().await;
+        }
+        dropped
+    }
+
+    /// Merges another host's copy of a session, whichever host owns it, and returns whether it did. Ignores an old copy
+    /// of a session that has ended here.
+    pub fn take_session(&self, copy: &KeyState) -> bool {
+        let key = copy.key.as_key();
+        // A new host pulls from live owners only.
+        let owner = self.peers.owner_of(placement::slot(key.name));
+        let has_owner = owner.is_some_and(|owner| self.peers.index_of(&owner).is_some());
+        let has_snapshot = self.store.segment().annex().position.wake().has_snapshot();
+        let may_lack = !has_snapshot && (!has_owner || self.peers.table().state() == NodeState::Joining);
+        let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || self.store.held(key).is_some());
+        takes && self.store.apply_copy(copy, false) != Applied::Full
+    }
+
+    /// Merges the copies that a peer offers: keys that this owner lacks, counters with more shares, and newer states.
+    pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
+        let table = self.peers.table();
+        let holds_lease = table.holds_lease(self.store.clock().now_ms());
+        for copy in copies {
+            let key = copy.key.as_key();
+            let whole = !matches!(copy.state.body, Body::Placeholder { .. });
+            let slot = placement::slot(key.name);
+            if whole && self.take_session(&copy) {
+                continue;
+            }
+            if !(holds_lease && whole && table.holds(slot)) || copy.state.term > table.term(slot) {
+                continue;
+            }
+            // These calls mark the key as changed, so that it is replicated to all peers.
+            match self.store.state(key) {
+                None if matches!(copy.state.body, Body::Tombstone(_)) => {}
+                None => _ = self.store.apply_copy(&copy, false),
+                Some(state) if copy.state.comes_after(&state) => _ = self.store.apply_copy(&copy, false),
+                Some(state) if state.incarnation == copy.state.incarnation => {
+                    _ = self.store.merge_handoff(&copy, table.term(slot))
+                }
+                Some(_) => {}
+            }
+        }
+        Response::Done
+    }
+}

@@ -1,0 +1,80 @@
+//! Detects missing batches, from gossiped positions and late acknowledgements, and restarts pulls.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::NodeInfo;
+use tokio::time::Instant;
+
+use super::Replicator;
+
+/// How long a sender's gossiped position may be ahead of its received batches before this host pulls.
+const AHEAD_FOR: Duration = Duration::from_secs(1);
+
+/// How long a batch may wait for its acknowledgement before its receiver counts as behind.
+const BEHIND_AFTER: Duration = Duration::from_secs(10);
+
+impl Replicator {
+    /// Number of the last batch. The node gossips it, at most once a second, so that receivers can detect missing
+    /// batches.
+    pub fn position(&self) -> u64 {
+        self.inner.lock().position
+    }
+
+    /// Gossip reports that this generation of `node_id` has sent batches up to `position`. If that stays ahead of the
+    /// received batches while the link is up, the sender has not noticed a loss, and this host pulls.
+    pub fn heard_position(self: &Arc<Self>, node_id: &str, generation: u64, position: u64) {
+        let mut inner = self.inner.lock();
+        let Some(sender) = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation) else {
+            return;
+        };
+        if position < sender.next || sender.pulling || !self.peers.is_up(node_id) {
+            sender.ahead_since = None;
+        } else if sender.ahead_since.get_or_insert_with(Instant::now).elapsed() >= AHEAD_FOR {
+            sender.ahead_since = None;
+            // The pull brings states that are at least as new as `position`.
+            sender.next = position + 1;
+            tracing::debug!(peer = %node_id, position, "batches are missing");
+            self.begin_pull(node_id, sender);
+        }
+    }
+
+    /// Whether this generation of a member has sent a batch, and can still be reached.
+    pub fn hears(&self, member: &NodeInfo) -> bool {
+        let has_sent =
+            self.inner.lock().senders.get(&member.node_id).is_some_and(|sender| sender.generation == member.generation);
+        has_sent && self.peers.is_reachable(&member.node_id)
+    }
+
+    /// Whether a member may lack changes that were sent, or were to be sent, some time ago.
+    pub fn is_any_peer_behind(&self) -> bool {
+        let inner = self.inner.lock();
+        let late = |at: &Instant| at.elapsed() >= BEHIND_AFTER;
+        inner
+            .receivers
+            .values()
+            .any(|receiver| receiver.behind || receiver.unacked.front().is_some_and(|(_, at)| late(at)))
+    }
+
+    /// Refuses pulls until [`Replicator::open`], because this host may have to drop its copies.
+    pub fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+
+    /// Serves pulls again.
+    pub fn open(&self) {
+        self.closed.store(false, Ordering::Release);
+    }
+
+    /// Pulls from every sender again, after this host has dropped its copies.
+    pub fn start_over(self: &Arc<Self>) {
+        let mut inner = self.inner.lock();
+        let node_ids: Vec<String> = inner.senders.keys().cloned().collect();
+        for node_id in node_ids {
+            if let Some(sender) = inner.senders.get_mut(&node_id) {
+                self.begin_pull(&node_id, sender);
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Waits until a quorum has a change, so that every later owner will find it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::Batch;
+use kv_store::placement;
+use kv_store::record::{Key, KeyState};
+use kv_store::segment::table::Owner;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::Replicator;
+use super::receivers::Receiver;
+
+/// Counts the immediate replication passes that commits have requested, and those that are done.
+#[derive(Default)]
+pub(super) struct Commits {
+    asked: AtomicU64,
+    made: AtomicU64,
+    wanted: Notify,
+}
+
+impl Replicator {
+    /// Waits until a commit requests a pass before the next tick.
+    pub async fn commit_requested(&self) {
+        self.commits.wanted.notified().await;
+    }
+
+    /// If a commit is waiting, sends all changes to all peers at once. Returns the same entries as
+    /// [`Replicator::tick`].
+    pub async fn send_for_commits(self: &Arc<Self>) -> Vec<KeyState> {
+        let asked = self.commits.asked.load(Ordering::Acquire);
+        if asked == self.commits.made.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let (foreign, all) = self.drain_all().await;
+        {
+            let mut inner = self.inner.lock();
+            let scope = inner.scope.clone();
+            for (node_id, receiver) in &mut inner.receivers {
+                self.post_waiting(&scope, receiver, node_id);
+            }
+        }
+        if all {
+            self.commits.made.fetch_max(asked, Ordering::AcqRel);
+            self.acked.notify_waiters();
+        }
+        foreign
+    }
+
+    /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
+    /// quorum of the voters must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
+    /// all replicas of the slot must have them. Returns `false` if `timeout` passes first.
+    pub async fn commit(&self, key: Key<'_>, begun: u64, timeout: Duration) -> bool {
+        let pass = self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1;
+        self.commits.wanted.notify_one();
+        let mut end = None;
+        let done = async {
+            loop {
+                let acked = self.acked.notified();
+                tokio::pin!(acked);
+                // Register before checking, so that no notification is missed.
+                acked.as_mut().enable();
+                if end.is_none() && self.commits.made.load(Ordering::Acquire) >= pass {
+                    end = Some(self.position());
+                }
+                if end.is_some_and(|end| self.is_safe(key, begun, end) && self.has_second_copy(begun, end)) {
+                    return;
+                }
+                acked.await;
+            }
+        };
+        tokio::time::timeout_at(Instant::now() + timeout, done).await.is_ok()
+            || end.is_some_and(|end| self.is_safe(key, begun, end))
+    }
+
+    /// One of two hosts can be a quorum alone, but the other continues from its own copy if this one dies. So a commit
+    /// waits for that copy while the other host is reachable.
+    fn has_second_copy(&self, begun: u64, end: u64) -> bool {
+        let view = self.peers.view();
+        if !view.voters.is_quorum(|node_id| view.is_me(node_id)) {
+            return true;
+        }
+        let lacks = |node_id: &str| self.inner.lock().receivers.get(node_id).is_some_and(|it| !it.has_all(begun, end));
+        !view.voters.any(|node_id| self.peers.is_reachable(node_id) && lacks(node_id))
+    }
+
+    /// Whether enough members have all batches after position `begun` up to `end`.
+    fn is_safe(&self, key: Key<'_>, begun: u64, end: u64) -> bool {
+        let (view, value) = (self.peers.view(), self.store.held(key));
+        let inner = self.inner.lock();
+        let has = |node_id: &str| {
+            inner.receivers.get(node_id).is_some_and(|receiver: &Receiver| receiver.has_all(begun, end))
+        };
+        let replicas =
+            || inner.scope.replicas(placement::slot(key.name), &view.me().info.node_id, &inner.without_room());
+        if !inner.scope.copies_all() {
+            return replicas().iter().all(|node_id| has(node_id));
+        }
+        // Members other than the replicas have only a placeholder of a large value.
+        let is_large = value.is_some_and(|value| inner.scope.is_large(value.len as usize));
+        // If the replicas have changed, a new replica may have received only a placeholder.
+        let same_replicas = inner.replicas_since <= begun;
+        let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
+        view.voters.is_quorum(|node_id| view.is_me(node_id) || has(node_id)) && (!is_large || is_kept())
+    }
+
+    /// Whether this host's acknowledgement of the batch may count towards `peer`'s quorum. It counts only while this
+    /// host would object to a takeover of the batch's slots.
+    pub(super) fn vouches_for(&self, peer: &Peer, batch: &Batch) -> bool {
+        let Some(index) = self.peers.index_of_generation(peer).filter(|_| self.peers.vouches_for(peer)) else {
+            return false;
+        };
+        let table = self.peers.table();
+        batch.copies.iter().all(|copy| {
+            let (owner, term) = table.ownership(placement::slot(copy.key.as_key().name));
+            owner == Owner::Member(index) || term <= copy.state.term
+        })
+    }
+}
+
+impl Receiver {
+    /// Whether the receiver has acknowledged, and vouched for, every batch after position `begun` up to `end`.
+    fn has_all(&self, begun: u64, end: u64) -> bool {
+        !self.behind
+            && self.complete_since <= begun
+            && self.unvouched <= begun
+            && self.waiting.begins_after(end)
+            && self.unacked.iter().all(|(position, _)| *position > end)
+    }
+}

@@ -1,0 +1,554 @@
+//! Replication: an owner sends the latest state of each changed key, in numbered and acknowledged batches.
+//!
+//! A batch holds states and the ids of the requests whose effect they show. If a receiver sees a gap in a sender's
+//! numbers, it pulls the sender's keys again. So a lost batch only delays the copies. See `docs/design/replication.md`.
+//!
+//! A joining node may own slots once it has pulled from every ready member without a gap and can call all of them. It
+//! reports `ready` when the slots have moved, it is a voter, and every owner has answered a read under its lease. It
+//! waits at most 2 s for slots and owners, and 5 s for its vote.
+
+mod anti_entropy;
+mod applied_ids;
+mod catchup;
+mod commit;
+mod pages;
+mod receivers;
+mod schedule;
+pub mod scope;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::{Batch, Request, Response, SlotRange, Wants};
+use kv_store::log_throttle::LogThrottle;
+use kv_store::placement;
+use kv_store::record::{Body, KeyState};
+use kv_store::store::{Applied, Drained, Joined, Store};
+pub use pages::Keeps;
+use parking_lot::Mutex;
+pub use receivers::BATCH_BYTES_MAX;
+use receivers::Receiver;
+use scope::{Rules, Scope, Wanted};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::peers::Peers;
+
+/// Most entries taken from the store at a time.
+const DRAIN_MAX: usize = 1_024;
+
+/// Timeout for one page of a pull.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time between two attempts to pull.
+const PULL_RETRY: Duration = Duration::from_millis(100);
+
+/// Times between attempts to pull into a segment that was full: the first, and the longest.
+const NO_ROOM_RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+
+/// A cursor past the last page, for a pull that only tells the sender which slots this host wants.
+const CURSOR_END: u64 = u64::MAX;
+
+/// Time between two pulls of copies that were evicted.
+const DROPPED_RETRY: Duration = Duration::from_secs(60);
+
+/// The result of a pull.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pulled {
+    /// Every page was stored.
+    All,
+    /// The peer stopped answering.
+    Interrupted,
+    /// Some copies did not fit in memory.
+    NoRoom,
+}
+
+/// Whether this host has caught up with a peer's keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Synced {
+    /// This host has all the keys that it wants.
+    Yes,
+    /// This host is pulling, or has received no batch yet.
+    NotYet,
+    /// The keys did not fit in memory.
+    NoRoom,
+}
+
+/// Sends this host's changes to its peers and applies theirs.
+pub struct Replicator {
+    store: Store,
+    peers: Arc<Peers>,
+    rules: Rules,
+    inner: Mutex<ReplicatorState>,
+    acked: Notify,
+    commits: commit::Commits,
+    /// Pages are refused: this host may have to drop its copies.
+    closed: AtomicBool,
+    /// See [`Replicator::found_changes`].
+    found: AtomicBool,
+    comparing: Mutex<anti_entropy::Comparing>,
+    fast_mode: anti_entropy::FastMode,
+}
+
+struct ReplicatorState {
+    /// Which host keeps which copies, in the current view.
+    scope: Arc<Scope>,
+    /// The copies that this host wants under `scope`.
+    wanted: Wanted,
+    position: u64,
+    /// Position since which the same members keep the bytes of large values.
+    replicas_since: u64,
+    /// Counts the ticks for the batch schedule.
+    tick: usize,
+    /// The last tick drained all earlier changes from the store.
+    all_drained: bool,
+    receivers: BTreeMap<String, Receiver>,
+    senders: BTreeMap<String, Sender>,
+    /// Large values of which this host is no longer a replica.
+    unneeded: pages::Unneeded,
+    full_log: LogThrottle,
+    no_room_log: LogThrottle,
+}
+
+/// A peer that sends batches to this host.
+struct Sender {
+    generation: u64,
+    next: u64,
+    /// The part of its keys that this host has pulled completely, with no gap since.
+    have: Option<Wanted>,
+    pulling: bool,
+    /// The last pull found no room.
+    no_room: bool,
+    /// A gap was seen since the pull under way began.
+    gap: bool,
+    /// Since when its gossiped position has been ahead of the received batches.
+    ahead_since: Option<Instant>,
+    /// The count of evicted copies when the last pull began, and the time of that pull.
+    dropped: u32,
+    pulled_at: Instant,
+}
+
+impl Sender {
+    fn new(generation: u64) -> Self {
+        Self {
+            generation,
+            next: 1,
+            have: None,
+            pulling: false,
+            no_room: false,
+            gap: false,
+            ahead_since: None,
+            dropped: 0,
+            pulled_at: Instant::now(),
+        }
+    }
+}
+
+/// The result of draining the store once.
+struct Step {
+    /// Changed entries that this host does not own.
+    foreign: Vec<KeyState>,
+    /// See [`Drained`].
+    ended: bool,
+    resumed: bool,
+    missed: bool,
+    /// Some entries were changed by `Store::adopt_as_owner` and must be sent again.
+    settled: bool,
+}
+
+/// The result of storing a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stored {
+    /// The copy was stored, or held nothing new.
+    Whole,
+    /// There was room for a placeholder only.
+    AsPlaceholder,
+    /// There was no room.
+    NoRoom,
+}
+
+impl Replicator {
+    /// Creates a replicator for this host's store and peers.
+    pub fn new(store: Store, peers: Arc<Peers>, rules: Rules) -> Self {
+        let scope = Arc::new(Scope::of(&peers.view(), rules));
+        peers.table().set_copies_all(scope.copies_all());
+        let inner = ReplicatorState {
+            wanted: scope.wanted(),
+            scope,
+            position: 0,
+            replicas_since: 0,
+            tick: 0,
+            all_drained: false,
+            receivers: BTreeMap::new(),
+            senders: BTreeMap::new(),
+            unneeded: pages::Unneeded::default(),
+            full_log: LogThrottle::default(),
+            no_room_log: LogThrottle::default(),
+        };
+        Self {
+            store,
+            peers,
+            rules,
+            inner: Mutex::new(inner),
+            acked: Notify::new(),
+            commits: commit::Commits::default(),
+            closed: AtomicBool::new(false),
+            found: AtomicBool::new(false),
+            comparing: Mutex::default(),
+            fast_mode: anti_entropy::FastMode::default(),
+        }
+    }
+
+    /// Applies the current view: forgets departed peers, and recomputes which host keeps which copies.
+    pub fn set_view(self: &Arc<Self>) {
+        let view = self.peers.view();
+        let mut inner = self.inner.lock();
+        let scope = Arc::new(Scope::of(&view, self.rules));
+        let before = std::mem::replace(&mut inner.scope, scope.clone());
+        if !scope.same_members(&before) {
+            inner.replicas_since = inner.position;
+            self.peers.table().set_copies_all(scope.copies_all());
+            let wanted = scope.wanted();
+            if inner.wanted != wanted {
+                inner.wanted = wanted;
+                inner.senders.iter_mut().for_each(|(node_id, sender)| self.keep_pulling(node_id, sender));
+            }
+            tokio::spawn(self.clone().replicas_changed(before, scope));
+        }
+        inner.receivers.retain(|node_id, _| view.member(node_id).is_some());
+        inner.senders.retain(|node_id, _| view.member(node_id).is_some());
+        drop(inner);
+        self.acked.notify_waiters();
+    }
+
+    /// Marks `node_id` as behind when a connection opens in either direction. Batches on the previous connection to it
+    /// may be lost. If it dialled, it may have just added this node to its view and forgotten the earlier batches.
+    pub fn connected(&self, node_id: &str) {
+        if self.peers.view().member(node_id).is_some() {
+            let mut inner = self.inner.lock();
+            let position = inner.position;
+            inner.receiver(node_id, position).behind = true;
+            drop(inner);
+            self.fast_mode.begin();
+        }
+    }
+
+    /// Sends some of the changes. Returns the changed entries that this host does not own (for hinted handoff), and
+    /// whether more changes remain.
+    pub fn tick(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
+        let step = self.step();
+        (step.foreign, !step.ended || step.resumed || step.settled)
+    }
+
+    /// Whether a tick has found changes since the last call.
+    pub fn found_changes(&self) -> bool {
+        self.found.swap(false, Ordering::Relaxed)
+    }
+
+    fn step(self: &Arc<Self>) -> Step {
+        let applied_ids = self.owed_applied_ids();
+        let mut drained = Drained::default();
+        self.store.drain(DRAIN_MAX, &mut drained);
+        let Drained { copies, applied, ended, resumed, missed } = drained;
+        let mut step = Step { foreign: Vec::new(), ended, resumed, missed, settled: false };
+        if !copies.is_empty() || !applied.is_empty() {
+            self.found.store(true, Ordering::Relaxed);
+            let mut own = Vec::with_capacity(copies.len());
+            for item in copies {
+                let slot = placement::slot(item.copy.key.as_key().name);
+                if !self.peers.table().holds(slot) {
+                    step.foreign.push(item.copy);
+                    continue;
+                }
+                // In a frozen slot an entry waits for the next owner, and with a higher term for the next claim.
+                if (item.pending || item.copy.state.diverged.is_some())
+                    && let Some(term) = self.peers.table().own_term(slot).filter(|term| item.copy.state.term <= *term)
+                    && self.holds_lease()
+                {
+                    // The entry changed while this owner had no lease. Make it a regular write of the owner.
+                    step.settled |= self.store.adopt_as_owner(item.copy.key.as_key(), term, true);
+                }
+                own.push(item.copy);
+            }
+            self.send(own, applied);
+        }
+        let all_drained = step.ended && !step.resumed && !step.missed;
+        self.inner.lock().all_drained = all_drained;
+        if let Some(applied_ids) = applied_ids.filter(|_| all_drained) {
+            self.send_applied_ids(applied_ids);
+        }
+        self.send_scheduled();
+        self.send_positions();
+        self.publish_lag();
+        self.drop_unneeded();
+        step
+    }
+
+    /// Sends all earlier changes. The number of steps is bounded, so concurrent writers cannot keep it running. Returns
+    /// the same entries as [`Replicator::tick`], and whether all changes were drained.
+    async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
+        let (mut foreign, mut begun) = (Vec::new(), false);
+        for _ in 0..2 * (self.store.stats().entries as usize / DRAIN_MAX) + 6 {
+            let mut step = self.step();
+            foreign.append(&mut step.foreign);
+            // A resumed pass misses changes in the part that it has already scanned.
+            begun |= !step.resumed;
+            if begun && step.ended && !step.settled {
+                return (foreign, !step.missed);
+            }
+            tokio::task::yield_now().await;
+        }
+        (foreign, false)
+    }
+
+    fn holds_lease(&self) -> bool {
+        self.peers.table().holds_lease(self.store.clock().now_ms())
+    }
+
+    /// Applies a batch from `peer` and acknowledges it. Starts a pull if there is a gap.
+    pub fn take_batch(self: &Arc<Self>, peer: &Peer, batch: Batch) -> Response {
+        if !self.peers.is_member(peer) {
+            return Response::Error("the sender is not in the view: retry later".to_string());
+        }
+        if self.is_overtaken(peer, &batch) {
+            // Skip the stale states: their keys may have ended since and left no tombstone to compare with.
+            for ids in &batch.applied {
+                self.store.merge_applied(ids.stream, &ids.ids);
+            }
+            return Response::Acked { position: batch.position, full: Vec::new(), vouches: false };
+        }
+        let (mut full, mut no_room) = (Vec::new(), false);
+        for (place, copy) in (0..).zip(&batch.copies) {
+            let taken = self.take_copy(copy, true);
+            self.note_unneeded(copy);
+            if taken != Stored::Whole {
+                full.push(place);
+            }
+            no_room |= taken == Stored::NoRoom;
+        }
+        for ids in &batch.applied {
+            self.store.merge_applied(ids.stream, &ids.ids);
+        }
+        let vouches = self.vouches_for(peer, &batch);
+        let mut inner = self.inner.lock();
+        let known = inner.senders.get(&peer.node_id).is_some_and(|sender| sender.generation == peer.generation);
+        if !known {
+            inner.senders.insert(peer.node_id.clone(), Sender::new(peer.generation));
+        }
+        let Some(sender) = inner.senders.get_mut(&peer.node_id) else {
+            return Response::Error("no such sender".into());
+        };
+        // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
+        let gap = !known || batch.after != sender.next.saturating_sub(1) || no_room;
+        sender.next = batch.position + 1;
+        if gap {
+            self.begin_pull(&peer.node_id, sender);
+        }
+        Response::Acked { position: batch.position, full, vouches }
+    }
+
+    /// Whether a later batch of the same generation has already arrived on another connection. That batch showed a gap
+    /// and started a pull, which covers this batch.
+    fn is_overtaken(&self, peer: &Peer, batch: &Batch) -> bool {
+        let inner = self.inner.lock();
+        let sender = inner.senders.get(&peer.node_id).filter(|sender| sender.generation == peer.generation);
+        // A batch without content repeats the position of the last one.
+        let repeats = batch.copies.is_empty() && batch.applied.is_empty();
+        sender.is_some_and(|sender| batch.position + u64::from(repeats) < sender.next)
+    }
+
+    /// Applies one copy. If its bytes do not fit, stores a placeholder.
+    fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Stored {
+        let slot = placement::slot(copy.key.as_key().name);
+        self.peers.note_copy_term(slot, copy.state.term);
+        if sender_owns && self.peers.table().holds(slot) {
+            let term = self.peers.table().term(slot);
+            if copy.state.term <= term {
+                // The sender does not know yet that this host owns the slot. Merge only its shares.
+                let full = matches!(copy.state.body, Body::Counter(_))
+                    && matches!(self.store.merge_handoff(copy, term), Joined::Full);
+                return if full { Stored::NoRoom } else { Stored::Whole };
+            }
+        }
+
+        if self.store.apply_copy(copy, sender_owns) != Applied::Full {
+            return Stored::Whole;
+        }
+        self.store.segment().metrics().memory_full.fetch_add(1, Ordering::Relaxed);
+        let is_value = matches!(copy.state.body, Body::Bytes(_));
+        if is_value && self.store.apply_copy(&receivers::as_placeholder(copy), sender_owns) != Applied::Full {
+            return Stored::AsPlaceholder;
+        }
+        Stored::NoRoom
+    }
+
+    fn begin_pull(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
+        sender.have = None;
+        sender.gap = true;
+        self.fast_mode.begin();
+        self.peers.table().set_complete(false, self.peers.table().copies_dropped());
+        self.keep_pulling(node_id, sender);
+    }
+
+    /// Starts a task that pulls until this host has caught up with `node_id`, unless one is running.
+    fn keep_pulling(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
+        if !std::mem::replace(&mut sender.pulling, true) {
+            let (replicator, node_id, generation) = (self.clone(), node_id.to_string(), sender.generation);
+            tokio::spawn(async move { replicator.pull_until_synced(node_id, generation).await });
+        }
+    }
+
+    async fn pull_until_synced(self: Arc<Self>, node_id: String, generation: u64) {
+        let mut no_room_for = NO_ROOM_RETRY.0;
+        loop {
+            let Some((wanted, cursor, slots)) = self.plan_pull(&node_id, generation) else { return };
+            let pulled = self.pull_from(&node_id, cursor, slots, true, Some(wanted.to_wire())).await;
+            if pulled == Pulled::NoRoom && self.inner.lock().no_room_log.due() {
+                tracing::error!(peer = %node_id, "no memory for the keys of a peer: raise ephpm_kv.memory");
+            }
+            match self.pulled(&node_id, generation, wanted, pulled) {
+                Some(true) => {
+                    tracing::info!(peer = %node_id, "caught up with peer");
+                    return self.peers.changed.notify_waiters();
+                }
+                Some(false) if pulled == Pulled::NoRoom => {
+                    tokio::time::sleep(no_room_for).await;
+                    no_room_for = (no_room_for * 2).min(NO_ROOM_RETRY.1);
+                }
+                Some(false) => tokio::time::sleep(PULL_RETRY).await,
+                None => return,
+            }
+        }
+    }
+
+    /// Plans a pull from this generation of `node_id`: the wanted copies, the first cursor and the slots to request.
+    /// `None`: that sender is gone.
+    fn plan_pull(&self, node_id: &str, generation: u64) -> Option<(Wanted, u64, Vec<SlotRange>)> {
+        let dropped = self.peers.table().copies_dropped();
+        let mut inner = self.inner.lock();
+        let wanted = inner.wanted.clone();
+        let sender = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation)?;
+        (sender.gap, sender.dropped, sender.pulled_at) = (false, dropped, Instant::now());
+        let lacking = match (&sender.have, &wanted) {
+            (_, Wanted::All) => return Some((wanted, 0, Vec::new())),
+            (Some(Wanted::Slots(have)), Wanted::Slots(set)) => set.minus(have),
+            // Under `Wanted::All`, large values may have come as placeholders.
+            (Some(Wanted::All) | None, Wanted::Slots(set)) => set.clone(),
+        };
+        let cursor = if lacking.is_empty() { CURSOR_END } else { 0 };
+        Some((wanted, cursor, ranges_of(&lacking.iter().collect::<Vec<u16>>())))
+    }
+
+    /// Records the result of a pull and returns whether this host has caught up. `None`: that sender is gone.
+    fn pulled(&self, node_id: &str, generation: u64, wanted: Wanted, pulled: Pulled) -> Option<bool> {
+        let mut inner = self.inner.lock();
+        let still_wanted = inner.wanted == wanted;
+        let sender = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation)?;
+        sender.no_room = pulled == Pulled::NoRoom;
+        if pulled == Pulled::All && !sender.gap {
+            sender.have = Some(wanted);
+        }
+        let synced = sender.have.is_some() && still_wanted && !sender.gap && pulled == Pulled::All;
+        sender.pulling &= !synced;
+        Some(synced)
+    }
+
+    /// Pulls all entries that `node_id` has in `slots`, whichever host owns them. Large values come as placeholders.
+    pub async fn pull(&self, node_id: &str, slots: Vec<SlotRange>) -> Pulled {
+        self.pull_from(node_id, 0, slots, false, None).await
+    }
+
+    async fn pull_from(
+        &self,
+        node_id: &str,
+        mut cursor: u64,
+        slots: Vec<SlotRange>,
+        sender_owns: bool,
+        mut wants: Option<Wants>,
+    ) -> Pulled {
+        let mut room = true;
+        loop {
+            let request = Request::Sync { cursor, slots: slots.clone(), owned: sender_owns, wants: wants.take() };
+            let Ok(Response::Page { copies, next }) = self.peers.ask(node_id, request, PAGE_TIMEOUT).await else {
+                return Pulled::Interrupted;
+            };
+            for copy in &copies {
+                // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
+                let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0).is_some();
+                if room || !sender_owns || deletes() {
+                    room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
+                }
+                if sender_owns && matches!(copy.state.body, Body::Bytes(_)) {
+                    self.note_unneeded(copy);
+                }
+            }
+            match next {
+                Some(next) => cursor = next,
+                None => return if room { Pulled::All } else { Pulled::NoRoom },
+            }
+        }
+    }
+
+    /// The position up to which this host has every key in `slots` that this generation of `node_id` owns. `None`: some
+    /// may be missing.
+    pub fn synced_to(&self, node_id: &str, generation: u64, slots: &[SlotRange]) -> Option<u64> {
+        let inner = self.inner.lock();
+        let sender = inner.senders.get(node_id).filter(|sender| sender.generation == generation)?;
+        sender.have.as_ref().is_some_and(|have| have.covers(slots)).then_some(sender.next - 1)
+    }
+
+    /// Whether this host has caught up with this generation of `node_id`.
+    pub fn synced(&self, node_id: &str, generation: u64) -> Synced {
+        let inner = self.inner.lock();
+        match inner.senders.get(node_id).filter(|sender| sender.generation == generation) {
+            Some(sender) if sender.have.as_ref() == Some(&inner.wanted) => Synced::Yes,
+            Some(sender) if sender.no_room => Synced::NoRoom,
+            Some(_) | None => Synced::NotYet,
+        }
+    }
+}
+
+/// The slots of a range.
+pub fn slots_of(range: &SlotRange) -> impl Iterator<Item = u16> + use<> {
+    let first = range.first;
+    (0..range.count).map(move |offset| first.wrapping_add(offset) % kv_store::segment::table::SLOTS as u16)
+}
+
+/// Ranges that cover exactly `slots`, which must be ascending.
+pub fn ranges_of(slots: &[u16]) -> Vec<SlotRange> {
+    let mut ranges: Vec<SlotRange> = Vec::new();
+    for slot in slots {
+        match ranges.last_mut() {
+            Some(range) if range.first + range.count == *slot => range.count += 1,
+            _ => ranges.push(SlotRange { first: *slot, count: 1 }),
+        }
+    }
+    ranges
+}
+
+/// The approximate size of a copy on the wire, in bytes.
+pub fn weight(copy: &KeyState) -> usize {
+    let body = match &copy.state.body {
+        Body::Bytes(bytes) => bytes.len(),
+        Body::Placeholder { .. } => 0,
+        Body::Counter(shares) | Body::Tombstone(shares) => shares.len() * 40,
+    };
+    copy.key.as_bytes().len() + body + 64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_cover_exactly_their_slots() {
+        let slots = [0, 1, 2, 5, 16_382, 16_383];
+        let ranges = ranges_of(&slots);
+        assert_eq!(ranges.len(), 3);
+        assert_eq!(ranges.iter().flat_map(slots_of).collect::<Vec<_>>(), slots);
+        assert!(ranges_of(&[]).is_empty());
+    }
+}

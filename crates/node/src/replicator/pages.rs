@@ -1,0 +1,226 @@
+//! Serves pulls and fetches, and decides which bytes of other owners' keys this host keeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::Phase;
+use kv_net::wire::message::{Response, SlotRange, Wants};
+use kv_store::placement;
+use kv_store::record::{Body, Key, KeyBuf, KeyState};
+use kv_store::store::{Held, Stats};
+use tokio::time::Instant;
+
+use super::receivers::BATCH_BYTES_MAX;
+use super::scope::{SlotSet, Wanted};
+use super::{DROPPED_RETRY, Replicator, weight};
+
+/// How long a former replica keeps the bytes of a value. The new replicas may not have them yet.
+const KEEP_FOR: Duration = Duration::from_secs(2);
+
+/// Most keys that wait for their bytes to be dropped. Further keys keep their bytes until they change.
+const UNNEEDED_MAX: usize = 10_000;
+
+/// Longest session that every member keeps, in bytes.
+const SPARE_SESSION_MAX: u32 = 64 * 1024;
+
+/// The values whose bytes will be dropped, and when.
+#[derive(Default)]
+pub(super) struct Unneeded(BTreeMap<KeyBuf, (Instant, Held)>);
+
+/// How much of another owner's key this host keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keeps {
+    /// The state with its bytes.
+    Whole,
+    /// The state without its bytes.
+    Placeholder,
+    /// Nothing.
+    Nothing,
+}
+
+impl Replicator {
+    /// Serves one page of a pull by `node_id`: the entries in `slots` (empty: all slots). With `owned`, only entries
+    /// that this host owns. `wants` applies to all later batches for the peer.
+    pub fn page(
+        self: &Arc<Self>,
+        node_id: &str,
+        cursor: u64,
+        slots: &[SlotRange],
+        owned: bool,
+        wants: Option<Wants>,
+    ) -> Response {
+        if self.closed.load(Ordering::Acquire) {
+            return Response::Error("this node was isolated for too long and serves no copies".into());
+        }
+        let (scope, no_room, whole) = {
+            let mut inner = self.inner.lock();
+            if let Some(wants) = wants
+                && self.peers.view().member(node_id).is_some()
+            {
+                let position = inner.position;
+                inner.receiver(node_id, position).wants = Some(Wanted::from_wire(&wants));
+            }
+            let whole = matches!(
+                inner.receivers.get(node_id).and_then(|receiver| receiver.wants.as_ref()),
+                Some(Wanted::Slots(_))
+            );
+            (inner.scope.clone(), inner.without_room(), whole)
+        };
+        // The peer would mistake the keys of a slot that has moved for keys that have ended.
+        if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.peers.table().holds(slot)) {
+            return Response::Error("slots are changing their owner".into());
+        }
+        let me = self.peers.view().me().info.node_id.clone();
+        let wanted = (!slots.is_empty()).then(|| SlotSet::of(slots));
+        let takes_spares =
+            self.peers.view().member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
+        let whole_max = |key: Key<'_>, slot: u16| match owned {
+            true if whole || scope.replicas(slot, &me, &no_room).contains(&node_id) => u32::MAX,
+            true if takes_spares => scope.small_value_max().max(self.spare_copy_max(key)),
+            // A node that collects copies fetches the missing bytes later, from one host.
+            _ => scope.small_value_max(),
+        };
+        let (copies, next) = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
+            let slot = placement::slot(key.name);
+            let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot))
+                && (!owned || self.peers.table().holds(slot));
+            asked.then(|| whole_max(key, slot))
+        });
+        if next.is_none() {
+            self.owe_applied_ids(node_id);
+        }
+        Response::Page { copies, next }
+    }
+
+    /// Returns this host's whole states of `keys`, as many as fit in a page. With `older`, a placeholder is answered
+    /// with the value that it replaced here.
+    pub fn fetch(&self, keys: &[KeyBuf], older: bool) -> Response {
+        let (mut copies, mut bytes) = (Vec::new(), 0);
+        for (looked_at, key) in keys.iter().enumerate() {
+            if bytes >= BATCH_BYTES_MAX {
+                return Response::Page { copies, next: Some(looked_at as u64) };
+            }
+            let copy = self.store.state(key.as_key()).and_then(|state| match state.body {
+                Body::Placeholder { .. } if older => self.store.replaced(key.as_key()),
+                Body::Placeholder { .. } => None,
+                _ => Some(KeyState { key: key.clone(), state }),
+            });
+            if let Some(copy) = copy {
+                bytes += weight(&copy);
+                copies.push(copy);
+            }
+        }
+        Response::Page { copies, next: None }
+    }
+
+    /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must
+    /// still open sessions. These spare copies stop when memory is half full, so that they do not displace values.
+    pub(super) fn spare_copy_max(&self, key: Key<'_>) -> u32 {
+        let has_room = |stats: Stats| stats.bytes_used < stats.bytes_total / 2;
+        if key.is_session() && has_room(self.store.stats()) { SPARE_SESSION_MAX } else { 0 }
+    }
+
+    /// How much this host keeps of another owner's value of `len` bytes (`None`: a counter).
+    pub fn keeps(&self, key: Key<'_>, len: Option<usize>) -> Keeps {
+        let slot = placement::slot(key.name);
+        let inner = self.inner.lock();
+        match &inner.wanted {
+            Wanted::Slots(set) if set.contains(slot) => Keeps::Whole,
+            Wanted::Slots(_) => Keeps::Nothing,
+            Wanted::All if len.is_none_or(|len| !inner.scope.is_large(len)) => Keeps::Whole,
+            Wanted::All if len.is_some_and(|len| len <= self.spare_copy_max(key) as usize) => Keeps::Whole,
+            Wanted::All => {
+                let owner = self.peers.owner_of(slot).unwrap_or_default();
+                if inner.scope.keeps(slot, &owner) { Keeps::Whole } else { Keeps::Placeholder }
+            }
+        }
+    }
+
+    /// The other members that may have the bytes of `slot`'s values, replicas first.
+    pub fn likely_holders(&self, slot: u16) -> Vec<String> {
+        let view = self.peers.view();
+        let scope = self.inner.lock().scope.clone();
+        let owner = self.peers.owner_of(slot).unwrap_or_default();
+        let replicas = scope.replicas(slot, &owner, &BTreeSet::new());
+        let mut all: Vec<String> = replicas.into_iter().map(str::to_owned).collect();
+        all.retain(|node_id| !view.is_me(node_id));
+        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        for member in others {
+            if !all.contains(&member.info.node_id) {
+                all.push(member.info.node_id.clone());
+            }
+        }
+        all
+    }
+
+    /// If the owner sent a placeholder of a value that is whole here, schedules the bytes to be dropped. Any other
+    /// state cancels that.
+    pub(super) fn note_unneeded(&self, copy: &KeyState) {
+        let mut inner = self.inner.lock();
+        if !matches!(copy.state.body, Body::Placeholder { .. }) {
+            inner.unneeded.0.remove(&copy.key);
+        } else if inner.unneeded.0.len() < UNNEEDED_MAX
+            && let Some(held) = self.store.held(copy.key.as_key()).filter(|held| held.whole)
+            && held.incarnation == copy.state.incarnation
+        {
+            inner.unneeded.0.insert(copy.key.clone(), (Instant::now() + KEEP_FOR, held));
+        }
+    }
+
+    /// Drops the unneeded bytes that are due, unless this host now owns their keys. While a ready member is unreachable,
+    /// these bytes may be the only copy besides the owner's, so their time begins again.
+    pub(super) fn drop_unneeded(&self) {
+        let due: Vec<Held> = {
+            let mut inner = self.inner.lock();
+            if inner.unneeded.0.is_empty() {
+                return;
+            }
+            let (now, view) = (Instant::now(), self.peers.view());
+            let mut others = view.owners_eligible().into_iter().filter(|member| !member.is_me);
+            let reaches_all = others.all(|member| self.peers.is_reachable(&member.info.node_id));
+            let has_owner = |key: &KeyBuf| {
+                let owner = self.peers.owner_of(placement::slot(key.as_key().name));
+                owner.is_some_and(|owner| view.member(&owner).is_some())
+            };
+            let mut due = Vec::new();
+            inner.unneeded.0.retain(|key, (at, held)| {
+                if !reaches_all || *at <= now && !has_owner(key) {
+                    *at = now + KEEP_FOR;
+                }
+                let wait = *at > now;
+                if !wait {
+                    due.push(held.clone());
+                }
+                wait
+            });
+            due
+        };
+        for held in due.iter().filter(|held| !self.peers.table().holds(placement::slot(held.key.as_key().name))) {
+            self.store.drop_bytes(held);
+        }
+    }
+
+    /// Publishes whether this host has every key of the cluster, so that a local miss means that the key does not
+    /// exist. Also pulls evicted copies again, every `DROPPED_RETRY`.
+    pub fn publish_complete(self: &Arc<Self>) {
+        let table = self.peers.table();
+        let (view, dropped) = (self.peers.view(), table.copies_dropped());
+        let mut inner = self.inner.lock();
+        let mut complete = view.joined && inner.wanted == Wanted::All;
+        let owners = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        for member in owners.filter(|member| member.phase != Phase::Joining) {
+            let sender = inner.senders.get_mut(&member.info.node_id).filter(|s| s.generation == member.info.generation);
+            let Some(sender) = sender else {
+                complete = false;
+                continue;
+            };
+            complete &= sender.have == Some(Wanted::All) && sender.dropped == dropped;
+            if sender.dropped != dropped && sender.pulled_at.elapsed() >= DROPPED_RETRY {
+                self.keep_pulling(&member.info.node_id, sender);
+            }
+        }
+        table.set_complete(complete, dropped);
+    }
+}

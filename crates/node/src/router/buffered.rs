@@ -1,0 +1,227 @@
+//! Sends the amounts of the increment buffer to their owners, each exactly once. See `docs/design/buffer.md`.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::membership::remember_ms;
+use kv_net::wire::message::{Call, Request};
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::Refusal;
+use kv_store::log_throttle::LogThrottle;
+use kv_store::metrics::Lost;
+use kv_store::placement;
+use kv_store::record::{Key, RequestId};
+use kv_store::segment::table::Owner;
+use kv_store::store::{Buffered, Op, SentAs, WriteRole};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{OWNER_POLL, Pending, Router, Target};
+use crate::inspect::redact;
+
+/// Time between two checks of whether the node that an earlier node has called is in the table.
+const MEMBER_POLL: Duration = Duration::from_millis(100);
+
+/// What an amount waits for.
+enum Waits {
+    /// An owner, or a shard that a paused process holds.
+    Retry,
+    /// The result of a request.
+    Result(Pending),
+    /// The same, for a request of an earlier node.
+    Inherited(SentAs),
+}
+
+/// The amounts that this node has taken and not delivered.
+#[derive(Default)]
+pub(super) struct Deliveries {
+    /// By a hash of the key's name, and by cell. A collision only delays a call.
+    open: Mutex<BTreeMap<(u64, u32), Delivery>>,
+    ended: Notify,
+    refused_log: Mutex<LogThrottle>,
+}
+
+struct Delivery {
+    taken_at: Instant,
+    amount: u64,
+    /// The key's owner at that time.
+    owner: Owner,
+}
+
+/// The places in [`Deliveries::open`] that `key` may have; `None`: any key.
+fn places(key: Option<Key<'_>>) -> RangeInclusive<(u64, u32)> {
+    let hash = key.map(|key| xxh3_64(key.name));
+    (hash.unwrap_or(0), 0)..=(hash.unwrap_or(u64::MAX), u32::MAX)
+}
+
+impl Router {
+    /// Opens the buffer, and goes on with the amounts that an earlier node has taken.
+    pub fn open_buffer(self: &Arc<Self>) {
+        for (buffered, sent) in self.store.recover_buffered() {
+            self.follow(buffered, sent.map_or(Waits::Retry, Waits::Inherited));
+        }
+        self.store.rescan_buffer();
+        if !self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire)) {
+            tracing::info!("no unused memory for the increment buffer: ephpm_kv_incr_async() waits for owners");
+        }
+    }
+
+    /// Sends the amounts that are due, and publishes those whose result is overdue. Returns whether any is on its way.
+    pub fn send_buffered(self: &Arc<Self>) -> bool {
+        self.store.take_buffered(|key| self.is_due(key)).into_iter().for_each(|buffered| self.deliver(buffered));
+        let open = self.deliveries.open.lock();
+        let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout);
+        let sum = overdue.map(|delivery| delivery.amount).fold(0, u64::saturating_add);
+        self.store.segment().annex().buffer.unresolved.store(sum, Ordering::Relaxed);
+        !open.is_empty()
+    }
+
+    /// An amount keeps growing while its owner has not answered the last one. Otherwise a silent owner would use up
+    /// the key's cells.
+    fn is_due(&self, key: Key<'_>) -> bool {
+        let Target::Peer(index) = self.target(placement::slot(key.name)) else { return true };
+        !self.deliveries.open.lock().range(places(Some(key))).any(|(_, it)| it.owner == Owner::Member(index))
+    }
+
+    /// Sends all amounts and waits for them, before a call that deletes many keys.
+    pub async fn flush_buffered(self: &Arc<Self>) {
+        self.store.take_buffered(|_| true).into_iter().for_each(|buffered| self.deliver(buffered));
+        self.await_buffered(None).await;
+    }
+
+    /// Waits for the amounts of `key` that are on their way, until they are half a call's timeout old. A redirected
+    /// amount would otherwise arrive after a later call.
+    pub(super) async fn await_buffered(&self, key: Option<Key<'_>>) {
+        let begun = Instant::now();
+        loop {
+            let ended = self.deliveries.ended.notified();
+            let taken_at = |(_, delivery): (_, &Delivery)| Some(delivery.taken_at).filter(|at| *at <= begun);
+            let Some(last) = self.deliveries.open.lock().range(places(key)).filter_map(taken_at).max() else { return };
+            if tokio::time::timeout_at(last + self.call_timeout / 2, ended).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Sends the amounts that wait for the key of `call`, so that the owner gets them first.
+    pub(super) fn send_buffered_before(self: &Arc<Self>, call: &Call) {
+        self.store.take_buffered_of(call.key.as_key()).into_iter().for_each(|buffered| self.deliver(buffered));
+        if matches!(call.op, Op::Set { .. } | Op::Del) {
+            self.store.end_buffered(call.key.as_key());
+        }
+    }
+
+    /// Whether every amount that this node has taken is delivered.
+    pub fn is_buffer_delivered(&self) -> bool {
+        self.deliveries.open.lock().is_empty()
+    }
+
+    fn deliver(self: &Arc<Self>, buffered: Buffered) {
+        if let Some(waits) = self.dispatch(&buffered, true) {
+            self.follow(buffered, waits);
+        }
+    }
+
+    /// Applies an amount here or sends it. Unless it `may_wait` for an owner, it goes into this host's share instead.
+    /// `None`: it is delivered.
+    fn dispatch(&self, buffered: &Buffered, may_wait: bool) -> Option<Waits> {
+        let role = match self.target(placement::slot(buffered.key.as_key().name)) {
+            Target::Here(term) => WriteRole::Owner { term },
+            Target::NoOwnerYet if may_wait => return Some(Waits::Retry),
+            Target::Peer(index) if may_wait => match self.send(index, buffered) {
+                Some(pending) => return Some(Waits::Result(pending)),
+                None => WriteRole::Degraded,
+            },
+            Target::Peer(_) | Target::NoOwnerYet | Target::Unreachable => WriteRole::Degraded,
+        };
+        self.report(buffered, self.store.apply_buffered(buffered, role))
+    }
+
+    /// The link's task writes the request, on this thread. So the id is in the segment before the request leaves.
+    fn send(&self, index: u16, buffered: &Buffered) -> Option<Pending> {
+        let call = Call { key: buffered.key.clone(), op: buffered.op() };
+        let in_flight = self.peers.send_to(index, Request::Call(call)).ok()?;
+        let pending = self.pending(index, &in_flight);
+        let request = RequestId { stream: pending.stream, id: pending.id };
+        let sent = SentAs { request, origin: pending.origin, node: xxh3_64(pending.node_id.as_bytes()) };
+        self.store.note_sent(buffered, Some(sent));
+        Some(Pending { reply: Some(in_flight.reply), ..pending })
+    }
+
+    /// Logs a refusal, because no caller sees it. `None`: the amount needs no retry.
+    fn report(&self, buffered: &Buffered, result: Result<(), Refusal>) -> Option<Waits> {
+        let refusal = result.err()?;
+        if refusal != Refusal::Busy && self.deliveries.refused_log.lock().due() {
+            let key = redact(Some(&self.store), buffered.key.as_key(), &mut 0);
+            tracing::warn!(key = %key.escape_ascii(), %refusal, "dropped an amount of ephpm_kv_incr_async()");
+        }
+        (refusal == Refusal::Busy).then_some(Waits::Retry)
+    }
+
+    fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
+        let (router, taken_at, name) = (self.clone(), Instant::now(), buffered.key.as_key().name);
+        let (place, owner) = ((xxh3_64(name), buffered.reference), self.peers.table().owner(placement::slot(name)));
+        self.deliveries.open.lock().insert(place, Delivery { taken_at, amount: buffered.amount.unsigned_abs(), owner });
+        tokio::spawn(async move {
+            let mut next = Some(waits);
+            while let Some(waits) = next {
+                next = router.advance(&buffered, waits, taken_at).await;
+            }
+            router.deliveries.open.lock().remove(&place);
+            router.deliveries.ended.notify_waiters();
+        });
+    }
+
+    /// Waits, and takes the next step. After [`Router::give_up`] the cell is no longer this task's.
+    async fn advance(&self, buffered: &Buffered, waits: Waits, taken_at: Instant) -> Option<Waits> {
+        let is_ours = || (!self.gave_up.load(Ordering::Relaxed)).then_some(());
+        match waits {
+            Waits::Retry => {
+                tokio::time::sleep(OWNER_POLL).await;
+                is_ours()?;
+                let has_expired = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
+                if self.store.has_ended(buffered) || has_expired {
+                    self.store.lose_buffered(buffered, Lost::IncarnationEnded);
+                    return None;
+                }
+                self.dispatch(buffered, taken_at.elapsed() < self.call_timeout)
+            }
+            Waits::Result(pending) => {
+                let call = Call { key: buffered.key.clone(), op: buffered.op() };
+                let result = self.find_result(&call, pending, taken_at).await;
+                is_ours()?;
+                match result {
+                    Ok(Some(reply)) => {
+                        return self.report(buffered, self.store.finish_buffered(buffered, reply.outcome));
+                    }
+                    Ok(None) => self.store.free_buffered(buffered),
+                    Err(Unknown(_)) => self.store.lose_buffered(buffered, Lost::Unresolved),
+                    Err(NotApplied(_)) => {
+                        self.store.note_sent(buffered, None);
+                        return Some(Waits::Retry);
+                    }
+                }
+                None
+            }
+            Waits::Inherited(sent) => {
+                tokio::time::sleep(MEMBER_POLL).await;
+                is_ours()?;
+                let mut node_ids = self.peers.table().members.iter().map(|member| member.node_id.get());
+                let (RequestId { stream, id }, origin) = (sent.request, sent.origin);
+                match node_ids.find(|node_id| xxh3_64(node_id.as_bytes()) == sent.node) {
+                    Some(node_id) => Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None })),
+                    None if taken_at.elapsed() < Duration::from_millis(remember_ms()) => Some(Waits::Inherited(sent)),
+                    None => {
+                        self.store.lose_buffered(buffered, Lost::Unresolved);
+                        None
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Confirms conditional operations (`setnx`, `cas`, `append`), which must have one outcome in the whole cluster.
+//!
+//! At the start of a partition, an owner may apply one and be replaced before another host has the change. So the reply
+//! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
+
+use kv_net::wire::message::{Call, Receipt, Reply, Request};
+use kv_store::placement;
+use kv_store::record::{RequestId, WriteId};
+use kv_store::segment::table::Owner;
+use kv_store::store::Outcome;
+
+use super::{NEIGHBOURS_MAX, Router, is_unlock};
+
+/// The state from just before a conditional operation is applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Begun {
+    request: RequestId,
+    term: u64,
+    /// Position of the replicator.
+    position: u64,
+    before: WriteId,
+    /// Remaining TTL of the previous value.
+    ttl_ms: Option<u64>,
+}
+
+impl Router {
+    /// Records the state before the owner of `term` applies `call`.
+    pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Begun {
+        let state = self.store.state_up_to(call.key.as_key(), 0);
+        let (before, ttl_ms) = state.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
+        Begun { request, term, position: self.replicator.position(), before, ttl_ms }
+    }
+
+    /// Sends the receipt to the members. Call it right after applying, so that no batch with the change leaves first.
+    pub(super) fn send_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) {
+        if !changes(outcome) || is_unlock(call) {
+            return;
+        }
+        let (key, Begun { request, before, ttl_ms, .. }) = (call.key.as_key(), begun);
+        let receipt = Receipt { request, before, after: self.write_id(key), ttl_ms };
+        if receipt.after == WriteId::default() {
+            return;
+        }
+        self.take_receipt(receipt);
+        for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
+            let _ = self.peers.send(node_id, Request::Receipt(receipt));
+        }
+    }
+
+    /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
+    pub(super) async fn confirm(&self, call: &Call, begun: Begun, reply: Reply) -> Reply {
+        if !changes(&reply.outcome) {
+            return reply;
+        }
+        let slot = placement::slot(call.key.as_key().name);
+        // Wait less than the caller does, so that a refusal still reaches it.
+        let committed = self.replicator.commit(call.key.as_key(), begun.position, self.call_timeout * 3 / 4).await;
+        // If the slot has moved since, the new owner may lack the change.
+        if committed && self.owns(slot, begun.term) {
+            return reply;
+        }
+        tracing::debug!(slot, "not confirmed by a quorum in time");
+        self.undo_everywhere(begun.request, call);
+        super::refused(call)
+    }
+
+    fn owns(&self, slot: u16, term: u64) -> bool {
+        let table = self.peers.table();
+        table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
+    }
+}
+
+/// Whether a conditional operation has changed anything.
+pub(super) fn changes(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Done(done) => *done,
+        Outcome::Values(values) => values.iter().any(Result::is_ok),
+        Outcome::Decided(_) | Outcome::DecidedAll(_) | Outcome::Refused(_) => false,
+    }
+}

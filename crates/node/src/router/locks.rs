@@ -1,0 +1,241 @@
+//! Tracks the locks of this host's processes, and deletes a lock when its process has ended or could not release it.
+//!
+//! Every host can wait for a lock, but only the holder's host can see that the holder is gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::placement;
+use kv_store::record::{Body, KeyBuf};
+use kv_store::segment::holder::{Holder, Process};
+use kv_store::store::{Op, Outcome};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Router, Target};
+
+/// Most locks tracked for one process; the oldest are forgotten. Each thread has one session open at a time.
+const LOCKS_MAX: usize = 4_096;
+
+/// Most locks that are deleted at a time.
+const DELETES_MAX: usize = 200;
+
+/// Most locks that wait for an owner to delete them.
+const ORPHANS_MAX: usize = 20_000;
+
+/// Time between two checks that a lock's process is alive.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+/// If a request waits for a session lock, the holder's host loses it after this much silence plus two call timeouts.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct WatchedLock {
+    key: KeyBuf,
+    value: Bytes,
+    process: Process,
+}
+
+/// The locks that a process holds or asks for, oldest first, with their expiry.
+struct ProcessLocks {
+    locks: Vec<(WatchedLock, Option<Instant>)>,
+    checked_at: Instant,
+}
+
+/// Locks of this host's processes.
+#[derive(Default)]
+pub(super) struct Locks {
+    taken: Mutex<BTreeMap<Process, ProcessLocks>>,
+    /// No process holds these, but their owners may not know it yet.
+    orphans: Mutex<BTreeSet<WatchedLock>>,
+    /// Locks that a process of this host waits for, and whose holder is being asked.
+    wanted: Mutex<BTreeSet<WatchedLock>>,
+}
+
+impl Locks {
+    fn remember(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
+        let (now, mut all) = (Instant::now(), self.taken.lock());
+        let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), checked_at: now }).locks;
+        locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
+        locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
+    }
+
+    fn forget(&self, lock: &WatchedLock) {
+        if let Some(taken) = self.taken.lock().get_mut(&lock.process) {
+            taken.locks.retain(|(other, _)| other != lock);
+        }
+    }
+
+    fn is_taken(&self, lock: &WatchedLock) -> bool {
+        self.taken.lock().get(&lock.process).is_some_and(|taken| taken.locks.iter().any(|(other, _)| other == lock))
+    }
+
+    fn orphan(&self, lock: WatchedLock) {
+        let mut orphans = self.orphans.lock();
+        if orphans.len() < ORPHANS_MAX {
+            orphans.insert(lock);
+        }
+    }
+}
+
+impl Router {
+    /// The lock with this value, if the value names a process of this host.
+    fn own_lock(&self, key: &KeyBuf, value: &[u8]) -> Option<WatchedLock> {
+        let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.segment().origin()))?;
+        Some(WatchedLock {
+            key: KeyBuf::new(key.as_key()),
+            value: Bytes::copy_from_slice(value),
+            process: holder.process,
+        })
+    }
+
+    /// The lock that `call` asks for, with its TTL.
+    fn requested_lock(&self, call: &Call) -> Option<(WatchedLock, Option<u64>)> {
+        let (Op::SetNx { value, ttl_ms } | Op::Cas { new: Some(value), ttl_ms, .. }) = &call.op else { return None };
+        Some((self.own_lock(&call.key, value)?, *ttl_ms))
+    }
+
+    /// The lock that `call` releases or replaces.
+    fn released_lock(&self, call: &Call) -> Option<WatchedLock> {
+        let Op::Cas { expected: Some(value), .. } = &call.op else { return None };
+        self.own_lock(&call.key, value)
+    }
+
+    /// Tracks a session lock before the call that takes it. Another host may see the lock and ask about it before the
+    /// reply arrives here.
+    pub(super) fn expect_lock(&self, call: &Call) {
+        if let Some((lock, ttl_ms)) = self.requested_lock(call).filter(|_| call.key.as_key().is_session_lock()) {
+            self.locks.remember(lock, ttl_ms);
+        }
+    }
+
+    /// Records the locks that a finished conditional call has taken and released.
+    pub(super) fn note_lock(self: &Arc<Self>, call: &Call, reply: &Reply) {
+        if reply.degraded {
+            return self.release_session_lock(call);
+        }
+        let (done, requested_lock) = (reply.outcome == Outcome::Done(true), self.requested_lock(call));
+        self.released_lock(call).iter().for_each(|lock| self.locks.forget(lock));
+        let Some((lock, ttl_ms)) = requested_lock else { return };
+        if done || call.key.as_key().is_session_lock() {
+            self.locks.forget(&lock);
+        }
+        if done { self.locks.remember(lock, ttl_ms) } else { self.check_holder(&call.key, reply) }
+    }
+
+    /// Schedules the session lock of `call` for deletion. The request treats the call as failed and continues without
+    /// it.
+    pub fn release_session_lock(&self, call: &Call) {
+        let lock = self.requested_lock(call).map(|(lock, _)| lock).or_else(|| self.released_lock(call));
+        if let Some(lock) = lock.filter(|_| call.key.as_key().is_session_lock()) {
+            self.locks.forget(&lock);
+            self.locks.orphan(lock);
+        }
+    }
+
+    /// A process has found this lock taken. Deletes the lock if its holder is gone.
+    fn check_holder(self: &Arc<Self>, key: &KeyBuf, reply: &Reply) {
+        let state = reply.state.clone().or_else(|| self.store.state(key.as_key()));
+        let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
+        let Some(holder) = Holder::parse(&value) else { return };
+        let (router, lock) = (self.clone(), WatchedLock { key: key.clone(), value, process: holder.process });
+        if self.locks.wanted.lock().insert(lock.clone()) {
+            tokio::spawn(async move {
+                if router.holder_is_gone(holder, &lock).await {
+                    router.clone().delete_lock(lock.clone()).await;
+                }
+                router.locks.wanted.lock().remove(&lock);
+            });
+        }
+    }
+
+    /// Asks the holder's node. A silent node may be alive, so silence ends only a session lock. That is safe because a
+    /// request that has lost its lock does not overwrite a newer session.
+    async fn holder_is_gone(&self, holder: Holder, lock: &WatchedLock) -> bool {
+        let view = self.peers.view();
+        let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else {
+            // A waiter needs the lease to replace this lock itself, and a host that was paused may lack it for seconds.
+            return view.quorum && lock.key.as_key().is_session_lock();
+        };
+        if member.is_me {
+            return self.is_orphan(&lock.key, &lock.value);
+        }
+        // Ask twice, because this node itself may have been paused.
+        for timeout in [SILENCE_MAX, 2 * self.call_timeout] {
+            let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
+            match self.peers.ask(&member.info.node_id, wanted, timeout).await {
+                Ok(answer) => return answer == Response::Voided,
+                Err(_) => tokio::time::sleep_until(until).await,
+            }
+        }
+        lock.key.as_key().is_session_lock()
+    }
+
+    /// Whether this lock names a process of this host that does not hold it. A session lock from before this node's
+    /// start is an orphan, too: the previous node may have known that it was released. So is a session lock of another
+    /// segment: the peer that asks does not know yet that this host has restarted.
+    pub fn is_orphan(&self, key: &KeyBuf, value: &[u8]) -> bool {
+        let is_session = key.as_key().is_session_lock();
+        let is_free = |lock: WatchedLock| !self.locks.is_taken(&lock) && (is_session || lock.process.is_gone());
+        self.own_lock(key, value).map_or(is_session, is_free)
+    }
+
+    /// Whether [`Self::release_locks`] has any lock to watch.
+    pub fn watches_locks(&self) -> bool {
+        !self.locks.taken.lock().is_empty() || !self.locks.orphans.lock().is_empty()
+    }
+
+    /// Deletes the locks that no process holds any more, where an owner can be reached.
+    pub fn release_locks(self: &Arc<Self>) {
+        let now = Instant::now();
+        self.locks.taken.lock().retain(|process, ProcessLocks { locks, checked_at }| {
+            if now >= *checked_at + CHECK_EVERY {
+                *checked_at = now;
+                locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
+                if !locks.is_empty() && process.is_gone() {
+                    locks.drain(..).for_each(|(lock, _)| self.locks.orphan(lock));
+                }
+            }
+            !locks.is_empty()
+        });
+        if !self.peers.table().holds_lease(self.store.clock().now_ms()) {
+            return;
+        }
+        let has_owner = |lock: &&WatchedLock| {
+            matches!(self.target(placement::slot(lock.key.as_key().name)), Target::Here(_) | Target::Peer(_))
+        };
+        let mut orphans = self.locks.orphans.lock();
+        let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(DELETES_MAX).cloned().collect();
+        for lock in due {
+            orphans.remove(&lock);
+            tokio::spawn(self.clone().delete_lock(lock));
+        }
+    }
+
+    /// At shutdown, deletes the locks of ended processes and of the node's own process. The next node will not know
+    /// them.
+    pub async fn release_last_locks(self: &Arc<Self>) {
+        let mut ended = std::mem::take(&mut *self.locks.orphans.lock());
+        for (_, taken) in self.locks.taken.lock().iter().filter(|(process, _)| process.is_own() || process.is_gone()) {
+            ended.extend(taken.locks.iter().map(|(lock, _)| lock.clone()));
+        }
+        ended
+            .into_iter()
+            .map(|lock| self.clone().delete_lock(lock))
+            .collect::<tokio::task::JoinSet<()>>()
+            .join_all()
+            .await;
+    }
+
+    /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
+    async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
+        let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };
+        let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.call_timeout).await;
+        if reply.degraded {
+            self.locks.orphan(lock);
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! Routes a call: applies it here as the owner, sends it to the owner, or applies it here without the owner (degraded).
+//!
+//! Only the router decides a call that has reached it. Exactly one thing happens to an increment: the owner applies it,
+//! this host counts it in its share, or it is counted as lost. See `docs/design/calls.md`.
+
+mod buffered;
+mod combine;
+mod confirm;
+mod locks;
+mod read;
+mod recent;
+mod reconcile;
+mod serve;
+mod undo;
+mod unresolved;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use kv_net::dataplane::link::InFlight;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause, Refusal};
+use kv_store::metrics::Lost;
+use kv_store::placement;
+use kv_store::record::{Body, KeyState, RequestId};
+use kv_store::segment::table::Owner;
+use kv_store::store::{Op, Outcome, Store, WriteRole};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+pub use undo::is_unlock;
+
+use crate::caller::{
+    Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
+};
+use crate::peers::Peers;
+use crate::replicator::{Keeps, Replicator};
+
+/// Redirections that one call follows before it degrades.
+const REDIRECTS_MAX: u32 = 3;
+
+/// Time between two checks for the new owner of a slot that is moving.
+const OWNER_POLL: Duration = Duration::from_millis(2);
+
+/// Most members that get a receipt or exchange a session. Replicas come first.
+const NEIGHBOURS_MAX: usize = 16;
+
+/// Routes the calls that PHP threads cannot run inline.
+pub struct Router {
+    store: Store,
+    peers: Arc<Peers>,
+    replicator: Arc<Replicator>,
+    combine: combine::Combiner,
+    locks: locks::Locks,
+    undos: undo::Undos,
+    /// Counts the conditional calls that this node decides for its own host.
+    own_calls: AtomicU64,
+    /// How long a caller waits.
+    call_timeout: Duration,
+    /// Calls that are being decided.
+    open: AtomicU64,
+    deliveries: buffered::Deliveries,
+    /// The node is shutting down and has counted all unresolved calls as lost.
+    gave_up: AtomicBool,
+    /// Recent streams of PHP processes on which a call timed out.
+    silent: [AtomicU64; 16],
+}
+
+/// Where a call goes next.
+enum Target {
+    Here(u64),
+    Peer(u16),
+    NoOwnerYet,
+    Unreachable,
+}
+
+/// A request whose result is unknown.
+struct Pending {
+    node_id: String,
+    origin: u64,
+    stream: u64,
+    id: u64,
+    /// Set while the connection is open and a late reply may arrive.
+    reply: Option<oneshot::Receiver<CallResult<Response>>>,
+}
+
+impl Router {
+    /// Creates a router. Callers wait for at most `call_timeout`.
+    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, call_timeout: Duration) -> Self {
+        Self {
+            store,
+            peers,
+            replicator,
+            combine: combine::Combiner::default(),
+            locks: locks::Locks::default(),
+            undos: undo::Undos::default(),
+            own_calls: AtomicU64::new(1),
+            call_timeout,
+            open: AtomicU64::new(0),
+            deliveries: buffered::Deliveries::default(),
+            gave_up: AtomicBool::new(false),
+            silent: Default::default(),
+        }
+    }
+
+    /// Whether no call is being decided.
+    pub fn is_idle(&self) -> bool {
+        self.open.load(Ordering::Relaxed) == 0 && self.is_buffer_delivered()
+    }
+
+    /// Counts `call` as in progress. A simulated direct call is a task, and cannot hold a cell as a real one does.
+    #[cfg(feature = "testing")]
+    pub async fn while_open<T>(&self, call: impl Future<Output = T>) -> T {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        let result = call.await;
+        self.open.fetch_sub(1, Ordering::Relaxed);
+        result
+    }
+
+    /// At shutdown, counts all unresolved calls as lost and empties the increment buffer.
+    pub fn give_up(&self) {
+        self.gave_up.store(true, Ordering::Relaxed);
+        let amount = self.peers.table().unresolved.swap(0, Ordering::Relaxed);
+        self.store.segment().metrics().lose(Lost::Unresolved, amount);
+        self.store.empty_buffer();
+    }
+
+    /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
+    /// `ticket` is the caller's id for the call, see [`Router::abandon`].
+    pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        self.send_buffered_before(&call);
+        match Group::of(&call) {
+            Some(group) => self.submit_combined(group, call, deadline, done),
+            None => {
+                let router = self.clone();
+                self.open.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(async move {
+                    done(router.decide_for(ticket, call, deadline).await);
+                    router.open.fetch_sub(1, Ordering::Relaxed);
+                });
+            }
+        }
+    }
+
+    /// Decides a PHP thread's call. Records its lock and its success, in case the thread ends or stops waiting.
+    async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
+        if !matches!(call.op, Op::Set { .. } | Op::Del) {
+            self.await_buffered(Some(call.key.as_key())).await;
+        }
+        if can_be_abandoned(&call) && self.is_abandoned(ticket) {
+            self.release_session_lock(&call);
+            return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
+        }
+        if !call.op.is_conditional() {
+            return self.decide(call, deadline).await;
+        }
+        self.expect_lock(&call);
+        let mut request = None;
+        let reply = self.decide_as(&mut request, call.clone(), deadline).await;
+        self.note_lock(&call, &reply);
+        if let Some(request) = request.filter(|_| confirm::changes(&reply.outcome) && !is_unlock(&call)) {
+            self.note_success(ticket, request, &call);
+        }
+        reply
+    }
+
+    /// Decides one call, which may carry several deltas.
+    async fn decide(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
+        self.decide_as(&mut None, call, deadline).await
+    }
+
+    /// Like [`Self::decide`], and sets `request` to the id under which the owner knows the call.
+    async fn decide_as(self: &Arc<Self>, request: &mut Option<RequestId>, call: Call, deadline: Instant) -> Reply {
+        if matches!(call.op, Op::Get { .. }) {
+            return self.read(call, deadline).await;
+        }
+        let slot = placement::slot(call.key.as_key().name);
+        let mut redirects = 0;
+        loop {
+            match self.target(slot) {
+                Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
+                    self.fetch_missing_bytes(&call.key, slot, deadline).await;
+                    if self.lacks_bytes(&call) && !self.wait_for_owner(deadline).await {
+                        return self.degrade(&call, "no reachable member has the bytes of the value");
+                    }
+                }
+                Target::Here(term) if call.op.is_conditional() => {
+                    let begun = self.begin(*request.insert(self.own_request()), &call, term);
+                    let reply = self.apply_here(&call, term);
+                    self.send_receipt(&call, begun, &reply.outcome);
+                    return self.confirm(&call, begun, reply).await;
+                }
+                Target::Here(term) => return self.apply_here(&call, term),
+                Target::Peer(index) => {
+                    let mut sent = None;
+                    let result = self.attempt(index, slot, &call, &mut sent, deadline).await;
+                    *request = sent.as_ref().map(|sent| RequestId { stream: sent.stream, id: sent.id });
+                    match (result, sent) {
+                        (Ok(reply), _) => return reply,
+                        (Err(why @ Unknown(_)), Some(pending)) => {
+                            tracing::debug!(slot, %why, "degraded");
+                            return self.leave_unresolved(call, pending);
+                        }
+                        (Err(NotApplied(Cause::Redirected)), _) if redirects < REDIRECTS_MAX => redirects += 1,
+                        (Err(NotApplied(Cause::SlotMoving)), _) if self.wait_for_owner(deadline).await => {}
+                        (Err(why), _) => return self.degrade(&call, why),
+                    }
+                }
+                Target::NoOwnerYet if !self.wait_for_owner(deadline).await => {
+                    return self.degrade(&call, "the slot has no owner yet");
+                }
+                Target::NoOwnerYet => {}
+                Target::Unreachable => return self.degrade(&call, "the owner cannot be reached"),
+            }
+        }
+    }
+
+    /// A request id for a call that this node applies itself.
+    fn own_request(&self) -> RequestId {
+        let stream = self.store.segment().origin() ^ self.peers.table().generation.load(Ordering::Relaxed);
+        RequestId { stream, id: self.own_calls.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    /// Waits briefly for a change of owners. Returns `false` if the deadline is too close.
+    async fn wait_for_owner(&self, deadline: Instant) -> bool {
+        if Instant::now() + OWNER_POLL >= deadline {
+            return false;
+        }
+        // A change of owners ends the wait; the timeout covers changes without a notification.
+        let _ = tokio::time::timeout(OWNER_POLL, self.peers.changed.notified()).await;
+        true
+    }
+
+    fn target(&self, slot: u16) -> Target {
+        let table = self.peers.table();
+        match table.owner(slot) {
+            Owner::Nobody | Owner::Frozen => Target::NoOwnerYet,
+            owner if table.is_self(owner) => Target::Here(table.term(slot)),
+            Owner::Member(index) => {
+                if table.member(index).takes_calls() {
+                    Target::Peer(index)
+                } else {
+                    Target::Unreachable
+                }
+            }
+        }
+    }
+
+    /// The record of a request that was just sent. Later, the cell at `index` may belong to another node or generation.
+    fn pending(&self, index: u16, in_flight: &InFlight) -> Pending {
+        let cell = self.peers.table().member(index);
+        let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
+        Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: None }
+    }
+
+    /// Sends `call` to the member at `index`, once. Stores the request in `sent`, for resolving an unknown result
+    /// later.
+    async fn attempt(
+        self: &Arc<Self>,
+        index: u16,
+        slot: u16,
+        call: &Call,
+        sent: &mut Option<Pending>,
+        deadline: Instant,
+    ) -> CallResult<Reply> {
+        let in_flight = self.peers.send_to(index, Request::Call(call.clone()))?;
+        let (started, pending) = (Instant::now(), sent.insert(self.pending(index, &in_flight)));
+        let mut reply = in_flight.reply;
+        match tokio::time::timeout_at(deadline, &mut reply).await {
+            Ok(Ok(Ok(response))) => {
+                self.peers.answered(index);
+                let attempt = self.handle_response(response, slot, call);
+                if let Ok(reply) = &attempt
+                    && !reply.degraded
+                {
+                    self.store.segment().metrics().remote(started.elapsed().as_micros() as u64);
+                }
+                attempt
+            }
+            Ok(_) => Err(Unknown(Cause::Disconnected)),
+            Err(_) => {
+                self.peers.timed_out(index);
+                pending.reply = Some(reply);
+                Err(Unknown(Cause::TimedOut))
+            }
+        }
+    }
+
+    /// Turns a peer's response into the call's result. Stores the state or the new owner that it reports.
+    fn handle_response(&self, response: Response, slot: u16, call: &Call) -> CallResult<Reply> {
+        match response {
+            Response::Reply(reply) => {
+                self.keep_copy(call, &reply);
+                Ok(reply)
+            }
+            Response::NotOwner { owner, term } => {
+                // Only its own claim makes this node an owner.
+                let is_other = |index: &u16| self.peers.table().self_index() != Some(*index);
+                let index = owner.and_then(|owner| self.peers.index_of(&owner)).filter(is_other);
+                let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
+                Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
+            }
+            _ => Err(NotApplied(Cause::Rejected)),
+        }
+    }
+
+    /// Read your writes: the caller's own copy is up to date before its call returns.
+    fn keep_copy(&self, call: &Call, reply: &Reply) {
+        let Some(state) = reply.state.as_ref().filter(|_| !matches!(call.op, Op::Get { .. })) else { return };
+        let mut state = state.clone();
+        let len = state.byte_len().map(|len| len as usize);
+        match (self.replicator.keeps(call.key.as_key(), len), len) {
+            // A key that is not replicated to this host would become stale here.
+            (Keeps::Nothing, _) => return,
+            (Keeps::Placeholder, Some(len)) => state.body = Body::Placeholder { len: len as u32 },
+            (Keeps::Whole, Some(len)) => {
+                if let (Op::Set { value, .. }, Body::Placeholder { .. }) = (&call.op, &state.body)
+                    && len == value.len()
+                {
+                    // The owner does not echo the bytes of a `set`.
+                    state.body = Body::Bytes(value.clone());
+                }
+            }
+            _ => {}
+        }
+        self.store.apply_copy(&KeyState { key: call.key.clone(), state }, true);
+    }
+
+    /// Applies a call to a key that this host now owns, like an inline operation.
+    fn apply_here(&self, call: &Call, term: u64) -> Reply {
+        let holds_lease = || self.peers.table().holds_lease(self.store.clock().now_ms());
+        if !holds_lease() && call.op.is_conditional() {
+            return refused(call);
+        }
+        let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, holds_lease()));
+        let degraded = !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
+        Reply { outcome, state: incarnation_state(&self.store, call), degraded }
+    }
+
+    /// Whether this host still owns the slot in `term` and holds the lease.
+    fn still_holds_lease(&self, slot: u16, term: u64) -> bool {
+        still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
+    }
+
+    /// Applies the call on this host without an owner, and logs the cause.
+    fn degrade(&self, call: &Call, why: impl std::fmt::Display) -> Reply {
+        tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
+        apply_degraded(&self.store, call)
+    }
+}
+
+/// The role in which the owner of `term` applies an operation.
+fn role_of(op: &Op, term: u64, holds_lease: bool) -> WriteRole {
+    let owner = WriteRole::Owner { term };
+    match op {
+        Op::Incr { .. } => owner,
+        Op::Limit { rule, .. } => role_of_hit(rule, owner, holds_lease),
+        _ => role_of_write(owner, holds_lease),
+    }
+}
+
+/// The answer to a conditional operation that no owner has decided.
+fn refused(call: &Call) -> Reply {
+    debug_assert!(call.op.is_conditional());
+    Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
+}
+
+/// Receives the reply of a submitted call.
+pub type Done = Box<dyn FnOnce(Reply) + Send>;

@@ -1,0 +1,133 @@
+//! Reads keys or bytes that this host lacks: from the owner, or else from another member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::error::Cause;
+use kv_store::error::NoReply::NotApplied;
+use kv_store::placement;
+use kv_store::record::{Body, KeyBuf, KeyState, State};
+use kv_store::store::Outcome;
+use tokio::time::Instant;
+
+use super::{REDIRECTS_MAX, Router, Target};
+use crate::replicator::Keeps;
+
+/// One part in this many of a read's time is reserved for asking members other than the owner.
+const PART_FOR_OTHERS: u32 = 4;
+
+/// Most members that are asked for a key's bytes one after the other.
+const ASKED_MAX: usize = 8;
+
+/// The reply to a read that found `state`.
+pub(super) fn read_reply(state: Option<State>, degraded: bool) -> Reply {
+    let there = matches!(&state, Some(state) if !matches!(state.body, Body::Tombstone(_)));
+    Reply { outcome: Outcome::Done(there), state, degraded }
+}
+
+fn is_placeholder(state: &Option<State>) -> bool {
+    matches!(state, Some(State { body: Body::Placeholder { .. }, .. }))
+}
+
+impl Router {
+    /// Decides a read.
+    pub(super) async fn read(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
+        let slot = placement::slot(call.key.as_key().name);
+        let time = deadline.saturating_duration_since(Instant::now());
+        let for_owner = deadline - time / PART_FOR_OTHERS;
+        let mut redirects = 0;
+        loop {
+            match self.target(slot) {
+                Target::Here(_) => {
+                    if call.op.needs_bytes() {
+                        self.fetch_missing_bytes(&call.key, slot, deadline).await;
+                    }
+                    let state = self.local_state(&call);
+                    if is_placeholder(&state) && call.op.needs_bytes() {
+                        return read_reply(None, true);
+                    }
+                    let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
+                    return read_reply(state, !holds_lease);
+                }
+                Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
+                    Ok(reply) => return reply,
+                    Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
+                    Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(for_owner).await => {}
+                    _ => return self.read_without_owner(&call, slot, deadline).await,
+                },
+                Target::NoOwnerYet if self.wait_for_owner(for_owner).await => {}
+                Target::NoOwnerYet | Target::Unreachable => {
+                    return self.read_without_owner(&call, slot, deadline).await;
+                }
+            }
+        }
+    }
+
+    /// This host's state of the key, with its bytes if the operation needs them.
+    pub(super) fn local_state(&self, call: &Call) -> Option<State> {
+        let whole_max = if call.op.needs_bytes() { u32::MAX } else { 0 };
+        self.store.state_up_to(call.key.as_key(), whole_max)
+    }
+
+    /// Whether this host has a placeholder of a value whose bytes the operation needs.
+    pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
+        call.op.needs_bytes() && self.store.held(call.key.as_key()).is_some_and(|held| !held.whole)
+    }
+
+    /// Reads this host's copy if that suffices, or else a replica's. The reply is degraded.
+    async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
+        let here = self.local_state(call);
+        let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
+        let enough = here.is_some() && (!is_placeholder(&here) || !call.op.needs_bytes());
+        if kept && (enough || self.peers.table().is_complete() && here.is_none()) {
+            return read_reply(here, true);
+        }
+        let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
+        for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
+            let Some(copy) = self.fetch(&node_id, &call.key, deadline).await else { continue };
+            // Skip a value that is older than the placeholder.
+            let wanted =
+                |placeholder: &State| placeholder.has_same_bytes(&copy.state) || copy.state.comes_after(placeholder);
+            if !placeholder.as_ref().is_none_or(wanted) {
+                continue;
+            }
+            if best.as_ref().is_none_or(|best| copy.state.comes_after(best)) {
+                best = Some(copy.state);
+            }
+            if kept || !matches!(best.as_ref().map(|state| &state.body), Some(Body::Counter(_))) {
+                break;
+            }
+        }
+        read_reply(best, true)
+    }
+
+    /// As the owner, fetches the bytes of a placeholder from a member that has them.
+    pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, slot: u16, deadline: Instant) {
+        if self.store.held(key.as_key()).is_none_or(|held| held.whole) {
+            return;
+        }
+        for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
+            let Some(copy) = self.fetch(&node_id, key, deadline).await else { continue };
+            // If the key has ended meanwhile, the copy must not bring it back.
+            if self.store.held(key.as_key()).is_some_and(|held| !held.whole) {
+                self.store.apply_copy(&copy, false);
+            }
+            if self.store.held(key.as_key()).is_none_or(|held| held.whole) {
+                return;
+            }
+        }
+    }
+
+    async fn fetch(&self, node_id: &str, key: &KeyBuf, deadline: Instant) -> Option<KeyState> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left < Duration::from_millis(1) || !self.peers.is_reachable(node_id) {
+            return None;
+        }
+        let request = Request::Fetch { keys: vec![key.clone()], older: false };
+        match self.peers.ask(node_id, request, left).await {
+            Ok(Response::Page { copies, .. }) => copies.into_iter().next(),
+            _ => None,
+        }
+    }
+}

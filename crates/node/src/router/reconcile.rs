@@ -1,0 +1,49 @@
+//! Exchanges copies of a session between reachable hosts while it has no owner. A request then sees the previous
+//! request's write, even if that ran on another host.
+
+use std::sync::Arc;
+
+use kv_net::wire::message::{Request, Response};
+use kv_store::error::Cause;
+use kv_store::error::NoReply::Unknown;
+use kv_store::placement;
+use kv_store::record::{KeyBuf, KeyState};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{NEIGHBOURS_MAX, Router};
+
+impl Router {
+    /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
+    pub async fn reconcile(self: Arc<Self>, key: KeyBuf, deadline: Instant) {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let ours = self.store.state(key.as_key()).map(|state| KeyState { key: key.clone(), state });
+        let mut asked = JoinSet::new();
+        let slot = placement::slot(key.as_key().name);
+        if let Some((copy, owner)) =
+            ours.as_ref().filter(|copy| copy.state.awaits_replay()).zip(self.peers.owner_of(slot))
+        {
+            // An owner of an earlier release ignores the offer, but needs the write before the lock is released.
+            let _ = self.peers.send(&owner, Request::Handoff(vec![copy.clone()]));
+        }
+        for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {
+            if let Some(copy) = &ours {
+                // Send to a silent member, too: a paused host reads the offer when it resumes.
+                let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
+            }
+            if self.peers.is_reachable(&node_id) {
+                let (peers, fetch) = (self.peers.clone(), Request::Fetch { keys: vec![key.clone()], older: false });
+                asked.spawn(async move { (peers.ask(&node_id, fetch, timeout).await, peers.index_of(&node_id)) });
+            }
+        }
+        while let Some(Ok(answer)) = asked.join_next().await {
+            match answer {
+                (Ok(Response::Page { copies, .. }), _) => {
+                    copies.iter().for_each(|copy| _ = self.replicator.take_session(copy))
+                }
+                (Err(Unknown(Cause::TimedOut)), Some(index)) => self.peers.timed_out(index),
+                _ => {}
+            }
+        }
+    }
+}

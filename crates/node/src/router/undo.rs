@@ -1,0 +1,210 @@
+//! Undoes a `setnx`, `cas` or `append` whose caller got `false`.
+//!
+//! The owner sends the members a [`Receipt`] before the change. If a node answers `false` although the call may have
+//! been applied, it asks all members to undo the call. A member does so if its copy is still the receipt's write. An
+//! owner with the lease makes a regular write; any other host makes a diverged write. So the undo needs no particular
+//! owner, and a later write wins over it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_net::cluster::membership::remember_ms;
+use kv_net::wire::message::{Call, Receipt, Request};
+use kv_store::placement;
+use kv_store::record::{Body, Key, RequestId, State, WriteId, canonical_integer};
+use kv_store::store::{Op, WriteRole, counter_value};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::Router;
+use super::recent::Recent;
+use crate::caller::{as_owner, role_of_write};
+
+/// How long a host looks for the write of a refused call: the write or its receipt may still be on the way.
+const WATCH_FOR: Duration = Duration::from_secs(10);
+
+/// Most bytes in each of the [`Lists`]: about 16,000 receipts.
+const BYTES_MAX: usize = 2 << 20;
+
+/// Time between two attempts to reach a member, and the timeout of each.
+const RETRY_EVERY: Duration = Duration::from_millis(200);
+
+/// Most bytes of undo requests that wait for delivery.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// A waiting request counts as at least so many bytes, which limits their number.
+const WAITING_BYTES_MIN: usize = 16 << 10;
+
+pub(super) struct Undos {
+    lists: Mutex<Lists>,
+    waiting: Arc<Semaphore>,
+}
+
+struct Lists {
+    receipts: Recent<RequestId, (Receipt, Instant)>,
+    refused: Recent<RequestId, Call>,
+    /// Maps a write that an undo has restored in a new incarnation to its new id. The restored write may have to be
+    /// undone, too.
+    restored: Recent<WriteId, WriteId>,
+    /// By ticket (a PHP thread's request to this node): the call that succeeded, or `None` if the thread has stopped
+    /// waiting.
+    tickets: Recent<RequestId, Option<(RequestId, Call)>>,
+}
+
+impl Default for Undos {
+    fn default() -> Self {
+        let remember = Duration::from_millis(remember_ms());
+        let lists = Lists {
+            receipts: Recent::new(remember, BYTES_MAX),
+            refused: Recent::new(WATCH_FOR, BYTES_MAX),
+            restored: Recent::new(remember, BYTES_MAX),
+            tickets: Recent::new(remember, BYTES_MAX),
+        };
+        Self { lists: Mutex::new(lists), waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+    }
+}
+
+impl Router {
+    /// Keeps a receipt of this node or of another owner.
+    pub fn take_receipt(&self, receipt: Receipt) {
+        self.undos.lists.lock().receipts.insert(receipt.request, (receipt, Instant::now()), 0);
+    }
+
+    /// Undoes `call` on this host, now or when its write arrives.
+    pub fn take_undo(&self, request: RequestId, call: &Call) {
+        let mut lists = self.undos.lists.lock();
+        lists.refused.insert(request, detached(call), weight(call));
+        self.undo(&mut lists, request, call);
+    }
+
+    /// Undoes the refused calls whose write has arrived since, or has been restored.
+    pub fn undo_refused(&self) {
+        let mut lists = self.undos.lists.lock();
+        lists.refused.trim();
+        let refused: Vec<_> = lists.refused.newest_first().map(|(request, call)| (*request, call.clone())).collect();
+        for (request, call) in refused {
+            self.undo(&mut lists, request, &call);
+        }
+    }
+
+    /// Undoes `call` here, and on every member as soon as that member is reachable.
+    pub(super) fn undo_everywhere(&self, request: RequestId, call: &Call) {
+        if is_unlock(call) {
+            return;
+        }
+        self.take_undo(request, call);
+        let (call, bytes) = (detached(call), weight(call).max(WAITING_BYTES_MIN) as u32);
+        for member in self.peers.view().members.iter().filter(|member| !member.is_me && !member.info.client) {
+            let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else { return };
+            let (peers, node_id, undo) =
+                (self.peers.clone(), member.info.node_id.clone(), Request::Undo(request, call.clone()));
+            tokio::spawn(async move {
+                let until = Instant::now() + Duration::from_millis(remember_ms());
+                while peers.ask(&node_id, undo.clone(), RETRY_EVERY).await.is_err() && Instant::now() < until {
+                    tokio::time::sleep(RETRY_EVERY).await;
+                }
+                drop(room);
+            });
+        }
+    }
+
+    /// Records that the call with this ticket succeeded as `request`. Its PHP thread may never read the reply.
+    pub(super) fn note_success(&self, ticket: RequestId, request: RequestId, call: &Call) {
+        if self.is_abandoned(ticket) {
+            return self.withdraw(request, call);
+        }
+        self.undos.lists.lock().tickets.insert(ticket, Some((request, detached(call))), weight(call));
+    }
+
+    /// A PHP thread has stopped waiting for the call with this ticket.
+    pub fn abandon(&self, ticket: RequestId) {
+        let succeeded = self.undos.lists.lock().tickets.get(&ticket).cloned().flatten();
+        match succeeded {
+            Some((request, call)) => self.withdraw(request, &call),
+            None => self.undos.lists.lock().tickets.insert(ticket, None, 0),
+        }
+    }
+
+    pub(super) fn is_abandoned(&self, ticket: RequestId) -> bool {
+        matches!(self.undos.lists.lock().tickets.get(&ticket), Some(None))
+    }
+
+    fn withdraw(&self, request: RequestId, call: &Call) {
+        self.undo_everywhere(request, call);
+        self.release_session_lock(call);
+    }
+
+    fn undo(&self, lists: &mut Lists, request: RequestId, call: &Call) -> Option<()> {
+        let (receipt, received) = *lists.receipts.get(&request)?;
+        let key = call.key.as_key();
+        let held = self.write_id(key);
+        // A peer's receipts could form a cycle.
+        let mut names = std::iter::successors(Some(&receipt.after), |write| lists.restored.get(write)).take(1_000);
+        names.find(|write| **write == held)?;
+        let left_ms = receipt.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(received.elapsed().as_millis() as u64));
+        let (from, to, ttl_ms) = match &call.op {
+            Op::SetNx { value, .. } => (Some(value.clone()), None, None),
+            // Do not restore the previous holder, which is gone.
+            Op::Cas { new, .. } if key.is_session_lock() => (new.clone(), None, None),
+            Op::Cas { expected, new, .. } => (new.clone(), expected.clone().filter(|_| left_ms != Some(0)), left_ms),
+            Op::Append { value } => {
+                let state = self.store.state(key)?;
+                let text = text_of(&state)?;
+                let existed = receipt.before != WriteId::default() && receipt.before.deleted_at == 0;
+                let before = text.slice(..text.strip_suffix(&value[..])?.len());
+                (Some(text), existed.then_some(before), state.ttl_ms)
+            }
+            _ => return None,
+        };
+        let table = self.peers.table();
+        let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
+        let role = role_of_write(role, table.holds_lease(self.store.clock().now_ms()));
+        // A counter or a session cannot return to an earlier incarnation.
+        let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
+        if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
+            self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role).ok()?;
+        } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true) {
+            lists.restored.insert(receipt.before, self.write_id(key), 0);
+        }
+        Some(())
+    }
+
+    /// The write that this host's copy of `key` comes from.
+    pub(super) fn write_id(&self, key: Key<'_>) -> WriteId {
+        self.store.state_up_to(key, 0).map(|state| state.write_id()).unwrap_or_default()
+    }
+}
+
+/// Whether `call` releases a session lock. Such a call is retried, not undone.
+pub fn is_unlock(call: &Call) -> bool {
+    matches!(call.op, Op::Cas { new: None, .. }) && call.key.as_key().is_session_lock()
+}
+
+fn text_of(state: &State) -> Option<Bytes> {
+    match &state.body {
+        Body::Bytes(bytes) => Some(bytes.clone()),
+        _ => counter_value(state).map(|value| value.to_string().into()),
+    }
+}
+
+/// Clones `call` without keeping its connection's receive buffer alive.
+fn detached(call: &Call) -> Call {
+    let mut op = call.op.clone();
+    values(&mut op).for_each(|value| *value = Bytes::copy_from_slice(value));
+    Call { key: kv_store::record::KeyBuf::new(call.key.as_key()), op }
+}
+
+fn weight(call: &Call) -> usize {
+    call.key.as_bytes().len() + values(&mut call.op.clone()).map(|value| value.len()).sum::<usize>()
+}
+
+fn values(op: &mut Op) -> impl Iterator<Item = &mut Bytes> {
+    let values = match op {
+        Op::SetNx { value, .. } | Op::Append { value } => [Some(value), None],
+        Op::Cas { expected, new, .. } => [expected.as_mut(), new.as_mut()],
+        _ => [None, None],
+    };
+    values.into_iter().flatten()
+}

@@ -1,0 +1,201 @@
+//! Resolves calls that timed out or lost their connection, so that each increment is counted at most once.
+//!
+//! Applied request ids travel with batches and follow each pull. A leaving node announces that it has gone only after a
+//! quorum of the others, and every member that is not a voter yet, has acknowledged all its ids. The resolving node
+//! asks a quorum, so after a graceful leave it finds every applied id.
+//!
+//! An increment that was not applied is dropped if its key was deleted after the caller's reply and is still deleted.
+//! It is counted if the key has been written again, or if the clock of the deleting owner was behind.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::membership::remember_ms;
+use kv_net::wire::message::{Call, Reply, Request, Response, Unanswered};
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause};
+use kv_store::metrics::Lost;
+use kv_store::placement;
+use kv_store::record::RequestId;
+use kv_store::store::Op;
+use tokio::time::Instant;
+
+use super::{Pending, Router};
+use crate::caller::{amount, estimate};
+
+/// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
+const REPLY_FOR: Duration = Duration::from_secs(2);
+
+/// Time between two `Resolve` requests: during the first [`ASK_OFTEN_FOR`], and afterwards.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
+const ASK_OFTEN_FOR: Duration = Duration::from_secs(20);
+
+/// Timeout of one `Resolve` request.
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Router {
+    /// Returns an estimate now and resolves the call in the background.
+    pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
+        let reply = estimate(&self.store, &call);
+        let told = self.store.segment().hlc(self.store.clock());
+        self.start_resolving(call, pending, Since { asked_at: Instant::now(), told });
+        reply
+    }
+
+    /// Resolves a call that timed out on a PHP process's direct connection to the owner.
+    pub fn resolve_unanswered(self: &Arc<Self>, unanswered: Unanswered) {
+        let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
+        let ago = Duration::from_millis(self.store.clock().since_boot_ms().saturating_sub(sent_ms));
+        let now = Instant::now();
+        let asked_at = now.checked_sub(ago).unwrap_or(now);
+        // Calls on one stream count as one timeout for the circuit breaker: the sending process may be the cause.
+        if self.silent[stream as usize % self.silent.len()].swap(stream, Ordering::Relaxed) != stream
+            && let Some(index) = self.peers.index_of(&node_id)
+        {
+            self.peers.timed_out(index);
+        }
+        self.start_resolving(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, told });
+    }
+
+    fn start_resolving(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {
+        if call.op.is_conditional() {
+            return self.undo_everywhere(RequestId { stream: pending.stream, id: pending.id }, &call);
+        }
+        // Only increments need resolving. After other operations this host's copy already matches the caller's reply.
+        if !matches!(call.op, Op::Incr { .. }) {
+            return;
+        }
+        let (router, amount) = (self.clone(), amount(&call));
+        self.peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
+        tokio::spawn(async move {
+            router.resolve(call, pending, since).await;
+            // `give_up` may have reset the sum meanwhile.
+            let open = &router.peers.table().unresolved;
+            let _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
+        });
+    }
+
+    async fn resolve(&self, call: Call, pending: Pending, since: Since) {
+        match self.find_result(&call, pending, since.asked_at).await {
+            Ok(_) => {}
+            Err(NotApplied(_)) => self.count_late(&call, since),
+            Err(Unknown(_)) => self.lose(&call, Lost::Unresolved),
+        }
+    }
+
+    /// Waits for the reply to a call, and then asks for its result. `Ok(None)`: it was applied, and the reply is lost.
+    pub(super) async fn find_result(
+        &self,
+        call: &Call,
+        mut pending: Pending,
+        asked_at: Instant,
+    ) -> CallResult<Option<Reply>> {
+        if let Some(reply) = pending.reply.take()
+            && let Ok(Ok(Ok(response))) = tokio::time::timeout(REPLY_FOR, reply).await
+        {
+            return self.handle_response(response, placement::slot(call.key.as_key().name), call).map(Some);
+        }
+        // Keep asking while the called member is remembered: after a partition it returns and knows the result.
+        while asked_at.elapsed() < Duration::from_millis(remember_ms()) {
+            match self.ask_result(call, &pending).await {
+                Some(result) => return result.map(|()| None),
+                None if asked_at.elapsed() < ASK_OFTEN_FOR => tokio::time::sleep(ASK_EVERY).await,
+                None => tokio::time::sleep(ASK_LATER_EVERY).await,
+            }
+        }
+        Err(Unknown(Cause::Forgotten))
+    }
+
+    /// Asks for the result of a call. `None`: ask again later.
+    ///
+    /// - While the called segment is in the view, only its node is asked.
+    /// - While it is absent, the current owner is asked, and only "applied" is trusted. A partitioned node may have
+    ///   applied the call, and will hand off its share later.
+    /// - Once the segment is gone for good, all members are asked. If none has the id and any of them saw a graceful
+    ///   leave, the call was not applied. (This host may have missed the leave.)
+    /// - If the host was killed, the result is unknown: a pull may have brought the copy without its ids.
+    async fn ask_result(&self, call: &Call, pending: &Pending) -> Option<CallResult> {
+        let cell = self.peers.cell(&pending.node_id)?;
+        let same_segment = cell.origin.load(Ordering::Acquire) == pending.origin;
+        let present = cell.presence.load(Ordering::Acquire) == 1;
+        if same_segment && present {
+            let known = self.result_at(&pending.node_id, pending).await?;
+            // A new segment of that host knows no request of the old one.
+            return self.peers.has_reached(&pending.node_id, pending.origin).then_some(known.result);
+        }
+        let owner = self.peers.owner_of(placement::slot(call.key.as_key().name))?;
+        let known = self.result_at(&owner, pending).await?;
+        let killed = present && !same_segment;
+        let view = self.peers.view();
+        if known.result.is_ok() || !(known.left || killed) || !view.quorum {
+            return known.result.is_ok().then_some(known.result);
+        }
+        let (mut left, mut unknown) = (known.left, matches!(known.result, Err(Unknown(_))));
+        for member in view.members.iter().filter(|member| !member.info.client && member.info.node_id != owner) {
+            let known = self.result_at(&member.info.node_id, pending).await?;
+            if known.result.is_ok() {
+                return Some(Ok(()));
+            }
+            (left, unknown) = (left || known.left, unknown || matches!(known.result, Err(Unknown(_))));
+        }
+        Some(if left && !unknown { Err(NotApplied(Cause::Rejected)) } else { Err(Unknown(Cause::Forgotten)) })
+    }
+
+    /// Asks one member for the result of the call, and whether the called node has left gracefully.
+    async fn result_at(&self, node_id: &str, pending: &Pending) -> Option<Resolution> {
+        let left = self.peers.has_left(&pending.node_id, pending.origin);
+        if self.peers.view().is_me(node_id) {
+            return Some(Resolution { result: self.store.resolve(pending.stream, pending.id), left });
+        }
+        let of = (pending.node_id.clone(), pending.origin);
+        let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };
+        let known = known(self.peers.ask(node_id, request, ASK_TIMEOUT).await.ok()?)?;
+        Some(Resolution { left: left || known.left, ..known })
+    }
+
+    /// Counts an increment that the owner did not apply in this host's share, unless its TTL has passed.
+    fn count_late(&self, call: &Call, since: Since) {
+        let Op::Incr { deltas, ttl_ms } = &call.op else { return };
+        if self.gave_up.load(Ordering::Relaxed) {
+            return;
+        }
+        if ttl_ms.is_some_and(|ttl_ms| since.asked_at.elapsed() >= Duration::from_millis(ttl_ms)) {
+            return self.lose(call, Lost::IncarnationEnded);
+        }
+        for delta in deltas {
+            if self.store.incr_late(call.key.as_key(), *delta, *ttl_ms, since.told).is_err() {
+                self.store.segment().metrics().lose(Lost::MemoryFull, delta.unsigned_abs());
+            }
+        }
+    }
+
+    fn lose(&self, call: &Call, reason: Lost) {
+        if !self.gave_up.load(Ordering::Relaxed) {
+            self.store.segment().metrics().lose(reason, amount(call));
+        }
+    }
+}
+
+/// When a call became unresolved.
+#[derive(Clone, Copy)]
+struct Since {
+    asked_at: Instant,
+    /// Stamp of the moment when the caller got an estimate.
+    told: u64,
+}
+
+/// One member's answer about a call.
+struct Resolution {
+    result: CallResult,
+    /// The called node has left gracefully.
+    left: bool,
+}
+
+fn known(response: Response) -> Option<Resolution> {
+    match response {
+        Response::Results { results, left } => Some(Resolution { result: *results.first()?, left }),
+        _ => None,
+    }
+}

@@ -1,0 +1,204 @@
+//! Takes, checks and releases the lock of a session. The lock's value identifies its holder. A request removes only its
+//! own lock, or takes over the lock of a holder that is gone.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use kv_net::wire::message::{Call, Request};
+use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::record::{Key, KeyBuf};
+use kv_store::segment::holder::Holder;
+use kv_store::store::Op;
+
+use super::SessionHost;
+use crate::caller::leave_for_node;
+
+/// First and longest pause between attempts, in milliseconds. The pause doubles each time.
+const PAUSE_MS: (u64, u64) = (2, 25);
+
+/// How long a host's requests wait for an unreachable owner, in milliseconds from the first failure on the host. So
+/// requests still get their locks after a short pause, and a long fault does not block every worker.
+const OWNER_WAIT_MS: u64 = 400;
+
+/// After this many milliseconds without a failure to reach an owner, the next failure starts a new wait.
+const FAULT_OVER_MS: u64 = 2_000;
+
+/// A live holder keeps its lock for at least this many milliseconds, unless the holder's node dies.
+const SAFE_MS: u64 = 200;
+
+/// How long a request that only reads waits for one that writes, in milliseconds. A page often writes its session after
+/// it has sent its response.
+const READER_WAIT_MS: u64 = 100;
+
+#[derive(Debug)]
+pub(super) struct Lock {
+    key: KeyBuf,
+    state: LockState,
+    /// The lock values of unanswered attempts. The node deletes such locks, so each attempt needs a new value.
+    unanswered: Vec<Bytes>,
+}
+
+#[derive(Debug)]
+enum LockState {
+    /// The request has not tried to take the lock, or has released it.
+    Unused,
+    /// The request took the lock at `since_ms`, in coarse monotonic milliseconds.
+    Held { value: Bytes, since_ms: u64 },
+    /// The request failed to take the lock, or lost it.
+    Missed,
+}
+
+impl Lock {
+    pub fn new(key: KeyBuf) -> Self {
+        Self { key, state: LockState::Unused, unanswered: Vec::new() }
+    }
+
+    pub fn is_held(&self) -> bool {
+        matches!(self.state, LockState::Held { .. })
+    }
+
+    pub fn is_missed(&self) -> bool {
+        matches!(self.state, LockState::Missed)
+    }
+
+    /// Waits for the lock, unless this request holds it. If the owner is unreachable, returns `Ok` without the lock.
+    pub async fn take(&mut self, host: &impl SessionHost) -> Result<(), SessionRefusal> {
+        if self.is_held() || ttl_ms(host) == 0 {
+            return Ok(());
+        }
+        let give_up_ms = host.now_ms() + host.config().session_lock_wait_s * 1_000;
+        let mut pause_ms = PAUSE_MS.0;
+        loop {
+            match self.attempt(host).await {
+                Ok(true) => return Ok(()),
+                Ok(false) if host.now_ms() >= give_up_ms => return Err(SessionRefusal::Locked),
+                Ok(false) => host.sleep(pause_ms).await,
+                Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host).await => {}
+                Err(Refusal::NoOwner) => return Ok(()),
+                Err(refusal) => return Err(refusal.into()),
+            }
+            pause_ms = (pause_ms * 2).min(PAUSE_MS.1);
+        }
+    }
+
+    /// Takes a lock that was missed or lost, if it is free now.
+    pub async fn try_take(&mut self, host: &impl SessionHost) {
+        while self.is_missed() && self.attempt(host).await == Err(Refusal::NoOwner) && wait_for_owner(host).await {}
+    }
+
+    /// Takes the lock atomically if it is free or its holder is gone. Returns whether it did.
+    async fn attempt(&mut self, host: &impl SessionHost) -> Result<bool, Refusal> {
+        let value = Bytes::from(host.lock_token());
+        let (key, since_ms) = (self.key.as_key(), host.now_ms());
+        self.state = LockState::Missed;
+        let mut taken = host.cas(key, None, Some(&value), ttl_ms(host)).await;
+        if taken == Ok(false) {
+            match host.get(key).await? {
+                Some(held) if self.unanswered.contains(&held) || is_gone(host, &held) => {
+                    taken = host.cas(key, Some(&held), Some(&value), ttl_ms(host)).await;
+                }
+                // No reachable host has the lock's value, so its holder is unknown.
+                None if host.degraded() => return Err(Refusal::NoOwner),
+                _ => {}
+            }
+        }
+        match taken {
+            Ok(true) => self.state = LockState::Held { value, since_ms },
+            Ok(false) => {}
+            Err(_) => self.unanswered.push(value),
+        }
+        taken
+    }
+
+    /// Whether another request may have had the session since this one read it at `read_ms`. Asks the owner about a
+    /// lock that is old enough to have been taken over.
+    pub async fn may_be_lost(&mut self, host: &impl SessionHost, read_ms: u64) -> bool {
+        match &self.state {
+            LockState::Unused => false,
+            LockState::Missed => host.now_ms() >= read_ms + SAFE_MS,
+            LockState::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS => false,
+            LockState::Held { value, since_ms } => {
+                // This `cas` changes nothing, but the owner's reply refreshes this host's copy.
+                while host.cas(self.key.as_key(), None, None, ttl_ms(host)).await.is_err() {
+                    if !wait_for_owner(host).await {
+                        return true;
+                    }
+                }
+                let is_ours = host.get(self.key.as_key()).await.is_ok_and(|held| held.as_ref() == Some(value));
+                if is_ours {
+                    return host.now_ms() + SAFE_MS >= since_ms + ttl_ms(host);
+                }
+                self.leave_to_node(host, value.clone());
+                self.state = LockState::Missed;
+                true
+            }
+        }
+    }
+
+    /// For a request that only reads `session`: waits a moment while the lock is held. It waits as long as a writer
+    /// would if the session has no data yet, as during a login.
+    pub async fn let_writer_finish(&self, host: &impl SessionHost, session: Key<'_>) {
+        let (begun_ms, wait_max_ms) = (host.now_ms(), host.config().session_lock_wait_s * 1_000);
+        while let Ok(Some(held)) = host.get(self.key.as_key()).await
+            && !host.degraded()
+            && !is_gone(host, &held)
+        {
+            let is_empty = host.store().held(session).is_some_and(|held| held.len == 0);
+            let waited_ms = host.now_ms() - begun_ms;
+            if waited_ms >= wait_max_ms || waited_ms >= READER_WAIT_MS && !is_empty {
+                return;
+            }
+            host.sleep(waited_ms.clamp(PAUSE_MS.0, PAUSE_MS.1)).await;
+        }
+    }
+
+    /// Releases the lock if this request still holds it. Returns `false` if the lock was lost or no quorum confirmed
+    /// the release. In the latter case the node keeps trying.
+    pub async fn release(&mut self, host: &impl SessionHost) -> bool {
+        let LockState::Held { value, .. } = std::mem::replace(&mut self.state, LockState::Unused) else { return true };
+        let released = host.cas(self.key.as_key(), Some(&value), None, ttl_ms(host)).await;
+        if released.is_err() {
+            self.leave_to_node(host, value);
+        }
+        released == Ok(true)
+    }
+
+    fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
+        let op = Op::Cas { expected: Some(value), new: None, ttl_ms: None };
+        leave_for_node(host.store().segment(), &Request::Call(Call { key: self.key.clone(), op }));
+    }
+}
+
+fn ttl_ms(host: &impl SessionHost) -> u64 {
+    host.config().session_lock_ttl_s * 1_000
+}
+
+/// Whether the holder is a local process that has ended, or its host has left the view while this host holds the lease.
+fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
+    let Some(holder) = Holder::parse(lock) else { return false };
+    let segment = host.store().segment();
+    if holder.is_of(segment.origin()) {
+        return holder.process.is_gone();
+    }
+    let mut present = segment.table().members.iter().filter(|member| member.is_present());
+    segment.table().holds_lease(host.now_ms())
+        && !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
+}
+
+/// Records a failure to reach an owner. Within [`OWNER_WAIT_MS`] of the fault's start, sleeps and returns `true`:
+/// retry.
+pub(super) async fn wait_for_owner(host: &impl SessionHost) -> bool {
+    let (segment, now_ms) = (host.store().segment(), host.now_ms());
+    let annex = segment.annex();
+    if now_ms.saturating_sub(annex.lockless_at_ms.load(Ordering::Acquire)) >= FAULT_OVER_MS {
+        annex.lockless_since_ms.store(now_ms, Ordering::Release);
+    }
+    annex.lockless_at_ms.store(now_ms, Ordering::Release);
+    // A host that has never joined its cluster has already waited for `ephpm_kv.join_wait_ms`.
+    let has_joined = segment.table().connected_ms.load(Ordering::Relaxed) != 0;
+    let waits = has_joined && now_ms.saturating_sub(annex.lockless_since_ms.load(Ordering::Acquire)) < OWNER_WAIT_MS;
+    if waits {
+        host.sleep(PAUSE_MS.1).await;
+    }
+    waits
+}

@@ -1,0 +1,288 @@
+//! Opens, writes and closes PHP sessions. A session is a value and a lock key in the same slot. See
+//! `docs/design/sessions.md`.
+//!
+//! The steps are `async` so that the simulation can run them on its own clock. Under PHP each [`SessionHost`] call
+//! blocks.
+
+mod lock;
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use kv_store::config::Config;
+use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
+use kv_store::segment::holder::Holder;
+use kv_store::store::{Store, WriteRole};
+use lock::Lock;
+
+/// Longest id, as in PHP's `files` handler.
+const ID_LEN_MAX: usize = 256;
+
+/// The host operations that a session needs. They behave like the PHP functions. Times are milliseconds.
+#[allow(async_fn_in_trait, reason = "no future of it changes its thread")]
+pub trait SessionHost {
+    /// The host's store.
+    fn store(&self) -> &Store;
+    /// The host's settings.
+    fn config(&self) -> &Config;
+    /// Whether the last operation was answered without the owner.
+    fn degraded(&self) -> bool;
+    /// The value; `None`: no such key.
+    async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
+    /// Replaces the value.
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal>;
+    /// Replaces the value if it equals `from`. Returns whether it did.
+    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal>;
+    /// Sets the expiry. Returns whether the key exists.
+    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal>;
+    /// Deletes the key. Returns whether it existed.
+    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal>;
+    /// Has the node exchange a session with the members that it can reach.
+    async fn reconcile(&self, key: &KeyBuf);
+    /// Waits.
+    async fn sleep(&self, ms: u64);
+
+    /// The host's coarse monotonic clock.
+    fn now_ms(&self) -> u64 {
+        self.store().clock().now_ms()
+    }
+
+    /// A value for a lock that no other attempt has.
+    fn lock_token(&self) -> String {
+        Holder::token(self.store().segment().origin())
+    }
+}
+
+/// For a session of a framework, whose owner has just been asked: a newer version that was written without that owner.
+pub async fn newer_version(host: &impl SessionHost, key: Key<'_>) -> Option<Body> {
+    if !host.degraded() && !is_after_fault(host) {
+        return None;
+    }
+    host.reconcile(&KeyBuf::new(key)).await;
+    let state = host.store().state(key)?;
+    if state.awaits_replay() && !host.degraded() {
+        // The owner must have this version before the next write, or that write would rank below it.
+        host.reconcile(&KeyBuf::new(key)).await;
+    }
+    (state.awaits_replay() || host.degraded() || host.store().segment().table().copies_all()).then_some(state.body)
+}
+
+/// How a request opens its session.
+#[derive(Clone, Copy, Debug)]
+pub struct Opening {
+    /// How long the session lives from now on, in milliseconds.
+    pub ttl_ms: u64,
+    /// The request will not write it (`read_and_close`).
+    pub read_only: bool,
+    /// This request has made the id, so no host has the session.
+    pub is_new: bool,
+    /// `session.use_strict_mode`: an id that a client has made up must not become valid.
+    pub strict: bool,
+}
+
+/// A session of a request.
+#[derive(Debug)]
+pub struct Session {
+    key: KeyBuf,
+    lock: Lock,
+    /// The data last read or written; `None`: no such session.
+    data: Option<Bytes>,
+    /// The version of `data` in this host's copy.
+    version: Option<Incarnation>,
+    /// It was read without its owner.
+    degraded: bool,
+    /// When it was read, in coarse monotonic milliseconds.
+    read_ms: Option<u64>,
+}
+
+/// The result of looking up a session.
+enum Found {
+    /// This host's copy is the newest; `None`: the session was destroyed.
+    Local(Option<Bytes>),
+    /// The session exists, and an ordinary read returns it.
+    Exists,
+    /// Its owner has no such session.
+    Absent,
+    /// The owner is unreachable, and no reachable host has the session.
+    Unknown,
+}
+
+impl Session {
+    /// Validates `id`, which is untrusted. Does not lock or read the session.
+    pub fn new(namespace: &[u8], id: &[u8]) -> Result<Self, SessionRefusal> {
+        let may_be = |byte: &u8| byte.is_ascii_alphanumeric() || b",-".contains(byte);
+        if !(1..=ID_LEN_MAX).contains(&id.len()) || !id.iter().all(may_be) {
+            return Err(SessionRefusal::BadId);
+        }
+        let key = |end: &[u8]| KeyBuf::new(Key { namespace, name: &[SESSION_PREFIX, id, end].concat() });
+        Ok(Self {
+            key: key(b"}"),
+            lock: Lock::new(key(b"}:lock")),
+            data: None,
+            degraded: false,
+            version: None,
+            read_ms: None,
+        })
+    }
+
+    /// Whether the session has this id.
+    pub fn has_id(&self, id: &[u8]) -> bool {
+        self.key.as_key().name.strip_prefix(SESSION_PREFIX).and_then(|rest| rest.strip_suffix(b"}")) == Some(id)
+    }
+
+    /// The data last read or written.
+    pub fn data(&self) -> &[u8] {
+        self.data.as_deref().unwrap_or_default()
+    }
+
+    /// Waits for the lock, takes it and reads the session. If the owner is unreachable, continues without the lock.
+    /// Creates a missing session empty, so that its id is valid at once; in strict mode only for a new id. Errors: the
+    /// wait timed out, the data is unreachable, or the store refused.
+    pub async fn open(&mut self, host: &impl SessionHost, opening: Opening) -> Result<(), SessionRefusal> {
+        let Opening { ttl_ms, read_only, is_new, strict } = opening;
+        let key = self.key.as_key();
+        if read_only {
+            self.lock.let_writer_finish(host, key).await;
+        } else {
+            self.lock.take(host).await?;
+        }
+        self.read_ms = Some(host.now_ms());
+        let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
+        self.degraded = !is_new && host.degraded();
+        let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
+        self.version = self.held_version(host.store());
+        self.data = self.read(host, found).await?;
+        // If this fails, the write at the end of the request creates the session or reports the error.
+        if creates && (is_new || self.lock.is_held()) {
+            let _ = self.put(host, b"", ttl_ms).await;
+        } else if creates && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
+            self.data = Some(Bytes::new());
+        }
+        Ok(())
+    }
+
+    /// Whether the session exists; `None`: unknown without the owner. Also sets its expiry to `ttl_ms` from now.
+    pub async fn exists(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
+        Ok(match self.find(host, ttl_ms).await? {
+            Found::Local(Some(_)) | Found::Exists => Some(true),
+            Found::Local(None) | Found::Absent => Some(false),
+            Found::Unknown => None,
+        })
+    }
+
+    async fn find(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Found, Refusal> {
+        // The owner's reply refreshes this host's copy. The previous request may have run on another host.
+        let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+        let (store, degraded) = (host.store(), host.degraded());
+        let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
+        if reconciles {
+            host.reconcile(&self.key).await;
+        }
+        let has_newest =
+            self.awaits_replay(store) || degraded || reconciles && is_there && store.segment().table().copies_all();
+        Ok(match has_newest.then(|| store.state(self.key.as_key())).flatten() {
+            Some(State { body: Body::Bytes(bytes), .. }) => Found::Local(Some(bytes)),
+            Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
+            state if is_there || state.is_some() => Found::Exists,
+            _ if degraded => Found::Unknown,
+            _ => Found::Absent,
+        })
+    }
+
+    async fn read(&self, host: &impl SessionHost, found: Found) -> Result<Option<Bytes>, SessionRefusal> {
+        match found {
+            Found::Local(data) => Ok(data),
+            Found::Absent => Ok(None),
+            Found::Unknown => Ok(host.get(self.key.as_key()).await?),
+            Found::Exists => loop {
+                match host.get(self.key.as_key()).await? {
+                    None if host.degraded() && lock::wait_for_owner(host).await => {}
+                    // With an empty result, the request would overwrite the real session.
+                    None if host.degraded() => return Err(SessionRefusal::Unreachable),
+                    data => return Ok(data),
+                }
+            },
+        }
+    }
+
+    fn held_version(&self, store: &Store) -> Option<Incarnation> {
+        store.options().clustered.then(|| store.held(self.key.as_key())).flatten().map(|held| held.incarnation)
+    }
+
+    fn awaits_replay(&self, store: &Store) -> bool {
+        store.options().clustered && store.state_up_to(self.key.as_key(), 0).is_some_and(|state| state.awaits_replay())
+    }
+
+    /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store
+    /// refused.
+    pub async fn write(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+        if let Some(read_ms) = self.read_ms
+            && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
+        {
+            // Takes the lock if it is free, so that no other write comes between the comparison and this write.
+            self.lock.try_take(host).await;
+            let current = self.read(host, self.find(host, ttl_ms).await?).await?;
+            if current.as_deref().unwrap_or_default() != self.data() {
+                return Err(SessionRefusal::LockLost);
+            }
+            (self.version, self.degraded) = (self.held_version(host.store()), host.degraded());
+        }
+        self.put(host, data, ttl_ms).await
+    }
+
+    async fn put(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+        let (store, key) = (host.store(), self.key.as_key());
+        let held = self.held_version(store);
+        let mut has_changed = held.is_some() && held != self.version;
+        // An owner of an earlier release gives the data another version when it replays it.
+        if has_changed && store.state(key).map(|state| state.body) == self.data.clone().map(Body::Bytes) {
+            (self.version, has_changed) = (held, false);
+        }
+        // The owner would count this write on top of its own version, which need not be the one that was read.
+        let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
+        let in_doubt = has_rival || self.degraded || self.awaits_replay(store);
+        match self.version.filter(|_| in_doubt) {
+            Some(read) if store.write_session(key, read, data, ttl_ms)? => {}
+            Some(_) => return Err(SessionRefusal::LockLost),
+            None => host.set(key, data, ttl_ms).await?,
+        }
+        (self.data, self.version) = (Some(Bytes::copy_from_slice(data)), self.held_version(store));
+        if in_doubt || host.degraded() {
+            host.reconcile(&self.key).await;
+        }
+        Ok(())
+    }
+
+    /// Empties a session that was ended, but that a request wrote back at that moment.
+    pub async fn discard(&mut self, host: &impl SessionHost) -> Result<(), Refusal> {
+        if !self.data().is_empty() {
+            (self.data, self.version) = (None, None);
+            self.destroy(host).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the session.
+    pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
+        // Deletes a diverged write locally too, because the owner may not have it yet.
+        let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
+        host.del(self.key.as_key()).await?;
+        if is_ahead || host.degraded() {
+            host.reconcile(&self.key).await;
+        }
+        Ok(())
+    }
+
+    /// Releases the lock. A quorum that confirms the release also has the preceding write.
+    pub async fn close(mut self, host: &impl SessionHost) {
+        if !self.lock.release(host).await {
+            host.reconcile(&self.key).await;
+        }
+    }
+}
+
+/// Whether diverged writes from a recent fault may not have reached the owner yet.
+fn is_after_fault(host: &impl SessionHost) -> bool {
+    host.now_ms() < host.store().segment().annex().reconcile_until_ms.load(Ordering::Relaxed)
+}

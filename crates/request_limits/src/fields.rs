@@ -1,0 +1,85 @@
+//! Formats the response headers of draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
+
+use std::fmt::{self, Display};
+
+use kv_store::ratelimit::{Decision, Policy, Rule};
+
+use super::RequestLimit;
+
+/// Rounds up to whole seconds, so that a client does not retry too early.
+fn seconds(ms: u64) -> u64 {
+    ms.div_ceil(1_000)
+}
+
+/// The `RateLimit-Policy` header: `q` requests in `w` seconds.
+pub struct RateLimitPolicy<'a>(pub &'a RequestLimit);
+
+impl Display for RateLimitPolicy<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let RequestLimit { name, rule, .. } = self.0;
+        write!(f, "RateLimit-Policy: \"{name}\";q={};w={}", rule.limit, seconds(rule.window_ms))
+    }
+}
+
+/// The `RateLimit` header: `r` requests remain, and there is room for more in `t` seconds.
+pub struct RateLimit<'a>(pub &'a RequestLimit, pub &'a Decision);
+
+impl Display for RateLimit<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Rule { limit, window_ms, policy }, Decision { allowed, remaining, reset_ms, retry_ms }) =
+            (self.0.rule, *self.1);
+        let used = limit.saturating_sub(remaining).max(1);
+        let more_ms = match policy {
+            _ if !allowed || retry_ms != 0 => retry_ms,
+            Policy::Fixed => reset_ms,
+            Policy::Gcra => {
+                reset_ms.saturating_sub((u128::from(used - 1) * u128::from(window_ms) / u128::from(limit)) as u64)
+            }
+            // The latest time. Hits of the previous window make room sooner, but a decision does not show them.
+            Policy::Sliding => reset_ms.saturating_sub(window_ms) + window_ms.div_ceil(used),
+        };
+        write!(f, "RateLimit: \"{}\";r={remaining};t={}", self.0.name, seconds(more_ms).max(1))
+    }
+}
+
+/// The `Retry-After` header: at least one second.
+pub struct RetryAfter<'a>(pub &'a Decision);
+
+impl Display for RetryAfter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Retry-After: {}", seconds(self.0.retry_ms).max(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::ratelimit::Hit;
+
+    use super::*;
+
+    #[test]
+    fn t_is_the_time_until_one_more_request_has_room() {
+        for (policy, expected) in [(Policy::Gcra, [20, 20, 20, 20]), (Policy::Sliding, [120, 90, 80, 80])] {
+            let limited =
+                RequestLimit { name: "a".into(), rule: Rule { limit: 3, window_ms: 60_000, policy }, key: Vec::new() };
+            let mut state = (Vec::new(), 0);
+            for t in expected {
+                let (decision, next) = limited.rule.weigh(Hit { cost: 1, counts: true }, Some((&state.0, state.1)));
+                state = next.unwrap_or(state);
+                assert!(RateLimit(&limited, &decision).to_string().ends_with(&format!(";t={t}")), "{decision:?}");
+                assert!(decision.allowed || RetryAfter(&decision).to_string() == format!("Retry-After: {t}"));
+            }
+        }
+    }
+
+    #[test]
+    fn times_are_whole_seconds_that_are_long_enough() {
+        let rule = Rule { limit: 5, window_ms: 1_500, policy: Policy::Fixed };
+        let limited = RequestLimit { name: "login".into(), rule, key: Vec::new() };
+        let decision = Decision { allowed: true, remaining: 0, reset_ms: 1_001, retry_ms: 0 };
+        assert_eq!(RateLimitPolicy(&limited).to_string(), "RateLimit-Policy: \"login\";q=5;w=2");
+        assert_eq!(RateLimit(&limited, &decision).to_string(), "RateLimit: \"login\";r=0;t=2");
+        assert_eq!(RetryAfter(&decision).to_string(), "Retry-After: 1");
+        assert_eq!(RetryAfter(&Decision { retry_ms: 59_001, ..decision }).to_string(), "Retry-After: 60");
+    }
+}

@@ -1,0 +1,339 @@
+//! The invariants of copies, counts and decided writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kv_store::record::{Body, Incarnation, Share, State};
+use kv_store::store::{Op, counter_value};
+
+use super::super::history::{Ret, Use};
+use super::super::run::Run;
+use super::copies::{Change, Copies};
+use super::slots::{Moved, Slots};
+use super::{Broken, Invariant};
+
+/// A value with a shorter TTL expires during a run, and its bytes may expire before a delayed placeholder does.
+const LONG_TTL_MS: u64 = 10_000;
+
+/// What the checks remember of one key.
+#[derive(Clone, Default)]
+struct KeyHistory {
+    /// The sum of all increments that were called.
+    called: i128,
+    /// The value on its latest authority.
+    authoritative: i64,
+    /// By origin and incarnation: the largest amount of a share on any host, and on any host but its own.
+    counted: BTreeMap<(u64, Incarnation), (i64, i64)>,
+    /// Its conditional writes that succeeded.
+    decided: Vec<Decided>,
+    /// By incarnation: the origins of the segments that have had its bytes.
+    holders: BTreeMap<Incarnation, BTreeSet<u64>>,
+    /// By incarnation and length: the stamp at which these bytes were written.
+    written: BTreeMap<(Incarnation, Option<u32>), u64>,
+    /// The highest stamp of a state that expires during the run.
+    expiring: u64,
+    /// By incarnation: the rank of a diverged set, which is the stamp of its base and its own time. Its owner gives it
+    /// a new stamp.
+    diverged_ranks: BTreeMap<Incarnation, (u64, u64)>,
+    /// The highest rank of a diverged set that expires during the run.
+    expiring_rank: (u64, u64),
+    /// By origin: the tombstones that this segment has had.
+    deletes: BTreeMap<u64, Vec<State>>,
+}
+
+#[derive(Clone, Debug)]
+struct Decided {
+    word: Bytes,
+    called_at: u64,
+    /// So many deaths of machines cannot lose it: one, or none if a host was a quorum alone.
+    survives: usize,
+    /// The origins of the segments at that time.
+    origins: Vec<u64>,
+    /// Whether every member has had it before the first of these deaths.
+    has_spread: bool,
+}
+
+#[derive(Default)]
+pub struct Keys {
+    histories: Vec<KeyHistory>,
+    /// The number of calls seen, and the conditional ones among them that have not returned.
+    calls: usize,
+    open: Vec<(usize, Quorums)>,
+}
+
+/// What the loss of a decided write depends on, at one moment.
+struct Quorums {
+    /// A host is a quorum alone.
+    alone: bool,
+    /// The origins of the segments.
+    origins: Vec<u64>,
+}
+
+impl Quorums {
+    fn now(run: &Run) -> Self {
+        let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
+        Self {
+            alone: views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id))),
+            origins: (0..run.hosts.len()).map(|place| run.origin(place)).collect(),
+        }
+    }
+}
+
+/// One key at the end of a step.
+struct Check<'a> {
+    run: &'a Run,
+    copies: &'a Copies,
+    key: usize,
+    history: &'a mut KeyHistory,
+    broken: &'a mut Broken,
+}
+
+impl Keys {
+    pub fn check(
+        &mut self,
+        run: &Run,
+        slots: &Slots,
+        copies: &Copies,
+        moved: &[Moved],
+        changes: &[Change],
+        broken: &mut Broken,
+    ) {
+        self.histories.resize(run.workload.keys.len(), KeyHistory::default());
+        let mut keys = self.follow_calls(run);
+        keys.extend(moved.iter().map(|it| it.key).chain(changes.iter().map(|it| it.key)));
+        for key in keys {
+            let mut check = Check { run, copies, key, history: &mut self.histories[key], broken };
+            let is_sum = matches!(run.workload.keys[key].usage, Use::Count | Use::Long);
+            if is_sum {
+                check.counted_once();
+            }
+            for change in changes.iter().filter(|change| change.key == key && !change.before.is_waking) {
+                check.delete_stays(change);
+                check.no_copy_ahead(change);
+                if is_sum {
+                    check.counts_grow(change);
+                    check.pending_until_delivered(change);
+                }
+            }
+            check.bytes_exist();
+            check.note_spread();
+            let Some(owner) = slots.now[key].filter(|_| !slots.founded_twice) else { continue };
+            let state = copies.entry(owner.place, key).state.as_ref();
+            check.decided_stays(owner.place, state);
+            if is_sum {
+                let is_handover = moved.iter().any(|it| it.key == key && it.is_handover);
+                check.handover_is_complete(owner.place, state, is_handover);
+            }
+        }
+    }
+
+    /// Records the calls that have begun or returned. Returns the keys with a new decision.
+    fn follow_calls(&mut self, run: &Run) -> BTreeSet<usize> {
+        let records = &run.workload.records;
+        for (at, record) in records.iter().enumerate().skip(std::mem::replace(&mut self.calls, records.len())) {
+            self.histories[record.key].called += record.delta();
+            self.open.extend(record.op.is_conditional().then(|| (at, Quorums::now(run))));
+            // The run ends with a delete of every key.
+            if record.op == Op::Del {
+                self.histories[record.key].decided.clear();
+            }
+        }
+        let mut keys = BTreeSet::new();
+        for (at, before) in self.open.extract_if(.., |(at, _)| !records[*at].is_open()) {
+            let record = &records[at];
+            if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value }, Ret::Value(_)) =
+                (&record.op, record.ret)
+            {
+                // The owner may have died between its reply and the return of the call.
+                let after = Quorums::now(run);
+                let origins = before.origins.iter().zip(after.origins);
+                self.histories[record.key].decided.push(Decided {
+                    word: value.clone(),
+                    called_at: record.at,
+                    survives: usize::from(!before.alone && !after.alone),
+                    origins: origins.map(|(before, after)| if after == 0 { *before } else { after }).collect(),
+                    has_spread: false,
+                });
+                keys.insert(record.key);
+            }
+        }
+        keys
+    }
+}
+
+impl Check<'_> {
+    fn fail(&mut self, invariant: Invariant, what: String) {
+        let name = String::from_utf8_lossy(self.run.workload.keys[self.key].key.as_bytes());
+        self.broken.note(self.run, invariant, format!("{name}: {what}"));
+    }
+
+    /// The number of machines that have died since `at`.
+    fn deaths_since(&self, at: u64) -> usize {
+        self.run.kills.iter().filter(|kill| kill.machine_too && kill.at >= at).count()
+    }
+
+    fn handover_is_complete(&mut self, place: usize, state: Option<&State>, is_handover: bool) {
+        let Some(value) = state.map_or(Some(0), counter_value) else { return };
+        let before = std::mem::replace(&mut self.history.authoritative, value);
+        if is_handover && value < before {
+            self.fail(Invariant::HandoverIsComplete, format!("n{place} continues from {value}, not {before}"));
+        }
+    }
+
+    fn note_spread(&mut self) {
+        let mut decided = std::mem::take(&mut self.history.decided);
+        for write in decided.iter_mut().filter(|it| !it.has_spread && self.deaths_since(it.called_at) == 0) {
+            let mut members = self.run.hosts.iter().filter(|host| !host.client && host.machine.is_some());
+            write.has_spread =
+                members.all(|host| has_words(self.copies.entry(host.place, self.key).state.as_ref(), [&write.word]));
+        }
+        self.history.decided = decided;
+    }
+
+    /// Whether a member has started empty since a write that another host had missed. The two may be a quorum.
+    fn may_be_outvoted(&self, write: &Decided) -> bool {
+        let is_new = |(place, was): (usize, &u64)| {
+            *was != 0 && !self.run.hosts[place].client && ![0, *was].contains(&self.run.origin(place))
+        };
+        !write.has_spread && write.origins.iter().enumerate().any(is_new)
+    }
+
+    fn decided_stays(&mut self, place: usize, state: Option<&State>) {
+        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives && !self.may_be_outvoted(it);
+        if !has_words(state, self.history.decided.iter().filter(must_stay).map(|it| &it.word)) {
+            let decided = &self.history.decided;
+            self.fail(Invariant::DecidedStays, format!("the owner n{place} has {state:?} after {decided:?}"));
+        }
+    }
+
+    fn bytes_exist(&mut self) {
+        for (origin, state) in self.copies.states(self.key).filter(|(_, state)| matches!(state.body, Body::Bytes(_))) {
+            self.history.holders.entry(state.incarnation).or_default().insert(origin);
+        }
+        let states = || self.copies.states(self.key).map(|(_, state)| state);
+        let is_brief = |state: &&State| state.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS);
+        let expiring = states().filter(is_brief);
+        self.history.expiring = expiring.map(|state| state.stamp).fold(self.history.expiring, u64::max);
+        for state in states() {
+            let Some(write) = state.diverged.filter(|write| write.sets) else { continue };
+            self.history.diverged_ranks.entry(state.incarnation).or_insert((state.stamp, write.at));
+            if is_brief(&state) {
+                self.history.expiring_rank = self.history.expiring_rank.max((state.stamp, write.at));
+            }
+        }
+        let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
+        let Some(newest) = newest.filter(|state| state.byte_len().is_some()) else { return };
+        let holders = self.history.holders.entry(newest.incarnation).or_default();
+        let is_whole = |state: &State| matches!(state.body, Body::Bytes(_)) && state.has_same_bytes(newest);
+        // A takeover raises the term, and a new expiry the stamp. Neither is a write of the bytes.
+        let written = *self.history.written.entry((newest.incarnation, newest.byte_len())).or_insert(newest.stamp);
+        let is_later = |state: &State| {
+            !state.has_same_bytes(newest) && (state.stamp > written || state.stamp == written && state.awaits_replay())
+        };
+        let rank = self.history.diverged_ranks.get(&newest.incarnation);
+        let expires =
+            self.history.expiring >= newest.stamp || rank.is_some_and(|rank| self.history.expiring_rank > *rank);
+        let key = self.run.workload.keys[self.key].key.as_key();
+        let has_fallback = || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).is_some());
+        let is_excused =
+            expires || self.run.kills.iter().any(|kill| kill.machine_too && holders.contains(&kill.origin));
+        if !is_excused && !states().any(|state| is_whole(state) || is_later(state)) && !has_fallback() {
+            self.fail(Invariant::BytesExist, format!("no host has the bytes of {newest:?}"));
+        }
+    }
+
+    fn delete_stays(&mut self, change: &Change) {
+        let entry = self.copies.entry(change.place, self.key);
+        let Some(state) = entry.state.as_ref().filter(|_| !entry.is_waking) else { return };
+        let deletes = self.history.deletes.entry(self.run.origin(change.place)).or_default();
+        // A counter of another incarnation has increments that the delete has not seen.
+        let ends = |delete: &&State| {
+            delete.comes_after(state) && (state.byte_len().is_some() || state.incarnation == delete.incarnation)
+        };
+        match state.diverged {
+            // If it expires, it leaves no trace of its base.
+            Some(_) if state.ttl_ms.is_some() => deletes.clear(),
+            Some(_) => {}
+            None if state.is_tombstone() => deletes.push(state.clone()),
+            None => {
+                if let Some(delete) = deletes.iter().find(ends) {
+                    let what = format!("n{} has {state:?} after {delete:?}", change.place);
+                    self.fail(Invariant::DeleteStays, what);
+                }
+            }
+        }
+    }
+
+    fn no_copy_ahead(&mut self, change: &Change) {
+        let is_written = |state: &&State| state.diverged.is_none() && !state.is_tombstone();
+        let Some(copy) = self.copies.entry(change.place, self.key).state.as_ref().filter(is_written) else { return };
+        // The lower half of a term names the segment that took it.
+        let is_owner = |(origin, state): &(u64, &State)| *origin as u32 == copy.term as u32 && state.term == copy.term;
+        if let Some((origin, owner)) = self.copies.states(self.key).find(is_owner)
+            && copy.stamp > owner.stamp
+            // A counter that another host or a diverged set began takes the stamp of the owner's reply.
+            && !owner.diverged.is_some_and(|write| write.sets && copy.byte_len().is_none())
+            && (copy.byte_len().is_some() || copy.incarnation == owner.incarnation && copy.incarnation.origin == origin)
+        {
+            self.fail(Invariant::NoCopyAhead, format!("n{} has {copy:?}, its owner {owner:?}", change.place));
+        }
+    }
+
+    fn counted_once(&mut self) {
+        for (origin, state) in self.copies.states(self.key) {
+            for share in shares(Some(state)) {
+                let (most, elsewhere) = self.history.counted.entry((share.origin, share.incarnation)).or_default();
+                *most = share.amount.max(*most);
+                *elsewhere = (*elsewhere).max(if share.origin == origin { 0 } else { share.amount });
+            }
+        }
+        let counted: i128 = self.history.counted.values().map(|(most, _)| i128::from(*most)).sum();
+        if counted > self.history.called {
+            self.fail(Invariant::CountedOnce, format!("the shares have {counted} of {}", self.history.called));
+        }
+    }
+
+    fn counts_grow(&mut self, change: &Change) {
+        let state = self.copies.entry(change.place, self.key).state.as_ref();
+        let (before, now) = (change.before.state.as_ref().and_then(counter_value), state.and_then(counter_value));
+        if now < before && !state.is_some_and(State::is_tombstone) {
+            self.fail(Invariant::CountsGrow, format!("n{} had {before:?}, and has {now:?}", change.place));
+        }
+    }
+
+    fn pending_until_delivered(&mut self, change: &Change) {
+        let entry = self.copies.entry(change.place, self.key);
+        let slot = self.run.workload.keys[self.key].slot;
+        if !change.before.pending || entry.pending || self.run.holds(change.place, slot) {
+            return;
+        }
+        let origin = self.run.origin(change.place);
+        let is_undelivered = |share: &&Share| {
+            share.origin == origin && self.history.counted[&(origin, share.incarnation)].1 < share.amount
+        };
+        if let Some(share) = shares(entry.state.as_ref()).find(is_undelivered) {
+            self.fail(Invariant::PendingUntilDelivered, format!("only n{} has {share:?}", change.place));
+        }
+    }
+}
+
+fn has_words<'a>(state: Option<&State>, wanted: impl IntoIterator<Item = &'a Bytes>) -> bool {
+    let mut wanted = wanted.into_iter();
+    match state.map(|state| &state.body) {
+        Some(Body::Bytes(text)) => {
+            let words: BTreeSet<&[u8]> = text.split_inclusive(|byte| *byte == b',').collect();
+            wanted.all(|word| words.contains(&word[..]))
+        }
+        // Calls wait for the bytes.
+        Some(Body::Placeholder { len }) => wanted.map(Bytes::len).sum::<usize>() <= *len as usize,
+        _ => wanted.next().is_none(),
+    }
+}
+
+fn shares(state: Option<&State>) -> impl Iterator<Item = &Share> {
+    let shares = match state.map(|state| &state.body) {
+        Some(Body::Counter(shares)) => &shares[..],
+        _ => &[],
+    };
+    shares.iter().filter(|share| !share.is_compaction())
+}

@@ -1,0 +1,119 @@
+//! The invariants of owners, terms, leases and voters. They are checked for the slots of the run's keys.
+
+use std::sync::atomic::Ordering;
+
+use kv_node::internals::LEASE_MS;
+
+use super::super::network::HostIndex;
+use super::super::run::Run;
+use super::{Broken, Invariant};
+
+/// An owner that holds the lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Authority {
+    pub place: HostIndex,
+    pub origin: u64,
+    pub term: u64,
+}
+
+/// The slot of a key has a new authority.
+pub struct Moved {
+    pub key: usize,
+    /// The previous authority has held its lease until now.
+    pub is_handover: bool,
+}
+
+#[derive(Default)]
+pub struct Slots {
+    /// By key: the authority of its slot at this moment.
+    pub now: Vec<Option<Authority>>,
+    /// By key: the latest authority, and whether it has held its lease since.
+    last: Vec<Option<(Authority, bool)>>,
+    /// By host: the end of its lease, on its own clock.
+    leases: Vec<u64>,
+    /// Members that had never heard of each other have founded two clusters.
+    pub founded_twice: bool,
+}
+
+impl Slots {
+    pub fn check(&mut self, run: &Run, broken: &mut Broken) -> Vec<Moved> {
+        self.now.resize(run.workload.keys.len(), None);
+        self.last.resize(run.workload.keys.len(), None);
+        self.leases.resize(run.hosts.len(), 0);
+        self.lease_has_quorum(run, broken);
+        self.one_voter_set(run, broken);
+        // The lease is a time in the segment. It holds while the node is dead or the host is paused.
+        let machines = run.hosts.iter().filter_map(|host| Some((host.place, host.machine.as_ref()?)));
+        let holders: Vec<_> = machines.filter(|(_, it)| it.holds_lease_at(run.now())).collect();
+        let mut moved = Vec::new();
+        for (key, slot) in run.workload.keys.iter().map(|key| key.slot).enumerate() {
+            let mut owners = holders.iter().filter_map(|(place, machine)| {
+                let term = machine.segment.table().own_term(slot)?;
+                Some(Authority { place: *place, origin: machine.segment.origin(), term })
+            });
+            self.now[key] = owners.next();
+            if let Some((last, has_lease)) = &mut self.last[key] {
+                *has_lease &= holders.iter().any(|(_, machine)| machine.segment.origin() == last.origin);
+            }
+            let Some(owner) = self.now[key] else { continue };
+            if let Some(other) = owners.next() {
+                if self.is_one_cluster(run, owner.origin, other.origin) {
+                    broken.note(run, Invariant::OneOwner, format!("slot {slot} has {owner:x?} and {other:x?}"));
+                }
+                continue;
+            }
+            let last = self.last[key].replace((owner, true));
+            let Some((last, has_lease)) = last.filter(|(last, _)| *last != owner) else { continue };
+            if self.is_one_cluster(run, owner.origin, last.origin) && owner.term <= last.term {
+                broken.note(run, Invariant::TermsGrow, format!("in slot {slot}, {owner:x?} follows {last:x?}"));
+            }
+            moved.push(Moved { key, is_handover: has_lease });
+        }
+        moved
+    }
+
+    /// Compares each renewal of a lease with the replies that the network has delivered.
+    fn lease_has_quorum(&mut self, run: &Run, broken: &mut Broken) {
+        for (host, machine, process) in run.running() {
+            let until = machine.segment.table().lease_until_ms.load(Ordering::Acquire);
+            if until <= std::mem::replace(&mut self.leases[host.place], until) || !machine.holds_lease_at(run.now()) {
+                continue;
+            }
+            let begin = (run.now() + until).saturating_sub(machine.clock_at(run.now()) + LEASE_MS);
+            let has_replied = |node_id: &str| {
+                let voter = run.hosts.iter().find(|voter| voter.node_id == node_id);
+                voter.is_some_and(|voter| voter.place == host.place || run.heard_at(host.place, voter.place) >= begin)
+            };
+            let view = process.node.peers.view();
+            if !view.voters.is_quorum(has_replied) {
+                let what = format!("n{} has a lease from {begin} on, without {:?}", host.place, view.voters);
+                broken.note(run, Invariant::LeaseHasQuorum, what);
+            }
+        }
+    }
+
+    fn one_voter_set(&mut self, run: &Run, broken: &mut Broken) {
+        let nodes: Vec<_> = run
+            .running()
+            .filter(|(host, ..)| !host.client)
+            .map(|(_, machine, process)| (machine.segment.origin(), process.node.membership.lock()))
+            .collect();
+        for (at, (origin, membership)) in nodes.iter().enumerate() {
+            let vote = membership.vote();
+            let twin = nodes[..at].iter().rfind(|(_, other)| vote.number != 0 && other.vote().number == vote.number);
+            if let Some((other_origin, other)) = twin
+                && other.vote().voters != vote.voters
+                && self.is_one_cluster(run, *origin, *other_origin)
+            {
+                let what = format!("set {} is {:?} and {:?}", vote.number, vote.voters, other.vote().voters);
+                broken.note(run, Invariant::OneVoterSet, what);
+            }
+        }
+    }
+
+    /// Whether these segments are of one cluster, and the run has had no other.
+    fn is_one_cluster(&mut self, run: &Run, one: u64, other: u64) -> bool {
+        self.founded_twice = self.founded_twice || !run.have_met(one, other, run.now(), false);
+        !self.founded_twice
+    }
+}

@@ -1,0 +1,390 @@
+//! PHP threads: one call after the other, decided as `bridge::host` decides.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use kv_net::wire::message::{Call, Reply};
+use kv_node::caller::{
+    Route, abandon, amount, apply_degraded, estimate, has_moved, role_of_write, route, still_holds_lease,
+};
+use kv_store::error::Refusal;
+use kv_store::metrics::{Lost, OpKind, Path};
+use kv_store::record::KeyBuf;
+use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole};
+use parking_lot::Mutex;
+
+use super::history::{Counted, How, KeyUse, OwnerLog, Record, Ret, Use};
+use super::host::{Host, Machine, ticket};
+use super::injection::Injection;
+use super::network::HostIndex;
+use super::random::Random;
+
+/// How long a thread waits for its node.
+const TIMEOUT_MS: u64 = 50;
+
+/// Words that are appended to one key: it stays a small value.
+const WORDS_MAX: usize = 70;
+
+enum Doing {
+    Nothing,
+    /// It knows where its call runs, and was stopped before it ran.
+    Stopped {
+        record: usize,
+        role: WriteRole,
+        holds_lease: bool,
+        until: u64,
+    },
+    /// It waits for the node.
+    Waiting {
+        record: usize,
+        number: u64,
+        deadline: u64,
+    },
+}
+
+/// One thread of one host.
+pub struct Thread {
+    pub place: HostIndex,
+    doing: Doing,
+    next_at: u64,
+    pace_ms: u64,
+    random: Random,
+}
+
+/// What all threads share.
+pub struct Workload {
+    pub keys: Vec<KeyUse>,
+    pub records: Vec<Record>,
+    pub log: Arc<Mutex<OwnerLog>>,
+    pub injection: Injection,
+    /// Retired keys, and when each was deleted for good.
+    pub retired: Vec<Option<u64>>,
+    /// From when on keys are used.
+    pub from: Vec<u64>,
+    /// From when on the retired keys are deleted.
+    pub retire_at: u64,
+    pub numbers: u64,
+    /// Of a thousand calls, how many find their thread stopped between looking and counting.
+    pub stopped_permille: u64,
+    /// Half of the increments of sums are those of `ephpm_kv_incr_async()`.
+    pub buffers: bool,
+    /// Calls end here.
+    pub until: u64,
+}
+
+impl Thread {
+    pub fn new(place: HostIndex, pace_ms: u64, mut random: Random) -> Self {
+        let next_at = random.between(0, 2 * pace_ms);
+        Self { place, doing: Doing::Nothing, next_at, pace_ms, random }
+    }
+
+    /// Whether a call of it is under way.
+    pub fn is_busy(&self) -> bool {
+        !matches!(self.doing, Doing::Nothing)
+    }
+
+    /// One step.
+    pub fn step(&mut self, now: u64, host: &mut Host, workload: &mut Workload) {
+        let Some(machine) = &host.machine else { return };
+        machine.set_time(now);
+        match self.doing {
+            Doing::Nothing => {
+                let leaves = host.process.as_ref().is_some_and(super::host::Process::is_leaving);
+                if now >= self.next_at && now < workload.until && !leaves {
+                    self.next_at = now + self.random.between(1, 2 * self.pace_ms);
+                    self.begin(now, host, workload);
+                }
+            }
+            Doing::Stopped { record, role, holds_lease, until } if now >= until => {
+                self.doing = Doing::Nothing;
+                self.here(now, record, role, holds_lease, true, host, workload);
+            }
+            Doing::Waiting { record, number, deadline } => {
+                match host.process.as_ref().and_then(|process| process.take_answer(number)) {
+                    Some(Some(reply)) => self.answered(now, record, How::Asked, &reply, machine, workload),
+                    Some(None) => self.not_taken(now, record, machine, workload),
+                    None if now >= deadline => {
+                        abandon(&machine.segment, ticket(number), &workload.call(record));
+                        let reply = estimate(&machine.store, &workload.call(record));
+                        self.answered(now, record, How::Undecided, &reply, machine, workload);
+                    }
+                    None => {}
+                }
+            }
+            Doing::Stopped { .. } => {}
+        }
+    }
+
+    /// The node that it may be waiting for was killed; `unread`: calls that the node had not taken.
+    pub fn node_died(&mut self, now: u64, unread: &[u64], machine: &Machine, workload: &mut Workload) {
+        let Doing::Waiting { record, number, .. } = self.doing else { return };
+        if unread.contains(&number) {
+            return self.not_taken(now, record, machine, workload);
+        }
+        let call = workload.call(record);
+        machine.segment.metrics().lose(Lost::Unresolved, amount(&call));
+        let reply = estimate(&machine.store, &call);
+        self.answered(now, record, How::Lost, &reply, machine, workload);
+    }
+
+    /// Its machine is gone.
+    pub fn die(&mut self) {
+        self.doing = Doing::Nothing;
+    }
+
+    fn begin(&mut self, now: u64, host: &mut Host, workload: &mut Workload) {
+        if let Some((key, op)) = workload.choose(now, &mut self.random) {
+            self.call(now, key, op, host, workload);
+        }
+    }
+
+    /// Begins a call now.
+    pub fn call(&mut self, now: u64, key: usize, op: Op, host: &mut Host, workload: &mut Workload) {
+        let Some(machine) = &host.machine else { return };
+        let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
+        let origin = machine.segment.origin();
+        let record =
+            Record { place: self.place, origin, key, op, at: now, done: now, how, ret, degraded: true, incarnation };
+        workload.records.push(record);
+        let record = workload.records.len() - 1;
+        match route(machine.segment.table(), workload.keys[key].slot, machine.now_ms()) {
+            Route::Here(_, true) if workload.records[record].op.is_conditional() => {
+                self.ask(now, record, host, workload)
+            }
+            Route::Here(role, holds_lease) => {
+                if self.random.next() % 1_000 < workload.stopped_permille {
+                    let until = now + self.random.between(1, 400);
+                    self.doing = Doing::Stopped { record, role, holds_lease, until };
+                } else {
+                    self.here(now, record, role, holds_lease, false, host, workload);
+                }
+            }
+            Route::Node if self.buffer(record, machine, workload) => {
+                // The caller gets no value, so the checks of values must skip it.
+                let reply = Reply { outcome: Outcome::Values(vec![Ok(0)]), state: None, degraded: true };
+                self.finish(now, record, How::Inline, &reply, workload);
+            }
+            Route::Node => self.ask(now, record, host, workload),
+        }
+    }
+
+    /// Whether the call has gone into the increment buffer.
+    fn buffer(&mut self, record: usize, machine: &Machine, workload: &Workload) -> bool {
+        let Record { key, op: Op::Incr { deltas, ttl_ms }, .. } = &workload.records[record] else { return false };
+        let KeyUse { key, usage, .. } = &workload.keys[*key];
+        let is_async = workload.buffers && matches!(usage, Use::Count | Use::Long) && self.random.chance(50);
+        is_async && machine.store.buffer(key.as_key(), deltas[0], *ttl_ms)
+    }
+
+    fn ask(&mut self, now: u64, record: usize, host: &mut Host, workload: &mut Workload) {
+        workload.numbers += 1;
+        let (number, call) = (workload.numbers, workload.call(record));
+        match &mut host.process {
+            Some(process) => {
+                let direct = matches!(call.op, Op::Incr { .. }) && self.random.chance(50);
+                process.inbox.push((number, call, direct));
+                self.doing = Doing::Waiting { record, number, deadline: now + TIMEOUT_MS };
+            }
+            None => {
+                if let Some(machine) = &host.machine {
+                    self.not_taken(now, record, machine, workload);
+                }
+            }
+        }
+    }
+
+    fn not_taken(&mut self, now: u64, record: usize, machine: &Machine, workload: &mut Workload) {
+        let reply = apply_degraded(&machine.store, &workload.call(record));
+        self.answered(now, record, How::NotTaken, &reply, machine, workload);
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn here(
+        &mut self,
+        now: u64,
+        record: usize,
+        role: WriteRole,
+        holds_lease: bool,
+        late: bool,
+        host: &mut Host,
+        workload: &mut Workload,
+    ) {
+        let Some(machine) = &host.machine else { return };
+        let call = workload.call(record);
+        let slot = workload.keys[workload.records[record].key].slot;
+        let table = machine.segment.table();
+        let moved = has_moved(table, slot, role);
+        if workload.injection == Injection::SlipPastFreeze && late && moved && matches!(call.op, Op::Incr { .. }) {
+            workload.log.lock().injected += 1;
+            // As if nothing had to be noticed: no mark is left.
+            let options = StoreOptions { clustered: false, ..machine.store.options() };
+            let unseen = Store::open(machine.segment.clone(), machine.store.clock().clone(), options);
+            return self.apply(now, record, role, holds_lease, &unseen, machine, &call, workload);
+        }
+        let store = machine.store.clone();
+        if call.op.is_conditional() && !holds_lease {
+            return self.refuse(now, record, workload);
+        }
+        let is_write = !matches!(call.op, Op::Incr { .. } | Op::Get { .. }) && !call.op.is_conditional();
+        let role = if is_write { role_of_write(role, holds_lease) } else { role };
+        self.apply(now, record, role, holds_lease, &store, machine, &call, workload);
+        let (table, now_ms) = (machine.segment.table(), machine.now_ms());
+
+        if is_write && has_moved(table, slot, role) && !matches!(workload.records[record].ret, Ret::Refused(_)) {
+            self.ask(now, record, host, workload);
+        } else if !still_holds_lease(table, slot, role, now_ms) && !call.op.is_conditional() {
+            workload.records[record].degraded = true;
+        }
+    }
+
+    /// Refuses the call, because this host does not own the key under a lease.
+    fn refuse(&mut self, now: u64, record: usize, workload: &mut Workload) {
+        let outcome = Outcome::Refused(Refusal::NoOwner);
+        self.finish(now, record, How::Inline, &Reply { outcome, state: None, degraded: true }, workload);
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn apply(
+        &mut self,
+        now: u64,
+        record: usize,
+        role: WriteRole,
+        holds_lease: bool,
+        store: &Store,
+        machine: &Machine,
+        call: &Call,
+        workload: &mut Workload,
+    ) {
+        let outcome = store.execute(call.key.as_key(), &call.op, role);
+        let state = store.state(call.key.as_key());
+        let reply = Reply { outcome, state, degraded: !holds_lease };
+        if let WriteRole::Owner { term } = role {
+            workload.note(now, record, term, &reply, machine);
+        }
+        let path = if holds_lease { Path::Local } else { Path::Degraded };
+        machine.segment.metrics().count(0, call.op.kind(), path, 1);
+        self.finish(now, record, How::Inline, &reply, workload);
+    }
+
+    fn answered(
+        &mut self,
+        now: u64,
+        record: usize,
+        how: How,
+        reply: &Reply,
+        machine: &Machine,
+        workload: &mut Workload,
+    ) {
+        let kind: OpKind = workload.records[record].op.kind();
+        machine.segment.metrics().count(0, kind, if reply.degraded { Path::Degraded } else { Path::Remote }, 1);
+        self.finish(now, record, how, reply, workload);
+    }
+
+    fn finish(&mut self, now: u64, record: usize, how: How, reply: &Reply, workload: &mut Workload) {
+        self.doing = Doing::Nothing;
+        let record = &mut workload.records[record];
+        (record.done, record.how, record.degraded) = (now, how, reply.degraded);
+        record.incarnation = reply.state.as_ref().map(|state| state.incarnation);
+        record.ret = match &reply.outcome {
+            Outcome::Values(values) => match values.first() {
+                Some(Ok(value)) => Ret::Value(*value),
+                Some(Err(refusal)) => Ret::Refused(*refusal),
+                None => Ret::Nothing,
+            },
+            Outcome::Done(done) => Ret::Done(*done),
+            Outcome::Decided(decision) => Ret::Done(decision.allowed),
+            Outcome::DecidedAll(decisions) => Ret::Done(decisions.iter().all(|decision| decision.allowed)),
+            Outcome::Refused(refusal) => Ret::Refused(*refusal),
+        };
+    }
+}
+
+impl Workload {
+    /// The call of a record.
+    pub fn call(&self, record: usize) -> Call {
+        let record = &self.records[record];
+        Call { key: self.keys[record.key].key.clone(), op: record.op.clone() }
+    }
+
+    /// What a thread does next.
+    fn choose(&mut self, now: u64, random: &mut Random) -> Option<(usize, Op)> {
+        let key = random.below(self.keys.len());
+        let incr = |random: &mut Random, ttl_ms| {
+            let delta = if random.chance(80) { 1 } else { random.between(2, 9) as i64 };
+            Op::Incr { deltas: vec![delta], ttl_ms }
+        };
+        let ttl = |random: &mut Random| *random.pick(&[None, None, Some(300), Some(900), Some(2_500), Some(60_000)]);
+        if now < self.from[key] {
+            return None;
+        }
+        let op = match self.keys[key].usage {
+            Use::Count => incr(random, None),
+            Use::Long => incr(random, Some(600_000)),
+            Use::Timed(ttl_ms) => incr(random, Some(ttl_ms)),
+            Use::Mixed => match random.below(10) {
+                0 => Op::Del,
+                1 => Op::Set { value: Bytes::from(random.between(0, 1_000).to_string()), ttl_ms: ttl(random) },
+                2 => Op::Expire { ttl_ms: ttl(random) },
+                _ => {
+                    let ttl_ms = ttl(random);
+                    incr(random, ttl_ms)
+                }
+            },
+            Use::Value => match random.below(10) {
+                0 => Op::Del,
+                1 => Op::Expire { ttl_ms: ttl(random) },
+                _ => {
+                    let len = *random.pick(&[1, 20, 300]);
+                    let text = format!("{}-{}", self.records.len(), "v".repeat(len));
+                    Op::Set { value: Bytes::from(text), ttl_ms: ttl(random) }
+                }
+            },
+            Use::Once => {
+                let value = Bytes::from(format!("{}-once", self.records.len()));
+                Op::SetNx { value, ttl_ms: None }
+            }
+            Use::Text if self.records.iter().filter(|record| record.key == key).count() >= WORDS_MAX => return None,
+            Use::Text => Op::Append { value: Bytes::from(format!("{},", self.records.len())) },
+            Use::Retired if self.retired[key].is_some() => return None,
+            Use::Retired if now >= self.retire_at => {
+                let busy = |record: &Record| record.key == key && record.how == How::Open;
+                if self.records.iter().any(busy) {
+                    return None;
+                }
+                self.retired[key] = Some(now);
+                Op::Del
+            }
+            Use::Retired => incr(random, None),
+        };
+        Some((key, op))
+    }
+
+    /// Notes what an owner did in a thread of its host.
+    fn note(&mut self, at: u64, record: usize, term: u64, reply: &Reply, machine: &Machine) {
+        let record = &self.records[record];
+        let (place, origin, key) = (record.place, machine.segment.origin(), record.key as u32);
+        let mut log = self.log.lock();
+        if let (Op::Incr { deltas, .. }, Outcome::Values(values)) = (&record.op, &reply.outcome) {
+            let incarnation = reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default();
+            for (delta, value) in deltas.iter().zip(values) {
+                let Ok(value) = *value else { continue };
+                log.counted.push(Counted { at, place, origin, key, term, incarnation, delta: *delta, value });
+            }
+        }
+    }
+}
+
+/// A key of the run.
+pub fn key_of(number: usize, usage: Use) -> KeyUse {
+    let name = format!("key{number}");
+    let key = KeyBuf::new(kv_store::record::Key { namespace: b"", name: name.as_bytes() });
+    KeyUse { slot: kv_store::placement::slot(name.as_bytes()), key, usage }
+}
+
+/// Sum of the increments whose result is still unknown.
+pub fn unresolved(machine: &Machine) -> u64 {
+    let buffered: u64 =
+        machine.store.recover_buffered().iter().map(|(buffered, _)| buffered.amount.unsigned_abs()).sum();
+    buffered + machine.segment.table().unresolved.load(Ordering::Relaxed)
+}

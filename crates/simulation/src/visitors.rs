@@ -1,0 +1,299 @@
+//! Visitors: each opens, reads, changes and closes its session on one host after the other, with the real steps of
+//! `kv_node::session`. A session holds the number of its writes and the request that wrote last.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use kv_net::wire::message::{Call, Reply, Request};
+use kv_node::caller::{self, ReadRoute, apply_degraded, estimate, role_of_write};
+use kv_node::session::{Opening, Session, SessionHost};
+use kv_store::config::Config;
+use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::placement;
+use kv_store::record::{Body, Key, KeyBuf};
+use kv_store::segment::holder::Holder;
+use kv_store::segment::table::NodeState;
+use kv_store::store::{Op, Outcome, Store};
+
+use super::host::{Host, ticket};
+use super::injection::Injection;
+use super::network::{HostIndex, Life};
+use super::php::Workload;
+use super::random::Random;
+
+const TTL_MS: u64 = 600_000;
+
+/// What a session holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Data {
+    pub writes: u64,
+    pub request: u64,
+}
+
+/// One request.
+#[derive(Clone, Debug)]
+pub struct Visit {
+    pub place: HostIndex,
+    pub origin: u64,
+    pub at: u64,
+    /// When its session was open, and with what.
+    pub opened: Option<(u64, Result<Option<Data>, SessionRefusal>)>,
+    /// What it has written, or begun to write.
+    pub wrote: Option<Data>,
+    /// When it ended; `None`: its machine has died first.
+    pub done: Option<u64>,
+}
+
+pub struct Visitor {
+    pub id: String,
+    pub visits: Vec<Visit>,
+    /// Bytes that make its session a large value, or none.
+    padding: usize,
+    running: Option<Running>,
+    next_at: u64,
+    random: Random,
+}
+
+struct Running {
+    thread: Rc<Thread>,
+    steps: Pin<Box<dyn Future<Output = ()>>>,
+    /// The node and the number of the request that the thread waits for.
+    asked: Option<(Life, u64)>,
+}
+
+/// The PHP thread of a request. It decides as `bridge::host` does.
+struct Thread {
+    store: Store,
+    config: Config,
+    now: Cell<u64>,
+    degraded: Cell<bool>,
+    visit: RefCell<Visit>,
+    request: Cell<Option<Request>>,
+    number: Cell<u64>,
+    /// `Some(None)`: the node has not taken the request, or the request has no reply.
+    answer: Cell<Option<Option<Reply>>>,
+}
+
+impl Visitor {
+    pub fn new(mut random: Random) -> Self {
+        let (id, padding) = (format!("v{}", random.between(0, 1 << 40)), *random.pick(&[0, 0, 600]));
+        Self { id, visits: Vec::new(), padding, running: None, next_at: 0, random }
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Begins a request on a host that serves, unless one is under way.
+    pub fn begin(&mut self, now: u64, hosts: &[Host], config: &Config, injection: Injection) {
+        if self.is_busy() || now < self.next_at {
+            return;
+        }
+        let host = &hosts[self.random.below(hosts.len())];
+        let (Some(machine), Some(process)) = (&host.machine, &host.process) else { return };
+        // The calls of a new host wait for its node.
+        let is_new = machine.segment.annex().join_until_ms.load(std::sync::atomic::Ordering::Relaxed) == 0;
+        if process.is_leaving() || is_new {
+            return;
+        }
+        let visit = Visit {
+            place: host.place,
+            origin: machine.segment.origin(),
+            at: now,
+            opened: None,
+            wrote: None,
+            done: None,
+        };
+        let thread = Rc::new(Thread {
+            store: machine.store.clone(),
+            config: config.clone(),
+            now: Cell::new(now),
+            degraded: Cell::default(),
+            visit: RefCell::new(visit),
+            request: Cell::default(),
+            number: Cell::default(),
+            answer: Cell::default(),
+        });
+        let (request, work_ms) = (self.visits.len() as u64, *self.random.pick(&[0, 0, 0, 10, 10, 40, 250]));
+        let closes = injection != Injection::KeepLock || request != 3;
+        let steps = Box::pin(thread.clone().run(self.id.clone(), request, self.padding, work_ms, closes));
+        self.running = Some(Running { thread, steps, asked: None });
+    }
+
+    /// Lets its request run, unless the host is stopped until later.
+    pub fn step(&mut self, now: u64, hosts: &mut [Host], stopped_until: &[u64], workload: &mut Workload) {
+        let Some(running) = &mut self.running else { return };
+        let Visit { place, origin, .. } = *running.thread.visit.borrow();
+        if let Some(machine) = hosts[place].machine.as_ref().filter(|machine| machine.segment.origin() == origin) {
+            machine.set_time(now);
+            if now < stopped_until[place] || running.poll(now, &mut hosts[place], workload).is_pending() {
+                return;
+            }
+        }
+        self.visits.push(running.thread.visit.borrow().clone());
+        (self.running, self.next_at) = (None, now + self.random.between(1, 120));
+    }
+}
+
+impl Running {
+    fn poll(&mut self, now: u64, host: &mut Host, workload: &mut Workload) -> Poll<()> {
+        let thread = &self.thread;
+        thread.now.set(now);
+        if let Some((life, number)) = self.asked {
+            let node = host.process.as_ref().filter(|process| process.life == life);
+            thread.answer.set(node.map_or(Some(None), |node| node.take_answer(number)));
+        }
+        let poll = self.steps.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        if let Some(request) = thread.request.take() {
+            workload.numbers += 1;
+            thread.number.set(workload.numbers);
+            self.asked = Some((host.process.as_ref().map_or(0, |process| process.life), workload.numbers));
+            match (&mut host.process, request) {
+                (Some(process), Request::Call(call)) => process.inbox.push((workload.numbers, call, false)),
+                (Some(process), Request::Reconcile(key)) => process.to_reconcile.push((workload.numbers, key)),
+                _ => {}
+            }
+        }
+        poll
+    }
+}
+
+impl Thread {
+    async fn run(self: Rc<Self>, id: String, request: u64, padding: usize, work_ms: u64, closes: bool) {
+        let mut session = Session::new(b"", id.as_bytes()).expect("a good id");
+        let opened = session
+            .open(&*self, Opening { ttl_ms: TTL_MS, read_only: false, is_new: request == 0, strict: true })
+            .await;
+        let read = opened.map(|()| parse(session.data()));
+        self.visit.borrow_mut().opened = Some((self.now.get(), read));
+        if let Ok(read) = read {
+            self.sleep(work_ms).await;
+            let writes = read.map_or(0, |data| data.writes) + 1;
+            self.visit.borrow_mut().wrote = Some(Data { writes, request });
+            let text = format!("{writes} {request} {}", "x".repeat(padding));
+            if session.write(&*self, text.as_bytes(), TTL_MS).await.is_err() {
+                self.visit.borrow_mut().wrote = None;
+            }
+        }
+        if closes {
+            session.close(&*self).await;
+        }
+        self.visit.borrow_mut().done = Some(self.now.get());
+    }
+
+    /// The node's answer; `None`: not in time.
+    async fn ask(&self, request: Request) -> Option<Option<Reply>> {
+        let deadline = self.now.get() + self.config.timeout_ms;
+        self.request.set(Some(request));
+        self.answer.set(None);
+        poll_fn(|_| match self.answer.take() {
+            None if self.now.get() < deadline => Poll::Pending,
+            answer => Poll::Ready(answer),
+        })
+        .await
+    }
+
+    async fn ask_node(&self, call: &Call) -> Reply {
+        let reply = match self.ask(Request::Call(call.clone())).await {
+            Some(reply) => reply.unwrap_or_else(|| apply_degraded(&self.store, call)),
+            None => {
+                caller::abandon(self.store.segment(), ticket(self.number.get()), call);
+                estimate(&self.store, call)
+            }
+        };
+        self.degraded.set(reply.degraded);
+        reply
+    }
+
+    async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
+        let call = Call { key: KeyBuf::new(key), op };
+        let outcome = match caller::route(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+            caller::Route::Here(role, holds_lease) if !(holds_lease && call.op.is_conditional()) => {
+                self.degraded.set(!holds_lease);
+                self.store.execute(call.key.as_key(), &call.op, role_of_write(role, holds_lease))
+            }
+            _ => self.ask_node(&call).await.outcome,
+        };
+        if let Outcome::Refused(refusal) = outcome { Err(refusal) } else { Ok(outcome == Outcome::Done(true)) }
+    }
+
+    fn can_ask(&self) -> bool {
+        let table = self.store.segment().table();
+        table.state() != NodeState::Alone && !table.node_is_silent(self.now_ms())
+    }
+}
+
+impl SessionHost for Thread {
+    /// Numbers the tokens: the node sorts locks by their values, and a seed must repeat its run.
+    fn lock_token(&self) -> String {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let mut holder = Holder::new(self.store.segment().origin()).expect("the kernel names this process");
+        holder.request = NEXT.fetch_add(1, Ordering::Relaxed);
+        holder.to_string()
+    }
+
+    fn store(&self) -> &Store {
+        &self.store
+    }
+
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
+    fn degraded(&self) -> bool {
+        self.degraded.get()
+    }
+
+    async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        let is_placeholder = self.store.held(key).is_some_and(|held| !held.whole);
+        let state = match caller::route_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+            ReadRoute::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
+                self.degraded.set(!holds_lease || is_placeholder);
+                self.store.state(key)
+            }
+            _ => {
+                let reply = self.ask_node(&Call { key: KeyBuf::new(key), op: Op::Get { bytes: true } }).await;
+                reply.state.or_else(|| self.store.state(key).filter(|_| reply.degraded))
+            }
+        };
+        Ok(state.and_then(|state| if let Body::Bytes(bytes) = state.body { Some(bytes) } else { None }))
+    }
+
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+        self.change(key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms) }).await.map(drop)
+    }
+
+    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {
+        let [expected, new] = [from, to].map(|value| value.map(Bytes::copy_from_slice));
+        self.change(key, Op::Cas { expected, new, ttl_ms: Some(ttl_ms) }).await
+    }
+
+    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {
+        self.change(key, Op::Expire { ttl_ms: Some(ttl_ms) }).await
+    }
+
+    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        self.change(key, Op::Del).await
+    }
+
+    async fn reconcile(&self, key: &KeyBuf) {
+        if self.can_ask() {
+            self.ask(Request::Reconcile(key.clone())).await;
+        }
+    }
+
+    async fn sleep(&self, ms: u64) {
+        let until = self.now.get() + ms;
+        poll_fn(|_| if self.now.get() < until { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
+}
+
+fn parse(text: &[u8]) -> Option<Data> {
+    let mut numbers = std::str::from_utf8(text).ok()?.split(' ').map(|number| number.parse().ok());
+    Some(Data { writes: numbers.next()??, request: numbers.next()?? })
+}

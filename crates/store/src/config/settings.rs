@@ -1,0 +1,375 @@
+//! The table of all settings: name, default, meaning, allowed values, and how a value gets into a [`Config`].
+
+use std::path::PathBuf;
+
+use zeroize::Zeroize;
+
+use super::address::{self, Network};
+use super::secret::{self, Keyring, SECRETS_MAX};
+use super::{Config, HostPort, parse};
+
+/// The name of the entry that starts a cluster.
+pub const BIND: &str = "ephpm_kv.bind";
+/// The name of the entry with the seeds.
+pub const JOIN: &str = "ephpm_kv.join";
+/// The port of a `bind` without one.
+const DEFAULT_PORT: u16 = 7400;
+
+/// One entry of php.ini, whose value goes into a `D`.
+pub struct Setting<D: 'static = Draft> {
+    /// The full name, prefix included.
+    pub name: &'static str,
+    /// The default, as it would be written in php.ini.
+    pub default: &'static str,
+    /// Its purpose, in one sentence without a full stop.
+    pub meaning: &'static str,
+    /// Describes the allowed values, for the warning about an invalid one.
+    pub allowed: &'static str,
+    /// Never shown, neither by phpinfo nor in a warning.
+    pub hidden: bool,
+    /// Parses and stores a value. `None`: it is invalid and was not stored.
+    pub apply: fn(&mut D, &str) -> Option<()>,
+}
+
+impl<D: Default> Setting<D> {
+    /// Whether `value` is allowed.
+    pub fn allows(&self, value: &str) -> bool {
+        (self.apply)(&mut D::default(), value).is_some()
+    }
+
+    /// Whether its default would leave a host by itself. An invalid value then stops the cluster from starting.
+    pub fn defines_cluster(&self) -> bool {
+        [BIND, JOIN].contains(&self.name)
+    }
+
+    /// The warning about an invalid value. It names the entry, the value, the allowed values and the fallback.
+    pub fn complaint(&self, value: &str) -> String {
+        let Self { name, default, allowed, hidden, .. } = self;
+        if *hidden {
+            return format!("{name}: the value is not allowed ({allowed}); no cluster is started");
+        }
+        let shown: String = value.chars().take(80).flat_map(char::escape_default).collect();
+        if self.defines_cluster() {
+            return format!("{name}: \"{shown}\" is not allowed ({allowed})");
+        }
+        let used = if default.is_empty() { "none".to_owned() } else { format!("\"{default}\"") };
+        format!("{name}: \"{shown}\" is not allowed ({allowed}); the default is used: {used}")
+    }
+}
+
+/// The settings while they are being read. Addresses are unresolved, and secrets are kept outside the [`Config`].
+pub struct Draft {
+    config: Config,
+    bind: Option<HostPort>,
+    advertise: Option<HostPort>,
+    /// `None`: the value is invalid.
+    secret: Option<Keyring>,
+    /// `None`: the value is invalid. `Some(None)`: it is not set.
+    secret_file: Option<Option<PathBuf>>,
+}
+
+impl Default for Draft {
+    fn default() -> Self {
+        let (secret, secret_file) = (Some(Keyring::new()), Some(None));
+        Self { config: Config::default(), bind: None, advertise: None, secret, secret_file }
+    }
+}
+
+impl Draft {
+    /// Returns the keys of the secrets, or why the cluster must not start. An invalid secret is an error, so that a
+    /// typo cannot start an unencrypted cluster.
+    fn keyring(&mut self) -> Result<Keyring, String> {
+        let unclear = |setting: &Setting| format!("{}: the value is not allowed ({})", setting.name, setting.allowed);
+        let written = self.secret.take().ok_or_else(|| unclear(&SECRET))?;
+        let Some(path) = self.secret_file.take().ok_or_else(|| unclear(&SECRET_FILE))? else { return Ok(written) };
+        if !written.is_empty() {
+            return Err("ephpm_kv.secret and ephpm_kv.secret_file are both set: which is it?".into());
+        }
+        secret::keys_in(&path)
+    }
+}
+
+/// Builds a table of settings with a common name prefix.
+#[macro_export]
+macro_rules! settings {
+    ($prefix:literal: $($name:literal, $default:literal, $meaning:literal, $allowed:literal, $apply:expr;)*) => {
+        [$($crate::config::settings::Setting {
+            name: concat!($prefix, $name),
+            default: $default,
+            meaning: $meaning,
+            allowed: $allowed,
+            hidden: false,
+            apply: $apply,
+        }),*]
+    };
+}
+
+/// Stores a parsed value, if parsing succeeded.
+pub fn put<T>(slot: &mut T, value: Option<T>) -> Option<()> {
+    *slot = value?;
+    Some(())
+}
+
+/// An address that may be left out.
+fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<HostPort>> {
+    if value.is_empty() { Some(None) } else { parser(value).map(Some) }
+}
+
+/// All settings except the log level and the two for secrets, which [`all`] adds.
+static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
+    "enabled", "1", "whether the extension does anything", "1 or 0",
+        |draft, value| put(&mut draft.config.enabled, parse::switch(value));
+    "memory", "64M", "size of the host segment", "4M to 64G",
+        |draft, value| put(&mut draft.config.memory, parse::size(value, 4 << 20..=64 << 30));
+    "bind", "", "address of the node, UDP and TCP; without a port, 7400; empty for no cluster", "host:port or empty",
+        |draft, value| put(&mut draft.bind, optional(value, parse::host_port));
+    "advertise", "", "address that peers dial; empty for the one of bind", "host:port without wildcard, or empty",
+        |draft, value| put(&mut draft.advertise, optional(value, parse::dialable));
+    "join", "", "seed nodes, separated by commas or blanks; without a port, that of bind", "host:port,host:port... or empty",
+        |draft, value| put(&mut draft.config.join, parse::seeds(value));
+    "join_wait_ms", "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
+        |draft, value| put(&mut draft.config.join_wait_ms, parse::integer(value, 0..=60_000));
+    "two_host_failover", "0", "whether each of two hosts takes over when the other is silent, also over a cut link", "1 or 0",
+        |draft, value| put(&mut draft.config.two_host_failover, parse::switch(value));
+    "node_id", "", "stable identity of this host; empty for host name and port",
+        "1 to 64 printable ASCII characters without spaces, or empty",
+        |draft, value| {
+            let id = if value.is_empty() { Some(String::new()) } else { parse::id(value) };
+            put(&mut draft.config.node_id, id)
+        };
+    "cluster_id", "ephpm", "nodes of other clusters are ignored", "1 to 64 printable ASCII characters without spaces",
+        |draft, value| put(&mut draft.config.cluster_id, parse::id(value));
+    "insecure", "0", "allows a cluster beyond loopback without a secret", "1 or 0",
+        |draft, value| put(&mut draft.config.insecure, parse::switch(value));
+    "role", "auto", "whether this node owns keys", "auto, member or client",
+        |draft, value| put(&mut draft.config.role, parse::role(value));
+    "runtime", "auto", "where the node runs", "auto, thread or process",
+        |draft, value| put(&mut draft.config.runtime, parse::runtime(value));
+    "timeout_ms", "50", "deadline of one remote operation in milliseconds", "1 to 60000",
+        |draft, value| put(&mut draft.config.timeout_ms, parse::integer(value, 1..=60_000));
+    "gossip_interval_ms", "100", "time between two gossip rounds in milliseconds", "20 to 10000",
+        |draft, value| put(&mut draft.config.gossip_interval_ms, parse::integer(value, 20..=10_000));
+    "replicate_ms", "10", "time between two batches of changes to a peer in milliseconds; `ephpm_kv_incr_async()` sends as often", "1 to 1000",
+        |draft, value| put(&mut draft.config.replicate_ms, parse::integer(value, 1..=1000));
+    "replicas", "2", "copies of large values", "0 to 16",
+        |draft, value| put(&mut draft.config.replicas, parse::integer(value, 0..=16).map(|n| n as u32));
+    "copy_all_max", "16", "up to this many members every one holds every small entry", "1 to 256",
+        |draft, value| put(&mut draft.config.copy_all_max, parse::integer(value, 1..=256).map(|n| n as u32));
+    "small_value_max", "512", "longest value that counts as small, in bytes", "32 to 64K",
+        |draft, value| put(&mut draft.config.small_value_max, parse::size(value, 32..=65_536).map(|n| n as u32));
+    "value_max", "1M", "longest value, in bytes", "1K to 16M",
+        |draft, value| put(&mut draft.config.value_max, parse::size(value, 1 << 10..=16 << 20).map(|n| n as u32));
+    "sweep_interval", "10", "time in which all expired entries are found, in seconds", "1 to 3600",
+        |draft, value| put(&mut draft.config.sweep_interval_s, parse::integer(value, 1..=3600));
+    "socket", "auto", "where the processes of this host meet", "auto, off, @name or an absolute path of at most 107 bytes",
+        |draft, value| put(&mut draft.config.socket, parse::socket(value));
+    "snapshot", "auto", "file that keeps the keys over a stop", "auto, off or the absolute path of a file",
+        |draft, value| put(&mut draft.config.snapshot, parse::snapshot(value));
+    "snapshot_interval", "60", "time between two snapshots, in seconds; 0 for one at the stop only", "0 to 86400",
+        |draft, value| put(&mut draft.config.snapshot_interval_s, parse::integer(value, 0..=86_400));
+    "leave_timeout_ms", "2000", "how long a stop waits for an orderly leave, in milliseconds", "0 to 60000",
+        |draft, value| put(&mut draft.config.leave_timeout_ms, parse::integer(value, 0..=60_000));
+    "namespace", "", "prefix of all keys", "at most 64 bytes",
+        |draft, value| put(&mut draft.config.namespace, parse::namespace(value));
+    "session_lock_ttl", "30", "how long a request has a session for itself at the most, in seconds; 0 for no lock", "0 to 86400",
+        |draft, value| put(&mut draft.config.session_lock_ttl_s, parse::integer(value, 0..=86_400));
+    "session_lock_wait", "10", "how long a request waits for a session that another has open, in seconds", "0 to 3600",
+        |draft, value| put(&mut draft.config.session_lock_wait_s, parse::integer(value, 0..=3_600));
+    "log", "stderr", "where the node logs", "stderr, syslog or an absolute path",
+        |draft, value| put(&mut draft.config.log, parse::log(value));
+};
+
+static LOG_LEVEL: Setting = Setting {
+    name: "ephpm_kv.log_level",
+    default: "warn",
+    meaning: "least severe message that is logged",
+    allowed: "error, warn, info, debug or trace",
+    hidden: false,
+    apply: |draft, value| put(&mut draft.config.log_level, parse::log_level(value)),
+};
+
+static SECRET: Setting = Setting {
+    name: "ephpm_kv.secret",
+    default: "",
+    meaning: "shared secret of the cluster; several, comma separated, for rotation",
+    allowed: "1 to 4 secrets in UTF-8, separated by commas",
+    hidden: true,
+    apply: |draft, value| {
+        draft.secret = secret::keys(value);
+        draft.secret.as_ref().map(|_| ())
+    },
+};
+
+static SECRET_FILE: Setting = Setting {
+    name: "ephpm_kv.secret_file",
+    default: "",
+    meaning: "file that holds the secret, or several",
+    allowed: "an absolute path",
+    hidden: true,
+    apply: |draft, value| {
+        draft.secret_file = parse::secret_file(value);
+        draft.secret_file.as_ref().map(|_| ())
+    },
+};
+
+const _: () = assert!(SECRETS_MAX == 4, "as the table says");
+
+/// All settings, in the order of the documentation.
+pub fn all() -> impl Iterator<Item = &'static Setting> {
+    PLAIN.iter().chain([&LOG_LEVEL, &SECRET, &SECRET_FILE])
+}
+
+/// Builds the settings and the keys of the secrets. `get` returns the text of an entry by its full name, or `None` if
+/// it is not set. The text of a secret is wiped after use.
+///
+/// An invalid value counts as not set, but an invalid secret, `bind` or `join` stops the cluster from starting.
+/// `network` resolves addresses. If the cluster must not start, [`Config::refusal`] has the reason.
+pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Config, Keyring) {
+    let (mut draft, mut mistake) = (Draft::default(), None);
+    for setting in all() {
+        if let Some(mut value) = get(setting.name) {
+            // A parser that returns None has left the default in place.
+            if (setting.apply)(&mut draft, &value).is_none() && setting.defines_cluster() {
+                mistake.get_or_insert_with(|| setting.complaint(&value));
+            }
+            if setting.hidden {
+                value.zeroize();
+            }
+        }
+    }
+    let keyring = draft.keyring();
+    let Draft { mut config, mut bind, mut advertise, .. } = draft;
+    let port = bind.as_ref().map(|bind| bind.port).filter(|port| *port != 0).unwrap_or(DEFAULT_PORT);
+    bind.iter_mut()
+        .chain(&mut advertise)
+        .chain(&mut config.join)
+        .filter(|it| it.port == 0)
+        .for_each(|it| it.port = port);
+    // Without `bind` there is no cluster, so a mistake in `join` does no harm.
+    if get(BIND).is_none_or(|bind| bind.is_empty()) {
+        mistake = None;
+    }
+    config.secret = !keyring.as_ref().is_ok_and(Keyring::is_empty);
+    if mistake.is_some() {
+        config.refusal = mistake;
+    } else if let Some(bind) = bind {
+        match address::plan(&bind, advertise.as_ref(), &mut config, network) {
+            Ok((bind, advertise)) => (config.bind, config.advertise) = (Some(bind), Some(advertise)),
+            Err(refusal) => config.refusal = Some(refusal),
+        }
+        if let Err(refusal) = &keyring {
+            config.refusal = Some(refusal.clone());
+        }
+    }
+    (config, keyring.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, SocketAddr};
+
+    use super::*;
+
+    struct Nowhere;
+
+    impl Network for Nowhere {
+        fn resolve(&self, target: &HostPort) -> std::io::Result<Vec<SocketAddr>> {
+            match target.host.parse::<IpAddr>() {
+                Ok(ip) => Ok(vec![SocketAddr::new(ip, target.port)]),
+                Err(_) => Err(std::io::Error::other("no such host")),
+            }
+        }
+
+        fn addresses(&self) -> Vec<IpAddr> {
+            vec![]
+        }
+    }
+
+    fn from(pairs: &[(&str, &str)]) -> Config {
+        read(|name| pairs.iter().find(|(key, _)| name == *key).map(|(_, value)| (*value).to_owned()), &Nowhere).0
+    }
+
+    #[test]
+    fn the_defaults_of_the_table_are_the_default_config() {
+        let table = read(|name| all().find(|s| s.name == name).map(|s| s.default.to_owned()), &Nowhere);
+        assert_eq!(table, (Config::default(), Keyring::new()));
+        assert_eq!(from(&[]), Config::default());
+    }
+
+    #[test]
+    fn every_setting_is_named_once_and_allows_its_default() {
+        let names: std::collections::HashSet<_> = all().map(|setting| setting.name).collect();
+        assert_eq!(names.len(), all().count());
+        for setting in all() {
+            assert!(setting.name.starts_with("ephpm_kv.") && !setting.meaning.is_empty());
+            assert!(setting.allows(setting.default), "{}", setting.name);
+        }
+    }
+
+    #[test]
+    fn a_bad_value_leaves_the_default_and_is_explained() {
+        let bad = [
+            ("enabled", "maybe"),
+            ("memory", "1M"),
+            ("advertise", "0.0.0.0:1"),
+            ("node_id", "two words"),
+            ("cluster_id", ""),
+            ("insecure", "2"),
+            ("role", "owner"),
+            ("runtime", "fiber"),
+            ("timeout_ms", "0"),
+            ("gossip_interval_ms", "19"),
+            ("replicate_ms", "1001"),
+            ("replicas", "17"),
+            ("copy_all_max", "0"),
+            ("small_value_max", "65537"),
+            ("value_max", "17M"),
+            ("sweep_interval", "1h"),
+            ("socket", "kv.sock"),
+            ("leave_timeout_ms", "-1"),
+            ("session_lock_ttl", "-1"),
+            ("session_lock_wait", "forever"),
+            ("log", "file.log"),
+            ("log_level", "loud"),
+        ];
+        for (name, value) in bad {
+            let name = format!("ephpm_kv.{name}");
+            let setting = all().find(|setting| setting.name == name).expect(&name);
+            assert!(!setting.allows(value), "{name}={value}");
+            assert_eq!(from(&[(&name, value)]), Config::default(), "{name}={value}");
+            let text = setting.complaint(value);
+            assert!(text.contains(&name) && text.contains(value) && text.contains(setting.allowed), "{text}");
+        }
+        let long = "n".repeat(65);
+        assert_eq!(from(&[("ephpm_kv.namespace", &long)]).namespace, "");
+    }
+
+    #[test]
+    fn a_bad_secret_is_not_shown_and_counts_as_one() {
+        for (name, value) in [("secret", "hush,,hush"), ("secret_file", "hush"), ("secret_file", "/nowhere/hush")] {
+            let config = from(&[("ephpm_kv.bind", "127.0.0.1:7"), (&format!("ephpm_kv.{name}"), value)]);
+            let refusal = config.refusal.expect(value);
+            assert!(config.secret && refusal.contains(&format!("ephpm_kv.{name}")), "{refusal}");
+            assert!(config.bind.is_some(), "the host's node may be asked");
+        }
+        let both = [("ephpm_kv.bind", "127.0.0.1:7"), ("ephpm_kv.secret", "a"), ("ephpm_kv.secret_file", "/nowhere")];
+        assert!(from(&both).refusal.unwrap().contains("both set"));
+        assert!(!SECRET.complaint("hush,,hush").contains("hush"));
+    }
+
+    #[test]
+    fn with_a_secret_a_cluster_may_go_beyond_loopback() {
+        let config = from(&[("ephpm_kv.bind", "192.0.2.1:7"), ("ephpm_kv.secret", "a")]);
+        assert!(config.secret && config.refusal.is_none() && config.bind.is_some());
+        assert!(from(&[("ephpm_kv.bind", "192.0.2.1:7")]).refusal.unwrap().contains("ephpm_kv.secret"));
+    }
+
+    #[test]
+    fn a_cluster_on_loopback_needs_no_more_than_an_address() {
+        let config = from(&[("ephpm_kv.bind", "[::1]:7946"), ("ephpm_kv.join", "a:1, 10.0.0.1:2")]);
+        assert_eq!(config.bind, Some("[::1]:7946".parse().unwrap()));
+        assert_eq!(config.advertise, config.bind);
+        assert_eq!(config.join.len(), 2);
+        assert_eq!(config.refusal, None);
+    }
+}

@@ -1,0 +1,538 @@
+//! The part of the host segment that the node publishes and PHP threads read without a lock: members, the owners of
+//! slots, the lease, the breakers and the node's state.
+//!
+//! Every field is an atomic and zero is its initial value, so a fresh (zeroed) mapping is a valid table.
+
+use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
+
+use super::published::{Bytes, Text};
+use crate::config::secret::{KEY_LEN, Keyring, SECRETS_MAX, SecretKey};
+
+/// Number of placement slots.
+pub const SLOTS: usize = if cfg!(feature = "few-slots") { 128 } else { SLOT_CELLS };
+
+/// The layout has room for this many slots.
+const SLOT_CELLS: usize = 16_384;
+
+/// Most members that a table holds.
+pub const MEMBERS_MAX: usize = 256;
+
+/// Longest node id in bytes.
+pub const NODE_ID_LEN_MAX: usize = 64;
+
+/// Most users whose processes may share a segment.
+const USERS_MAX: usize = 64;
+
+/// A wanted stamp that no node has.
+const RETIRED: u64 = u64::MAX;
+
+/// A running node takes back an ended lease within this time, in milliseconds. It checks at least every 100 ms.
+const TAKE_BACK_MS: u64 = 150;
+
+/// This host holds the lease.
+const LEASE_HELD: u32 = 0;
+
+/// It has lost the lease. Its increments stay pending until it has met the other members.
+const LEASE_LOST: u32 = 1;
+
+/// It has had no lease for so long that members may have forgotten it, and dropped tombstones that it lacks.
+const ISOLATED: u32 = 2;
+
+/// The owner of a slot, as this host knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// This host knows no owner.
+    Nobody,
+    /// Being handed over: inline operations must take the long way.
+    Frozen,
+    /// The member at this index of the table.
+    Member(u16),
+}
+
+const NOBODY: u16 = 0;
+const FROZEN: u16 = u16::MAX;
+
+impl Owner {
+    fn encode(self) -> u16 {
+        match self {
+            Self::Nobody => NOBODY,
+            Self::Frozen => FROZEN,
+            Self::Member(index) => index + 1,
+        }
+    }
+
+    #[inline]
+    fn decode(word: u16) -> Self {
+        match word {
+            NOBODY => Self::Nobody,
+            FROZEN => Self::Frozen,
+            // No member has such a number: the memory is damaged.
+            word if word as usize > MEMBERS_MAX => Self::Nobody,
+            word => Self::Member(word - 1),
+        }
+    }
+}
+
+/// The state of this host's node; `ephpm_kv_info()['state']`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u32)]
+pub enum NodeState {
+    /// No cluster, or none could be started (the reason says why).
+    Alone = 0,
+    /// Looking for the cluster, or catching up.
+    Joining = 1,
+    /// A member (or client) of the cluster.
+    Ready = 2,
+    /// Leaving gracefully.
+    Leaving = 3,
+}
+
+impl NodeState {
+    /// The name that scripts see.
+    pub fn name(self) -> &'static str {
+        ["alone", "joining", "ready", "leaving"][self as usize]
+    }
+
+    fn decode(word: u32) -> Self {
+        match word {
+            1 => Self::Joining,
+            2 => Self::Ready,
+            3 => Self::Leaving,
+            _ => Self::Alone,
+        }
+    }
+}
+
+/// One member of the table. A node id keeps its index until the table needs the cell for another.
+#[repr(C)]
+pub struct MemberCell {
+    /// 0: free. 1: in the view. 2: known, not in the view.
+    pub presence: AtomicU32,
+    /// 1 while the breaker is open: calls for this member are answered degraded at once.
+    pub breaker_open: AtomicU32,
+    /// Timeouts in a row; the third opens the breaker.
+    pub timeouts_in_a_row: AtomicU32,
+    /// 1 when this is a client, which owns nothing.
+    pub client: AtomicU32,
+    /// Its segment.
+    pub origin: AtomicU64,
+    /// Its boot time in nanoseconds.
+    pub generation: AtomicU64,
+    /// Its node id.
+    pub node_id: Text<NODE_ID_LEN_MAX>,
+    /// The address peers dial, `ip:port`.
+    pub address: Text<56>,
+}
+
+/// The data that the node publishes to the PHP threads of its host. See the module's description.
+#[repr(C)]
+pub struct Table {
+    /// Coarse monotonic milliseconds until which inline operations are the cluster's; renewed by the node.
+    pub lease_until_ms: AtomicU64,
+    /// [`LEASE_HELD`], [`LEASE_LOST`] or [`ISOLATED`].
+    lease_status: AtomicU32,
+    /// Number of the view that the slots were computed from.
+    pub epoch: AtomicU64,
+    /// This node's generation (boot time in nanoseconds); 0 before the first start.
+    pub generation: AtomicU64,
+    /// Process that runs the node; 0 when none does.
+    pub node_pid: AtomicU32,
+    state: AtomicU32,
+    /// Index of this node in `members`, plus one; 0 while unknown.
+    self_index: AtomicU32,
+    /// The config hash of the latest process family. A node with another hash exits, so that a new one can start.
+    pub wanted_config_hash: AtomicU64,
+    /// Coarse monotonic milliseconds before which no process starts a node again.
+    next_start_ms: AtomicU64,
+    /// Users (plus one) of the segment's PHP processes; 0: free.
+    users: [AtomicU32; USERS_MAX],
+    /// Live members in the view, this node included.
+    pub members_live: AtomicU32,
+    /// Shares of this host that no owner has acknowledged.
+    pub shares_pending: AtomicU64,
+    /// Sum of the absolute deltas of the calls whose result is still unknown.
+    pub unresolved: AtomicU64,
+    /// Age in milliseconds of the oldest change that not every peer has acknowledged.
+    pub replication_lag_ms: AtomicU64,
+    /// 1 while this host has every key of the cluster, large values at least as placeholders: a key that it lacks does
+    /// not exist.
+    complete: AtomicU32,
+    /// 1 while every host has every key, or is about to.
+    copies_all: AtomicU32,
+    /// How often a copy was dropped to make room.
+    copies_dropped: AtomicU32,
+    /// How long tombstones are kept, in milliseconds; 0: as long as they may be. See `store::TOMBSTONE_GRACE_MS`.
+    pub tombstone_grace_ms: AtomicU64,
+    /// Milliseconds since boot when this host was last seen to be on the side that holds the lease; 0: never.
+    pub connected_ms: AtomicU64,
+    /// Why the node is in its state; empty when there is nothing to say.
+    pub reason: Text<240>,
+    /// See [`Table::keyring`].
+    keyring: Bytes<{ SECRETS_MAX * KEY_LEN }>,
+    /// The members.
+    pub members: [MemberCell; MEMBERS_MAX],
+    owners: [AtomicU16; SLOT_CELLS],
+    terms: [AtomicU64; SLOT_CELLS],
+}
+
+impl MemberCell {
+    /// In the view.
+    pub fn is_present(&self) -> bool {
+        self.presence.load(Ordering::Acquire) == 1
+    }
+
+    /// Whether calls to it are sent: it is in the view and its breaker is closed.
+    pub fn takes_calls(&self) -> bool {
+        self.is_present() && self.breaker_open.load(Ordering::Relaxed) == 0
+    }
+}
+
+impl Table {
+    /// The node's state.
+    pub fn state(&self) -> NodeState {
+        NodeState::decode(self.state.load(Ordering::Acquire))
+    }
+
+    /// The reason for the state. A node that is paused or dead cannot publish that itself.
+    pub fn current_reason(&self, now_ms: u64) -> String {
+        if self.node_is_silent(now_ms) {
+            "this host's node is paused or dead: answers are degraded".to_owned()
+        } else {
+            self.reason.get()
+        }
+    }
+
+    /// Publishes the node's state with its reason.
+    pub fn set_state(&self, state: NodeState, reason: &str) {
+        self.reason.set(reason);
+        self.state.store(state as u32, Ordering::Release);
+    }
+
+    /// Whether this host has every key of the cluster, large values at least as placeholders.
+    #[inline]
+    pub fn is_complete(&self) -> bool {
+        self.complete.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether every host is to have every key: then this one keeps the states in owners' replies.
+    pub fn copies_all(&self) -> bool {
+        self.copies_all.load(Ordering::Relaxed) != 0
+    }
+
+    /// Publishes that.
+    pub fn set_copies_all(&self, all: bool) {
+        self.copies_all.store(u32::from(all), Ordering::Relaxed);
+    }
+
+    /// Publishes whether this host has every key, given how many copies had been dropped when that was found.
+    pub fn set_complete(&self, complete: bool, dropped: u32) {
+        self.complete.store(u32::from(complete), Ordering::Release);
+        std::sync::atomic::fence(Ordering::SeqCst);
+        if self.copies_dropped() != dropped {
+            self.complete.store(0, Ordering::Release);
+        }
+    }
+
+    /// How often a copy was dropped to make room, so far.
+    pub fn copies_dropped(&self) -> u32 {
+        self.copies_dropped.load(Ordering::Acquire)
+    }
+
+    /// A copy was dropped to make room.
+    pub fn dropped_copy(&self) {
+        self.copies_dropped.fetch_add(1, Ordering::AcqRel);
+        std::sync::atomic::fence(Ordering::SeqCst);
+        self.complete.store(0, Ordering::Release);
+    }
+
+    /// The keys of the cluster's secrets. They are kept here, which no core dump shows, and where a server that is
+    /// reloaded leaves new ones to a node that goes on.
+    pub fn keyring(&self) -> Keyring {
+        let bytes = zeroize::Zeroizing::new(self.keyring.get());
+        bytes.as_chunks().0.iter().map(|key| SecretKey(*key)).collect()
+    }
+
+    /// Another number after each [`Table::set_keyring`].
+    pub fn keyring_version(&self) -> u32 {
+        self.keyring.version()
+    }
+
+    /// Replaces the keys, unless they are these.
+    pub fn set_keyring(&self, keyring: &Keyring) {
+        if self.keyring() != *keyring {
+            let bytes: Vec<u8> = keyring.iter().flat_map(|key| key.0).collect();
+            self.keyring.set(&zeroize::Zeroizing::new(bytes));
+        }
+    }
+
+    /// The segment gets no node any more, unless a later family wants one; its node leaves.
+    pub fn retire(&self) {
+        self.wanted_config_hash.store(RETIRED, Ordering::Release);
+    }
+
+    /// Whether the segment is to have no node.
+    pub fn is_retired(&self) -> bool {
+        self.wanted_config_hash.load(Ordering::Acquire) == RETIRED
+    }
+
+    /// Whether the caller is the one to start a node now: then no other process is for `pause_ms`.
+    pub fn may_start(&self, now_ms: u64, pause_ms: u64) -> bool {
+        let next = self.next_start_ms.load(Ordering::Relaxed);
+        let begin =
+            |next| self.next_start_ms.compare_exchange(next, now_ms + pause_ms, Ordering::AcqRel, Ordering::Relaxed);
+        now_ms >= next && begin(next).is_ok()
+    }
+
+    /// Whether the pause after the last start of a node still lasts.
+    pub fn was_just_started(&self, now_ms: u64) -> bool {
+        now_ms < self.next_start_ms.load(Ordering::Relaxed)
+    }
+
+    /// A PHP process of this user has the segment. Beyond 64 users the others' new processes are refused.
+    pub fn add_user(&self, uid: u32) {
+        let word = uid.wrapping_add(1);
+        for user in &self.users {
+            let free = user.compare_exchange(0, word, Ordering::AcqRel, Ordering::Acquire);
+            if free.is_ok() || free == Err(word) {
+                return;
+            }
+        }
+    }
+
+    /// The users that have served requests, in order.
+    pub fn users(&self) -> impl Iterator<Item = u32> {
+        self.users.iter().map_while(|user| user.load(Ordering::Acquire).checked_sub(1))
+    }
+
+    /// Whether PHP processes of this user have had the segment.
+    pub fn has_user(&self, uid: u32) -> bool {
+        self.users.iter().any(|user| user.load(Ordering::Acquire) == uid.wrapping_add(1))
+    }
+
+    /// Whether the segment has ever had a node that got its port. Until then only its own family uses it.
+    pub fn has_had_node(&self) -> bool {
+        self.generation.load(Ordering::Acquire) != 0
+    }
+
+    /// Index of this host's node among the members, once it has one.
+    #[inline]
+    pub fn self_index(&self) -> Option<u16> {
+        (self.self_index.load(Ordering::Acquire) as u16).checked_sub(1).filter(|index| (*index as usize) < MEMBERS_MAX)
+    }
+
+    /// Publishes this node's index.
+    pub fn set_self_index(&self, index: Option<u16>) {
+        self.self_index.store(index.map_or(0, |index| u32::from(index) + 1), Ordering::Release);
+    }
+
+    /// The owner of `slot`, as this host knows it.
+    #[inline]
+    pub fn owner(&self, slot: u16) -> Owner {
+        Owner::decode(self.owners[slot as usize].load(Ordering::Acquire))
+    }
+
+    /// The term that goes with [`Table::owner`].
+    #[inline]
+    pub fn term(&self, slot: u16) -> u64 {
+        self.terms[slot as usize].load(Ordering::Acquire)
+    }
+
+    /// Publishes the owner and the term of `slot`. Meanwhile the slot reads as frozen, so that no reader takes one
+    /// owner's term for another's.
+    pub fn set_owner(&self, slot: u16, owner: Owner, term: u64) {
+        if self.term(slot) != term {
+            self.owners[slot as usize].store(FROZEN, Ordering::Release);
+            std::sync::atomic::fence(Ordering::SeqCst);
+        }
+        self.terms[slot as usize].store(term, Ordering::Release);
+        self.owners[slot as usize].store(owner.encode(), Ordering::Release);
+    }
+
+    /// Whether an inline operation at `now_ms` holds the lease.
+    #[inline]
+    pub fn holds_lease(&self, now_ms: u64) -> bool {
+        now_ms < self.lease_until_ms.load(Ordering::Acquire)
+    }
+
+    /// Whether the node has stopped renewing its lease without taking it back: it is stuck, or dead.
+    #[inline]
+    pub fn node_is_silent(&self, now_ms: u64) -> bool {
+        let until = self.lease_until_ms.load(Ordering::Acquire);
+        until != 0 && now_ms >= until.saturating_add(TAKE_BACK_MS)
+    }
+
+    /// Whether this host has had no quorum for so long that members may have dropped tombstones that it lacks.
+    pub fn is_isolated(&self) -> bool {
+        self.lease_status.load(Ordering::Acquire) == ISOLATED
+    }
+
+    /// Publishes that; whether it is news.
+    pub fn set_isolated(&self, isolated: bool) -> bool {
+        let lease_status = if isolated { ISOLATED } else { LEASE_LOST };
+        self.lease_status.swap(lease_status, Ordering::AcqRel) != lease_status
+    }
+
+    /// Whether the node last published that it holds the lease. Otherwise an owner's increments are pending.
+    #[inline]
+    pub fn is_lease_status_held(&self) -> bool {
+        self.lease_status.load(Ordering::Relaxed) == LEASE_HELD
+    }
+
+    /// Publishes that, unless the host is isolated.
+    pub fn set_lease_status_held(&self, held: bool) {
+        let (from, to) = if held { (LEASE_LOST, LEASE_HELD) } else { (LEASE_HELD, LEASE_LOST) };
+        let _ = self.lease_status.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
+    }
+
+    /// The member at `index`.
+    pub fn member(&self, index: u16) -> &MemberCell {
+        &self.members[index as usize]
+    }
+
+    /// The owner of `slot`, with the term that goes with it: the two are read as they were at one moment.
+    #[inline]
+    pub fn ownership(&self, slot: u16) -> (Owner, u64) {
+        loop {
+            let owner = self.owner(slot);
+            let term = self.term(slot);
+            std::sync::atomic::fence(Ordering::Acquire);
+            if self.owner(slot) == owner {
+                return (owner, term);
+            }
+        }
+    }
+
+    /// Whether `owner` is this host's node.
+    #[inline]
+    pub fn is_self(&self, owner: Owner) -> bool {
+        matches!(owner, Owner::Member(index) if self.self_index() == Some(index))
+    }
+
+    /// The term in which this host's node owns `slot`; `None`: it does not own the slot, or has frozen it.
+    #[inline]
+    pub fn own_term(&self, slot: u16) -> Option<u64> {
+        let (owner, term) = self.ownership(slot);
+        self.is_self(owner).then_some(term)
+    }
+
+    /// Whether this host's node owns `slot` and has not frozen it.
+    #[inline]
+    pub fn owns(&self, slot: u16) -> bool {
+        self.is_self(self.owner(slot))
+    }
+
+    /// Whether this host's node owns `slot` or is handing it over. A node freezes only its own slots.
+    pub fn holds(&self, slot: u16) -> bool {
+        let owner = self.owner(slot);
+        self.is_self(owner) || owner == Owner::Frozen
+    }
+
+    /// A cell for a member that has none: one never used, else one of a node that is gone and that no slot names.
+    pub fn free_cell(&self) -> Option<u16> {
+        let with = |presence: u32| {
+            let cells = self.members.iter().enumerate();
+            cells
+                .filter(move |(_, cell)| cell.presence.load(Ordering::Acquire) == presence)
+                .map(|(index, _)| index as u16)
+        };
+        if let Some(index) = with(0).next() {
+            return Some(index);
+        }
+        let mut named = [false; MEMBERS_MAX];
+        for slot in 0..SLOTS as u16 {
+            if let Owner::Member(index) = self.owner(slot) {
+                named[index as usize] = true;
+            }
+        }
+        with(2).find(|index| !named[*index as usize])
+    }
+
+    /// The index of `node_id`, if the table has it.
+    pub fn index_of(&self, node_id: &str) -> Option<u16> {
+        self.members
+            .iter()
+            .position(|cell| cell.presence.load(Ordering::Acquire) != 0 && cell.node_id.get() == node_id)
+            .map(|index| index as u16)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn zeroed() -> Box<Table> {
+        // SAFETY: every field is an atomic integer, for which all-zero is valid.
+        unsafe { Box::new_zeroed().assume_init() }
+    }
+
+    #[test]
+    fn a_zeroed_table_is_an_empty_one() {
+        let table = zeroed();
+        assert_eq!(table.state(), NodeState::Alone);
+        assert_eq!(table.self_index(), None);
+        assert_eq!(table.owner(16_383), Owner::Nobody);
+        assert!(!table.holds_lease(0));
+        assert_eq!(table.index_of(""), None);
+    }
+
+    #[test]
+    fn one_of_many_starts_a_node_and_then_nobody_for_a_while() {
+        let table = zeroed();
+        assert!(table.may_start(1_000, 500));
+        assert!(!table.may_start(1_000, 500) && !table.may_start(1_499, 500));
+        assert!(table.may_start(1_500, 500));
+    }
+
+    #[test]
+    fn the_keyring_is_replaced_as_a_whole() {
+        let table = zeroed();
+        assert!(table.keyring().is_empty());
+        let keys = crate::config::secret::keys("new,old").unwrap();
+        table.set_keyring(&keys);
+        let version = table.keyring_version();
+        assert_eq!(table.keyring(), keys);
+        table.set_keyring(&keys);
+        assert_eq!(table.keyring_version(), version, "nothing new");
+        table.set_keyring(&keys[..1].to_vec());
+        assert_eq!((table.keyring(), table.keyring_version() != version), (keys[..1].to_vec(), true));
+    }
+
+    #[test]
+    fn users_are_remembered() {
+        let table = zeroed();
+        assert!(!table.has_user(0));
+        for uid in [0, 33, 33, 1_000] {
+            table.add_user(uid);
+        }
+        assert!(table.has_user(0) && table.has_user(33) && table.has_user(1_000) && !table.has_user(1));
+        (2_000..2_100).for_each(|uid| table.add_user(uid));
+        assert!(table.has_user(2_000) && !table.has_user(2_099));
+    }
+
+    #[test]
+    fn a_cell_that_a_slot_names_is_not_given_away() {
+        let table = zeroed();
+        for cell in &table.members {
+            cell.presence.store(2, Ordering::Release);
+        }
+        table.members[5].presence.store(1, Ordering::Release);
+        table.set_owner(9, Owner::Member(0), 1);
+        assert_eq!(table.free_cell(), Some(1));
+        table.members[200].presence.store(0, Ordering::Release);
+        assert_eq!(table.free_cell(), Some(200), "one never used comes first");
+    }
+
+    #[test]
+    fn what_is_published_reads_back() {
+        let table = zeroed();
+        table.set_owner(7, Owner::Member(0), 3);
+        table.set_owner(8, Owner::Frozen, 4);
+        table.members[0].node_id.set("a");
+        table.members[0].presence.store(1, Ordering::Release);
+        table.set_state(NodeState::Joining, &"é".repeat(200));
+        assert_eq!((table.owner(7), table.term(7)), (Owner::Member(0), 3));
+        assert_eq!(table.owner(8), Owner::Frozen);
+        assert_eq!(table.index_of("a"), Some(0));
+        assert_eq!(table.reason.get(), "é".repeat(120));
+    }
+}

@@ -1,0 +1,266 @@
+//! The store keeps counters and byte values in the host's segment, for all its processes. See `docs/design/store.md`.
+//!
+//! A plain increment of a live counter takes no lock: it is one 16-byte compare-and-swap on the entry's {value, meta}.
+//! Most reads take none either (`lock_free`). Everything else runs under the lock of the key's shard as a redo
+//! transaction (`shard`), so a process may be killed at any instruction.
+//!
+//! A counter is the sum of its *shares*, one per (origin, incarnation). The *own share*, this segment's share of the
+//! current incarnation, lies in the entry. The others lie in a chain of pieces (`slab`). An entry is *pending* while it
+//! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
+
+mod copies;
+mod memory;
+mod ops;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+pub use copies::compaction::COMPACTION_KEPT_S;
+pub use copies::digest::Digests;
+pub use copies::merge::counter_value;
+pub use copies::placeholders::Held;
+pub use copies::reset::Inherited;
+pub use copies::saved::{SavedEntry, Source};
+use memory::layout::{Area, SHARDS};
+pub use ops::buffer::{Buffered, SentAs};
+pub use ops::denied::Ask;
+#[cfg(feature = "testing")]
+pub use ops::lock_free::Revision;
+pub use ops::op::{Op, Outcome};
+pub use ops::version::Versioned;
+pub use ops::walk::Walked;
+use parking_lot::Mutex;
+
+use crate::clock::Clock;
+use crate::error::{Refusal, SetupError};
+pub use crate::record::RequestId;
+use crate::record::{Incarnation, KeyState, State};
+use crate::segment::Segment;
+
+/// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
+/// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).
+pub const TOMBSTONE_GRACE_MS: u64 = 600_000;
+
+/// How long a tombstone is kept while every member is present and acknowledges its batches.
+pub const TOMBSTONE_GRACE_SHORT_MS: u64 = 60_000;
+
+/// How a store is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreOptions {
+    /// Changes are marked for replication and deletes leave tombstones.
+    pub clustered: bool,
+    /// Longest byte value.
+    pub value_max: u32,
+}
+
+/// The role in which this host makes a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteRole {
+    /// This segment owns the key's slot (or there is no cluster: term 0).
+    Owner {
+        /// The term of the ownership.
+        term: u64,
+    },
+    /// No owner that holds the lease is reachable. Increments go to the own share, which is pending until an owner
+    /// acknowledges it. Other changes are diverged writes until they are replayed.
+    Degraded,
+}
+
+/// The result of an increment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counted {
+    /// The value afterwards.
+    pub value: i64,
+    /// The incarnation that it was counted in.
+    pub incarnation: Incarnation,
+    /// Whether this increment began the incarnation.
+    pub created: bool,
+    /// Remaining milliseconds; `None`: no expiry.
+    pub ttl_ms: Option<u64>,
+}
+
+/// A value as it is read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// A counter.
+    Int(i64),
+    /// Bytes. A long value is owned, so that its reader need not copy it again.
+    Bytes(std::borrow::Cow<'a, [u8]>),
+    /// The length of a value whose bytes other hosts keep.
+    Placeholder(u32),
+}
+
+/// A key's time to live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ttl {
+    /// No such key.
+    NoKey,
+    /// The key has no expiry.
+    NoExpiry,
+    /// Remaining milliseconds, at least 1.
+    Ms(u64),
+}
+
+/// The result of merging a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// The entry changed.
+    Stored,
+    /// The copy had nothing new.
+    Stale,
+    /// Memory is full, or a paused process holds the shard. Nothing changed.
+    Full,
+}
+
+/// The result of merging another host's share at the owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Joined {
+    /// This state includes the share.
+    Merged(State),
+    /// The share's incarnation has ended at the owner. Carries the state that shows this, if any.
+    Ended(Option<State>),
+    /// The share was sent before the key was deleted, and the owner does not know its incarnation. Nothing changed.
+    Early,
+    /// Memory is full, or a paused process holds the shard. Nothing changed.
+    Full,
+}
+
+/// The result of replaying a diverged write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Replayed {
+    /// The owner applied the write. Carries the new state.
+    Applied(State),
+    /// The write is discarded: the key was written meanwhile or has ended. Carries the owner's state, if any.
+    Yielded(Option<State>),
+    /// Memory is full, or a paused process holds the shard. Nothing changed.
+    Full,
+}
+
+/// One drained entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Drain {
+    /// Its state.
+    pub copy: KeyState,
+    /// It has an own share or a diverged write that no owner has acknowledged.
+    pub pending: bool,
+}
+
+/// The output of [`Store::drain`].
+#[derive(Clone, Debug, Default)]
+pub struct Drained {
+    /// The latest state of changed entries.
+    pub copies: Vec<Drain>,
+    /// (stream, id) of applied requests whose effect is in `copies` or was drained earlier.
+    pub applied: Vec<(u64, u64)>,
+    /// The call finished a pass. A pass covers all entries that changed before it began.
+    pub ended: bool,
+    /// The call continued an earlier pass. Changes in pages that were already visited wait for the next pass.
+    pub resumed: bool,
+    /// The pass skipped a shard that a paused process holds.
+    pub missed: bool,
+}
+
+/// The result of a sweep.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// Entries freed.
+    pub freed: usize,
+    /// Whether the end of the memory was reached: the next sweep begins a new round.
+    pub round_ended: bool,
+}
+
+/// How full the store is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Live entries, expired ones not yet swept included.
+    pub entries: u64,
+    /// Tombstones.
+    pub tombstones: u64,
+    /// Bytes of the entries, values and share lists.
+    pub bytes_used: u64,
+    /// The capacity for them, in bytes.
+    pub bytes_total: u64,
+    /// Pending entries. Each killed process may leave this off by one until the next rescan.
+    pub pending: u64,
+}
+
+/// Why an attempt under the lock ended without a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fail {
+    /// No room for an object of this class; a retry makes sense with this many pages in the pool.
+    Need { class: usize, pages: usize },
+    /// Refused.
+    Refused(Refusal),
+    /// The request id was used before.
+    Handled,
+}
+
+pub(crate) struct StoreCore {
+    area: Area,
+    clock: Clock,
+    options: StoreOptions,
+    /// Per shard the requests applied since the last drain; pushed under the shard's lock.
+    applied: [Mutex<Vec<(u64, u64)>>; SHARDS],
+    drain: Mutex<copies::drain::DrainPass>,
+    replaced: Mutex<copies::replaced::Replaced>,
+    /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
+    streams_seen: [AtomicU32; 64],
+    /// By shard: until when this process does not search for expired entries, in coarse monotonic milliseconds.
+    no_search_until_ms: [AtomicU64; SHARDS],
+}
+
+/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call` passes
+/// request ids to `drain` through process memory.
+#[derive(Clone)]
+pub struct Store {
+    inner: Arc<StoreCore>,
+}
+
+impl Store {
+    /// Opens the store of `segment`, initialising it on first use. Panics only if the kernel refuses locks; see
+    /// [`Store::try_open`].
+    pub fn open(segment: Arc<Segment>, clock: Clock, options: StoreOptions) -> Self {
+        match Self::try_open(segment, clock, options) {
+            Ok(store) => store,
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    /// Opens the store of `segment`. Errors: the kernel refuses locks, or another process is paused during the set-up.
+    pub fn try_open(segment: Arc<Segment>, clock: Clock, options: StoreOptions) -> Result<Self, SetupError> {
+        let inner = StoreCore {
+            area: Area::open(segment)?,
+            clock,
+            options,
+            applied: std::array::from_fn(|_| Mutex::new(Vec::new())),
+            drain: Mutex::new(copies::drain::DrainPass::default()),
+            replaced: Mutex::default(),
+            streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
+            no_search_until_ms: std::array::from_fn(|_| AtomicU64::new(0)),
+        };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Holds the lock of the key's shard, as a paused process may.
+    #[cfg(feature = "testing")]
+    pub fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
+        self.inner.lock(memory::layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
+    }
+
+    /// The segment.
+    #[inline]
+    pub fn segment(&self) -> &Arc<Segment> {
+        self.inner.area.segment()
+    }
+
+    /// The clock.
+    #[inline]
+    pub fn clock(&self) -> &Clock {
+        &self.inner.clock
+    }
+
+    /// The options.
+    pub fn options(&self) -> StoreOptions {
+        self.inner.options
+    }
+}

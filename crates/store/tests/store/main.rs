@@ -1,0 +1,15 @@
+//! Tests of the store within one process. `store_processes` and `store_steps` fork, so they are separate binaries.
+
+mod buffer;
+mod compaction;
+mod expiry;
+mod figures;
+mod model;
+mod one_key;
+mod ops;
+mod placeholders;
+mod ratelimit_model;
+mod reset;
+mod shares;
+mod snapshot;
+mod threads;

@@ -1,0 +1,193 @@
+//! A snapshot carries a store's entries into another segment.
+
+use std::io::Cursor;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kv_store::clock::Clock;
+use kv_store::config::Config;
+use kv_store::metrics::Lost;
+use kv_store::record::{Key, KeyBuf, KeyState};
+use kv_store::segment::Segment;
+use kv_store::snapshot::{LoadError, Loaded, load, write};
+use kv_store::store::{Inherited, Store, StoreOptions, Ttl, Value, WriteRole};
+
+const TERM: u64 = 1 << 32;
+const OWNER: WriteRole = WriteRole::Owner { term: TERM };
+/// Written at 1,000 ms by the first release with snapshots, from [`one_of_each`]. Never regenerate it.
+const FORMAT_1: &[u8] = include_bytes!("snapshot-format-1");
+
+fn host(now_ms: u64, clustered: bool) -> Store {
+    Store::open(
+        Segment::create(8 << 20).unwrap(),
+        Clock::manual(now_ms).0,
+        StoreOptions { clustered, value_max: 1 << 20 },
+    )
+}
+
+fn key(name: &str) -> Key<'_> {
+    Key { namespace: b"site", name: name.as_bytes() }
+}
+
+fn text(store: &Store, name: &str) -> Option<String> {
+    let show = |value: Value<'_>| match value {
+        Value::Int(number) => number.to_string(),
+        Value::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Value::Placeholder(len) => format!("{len} bytes elsewhere"),
+    };
+    store.read(key(name), show).unwrap()
+}
+
+fn copy(store: &Store, name: &str) -> KeyState {
+    KeyState { key: KeyBuf::new(key(name)), state: store.state_up_to(key(name), 100).unwrap() }
+}
+
+fn save(store: &Store) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write(store, &Config { node_id: "web1".into(), ..Config::default() }, true, &mut bytes, &mut || Ok(())).unwrap();
+    bytes
+}
+
+fn load_into(store: &Store, bytes: &[u8]) -> Result<Loaded, LoadError> {
+    load(store, &Config::default(), Cursor::new(bytes))
+}
+
+fn restored(bytes: &[u8], now_ms: u64, clustered: bool) -> Store {
+    let store = host(now_ms, clustered);
+    assert_eq!(load_into(&store, bytes).unwrap().left_out, 0);
+    store.verify().unwrap();
+    store
+}
+
+fn one_of_each() -> Store {
+    let (store, other) = (host(1_000, true), host(1_000, true));
+    other.incr(key("shared"), 40, None, OWNER).unwrap();
+    other.set(key("large"), &[b'x'; 600], None, OWNER).unwrap();
+    ["shared", "large"].iter().for_each(|name| _ = store.apply_copy(&copy(&other, name), true));
+    store.incr(key("shared"), 2, None, WriteRole::Degraded).unwrap();
+    store.incr(key("timed"), -7, Some(60_000), OWNER).unwrap();
+    store.set(key("diverged"), b"12", None, WriteRole::Degraded).unwrap();
+    for (name, ttl_ms) in [("session:{a}", None), ("session:{a}:lock", None), ("deleted", None), ("short", Some(5_000))]
+    {
+        store.set(key(name), b"text", ttl_ms, OWNER).unwrap();
+    }
+    store.del(key("deleted"), OWNER).unwrap();
+    store
+}
+
+#[test]
+fn every_kind_of_entry_comes_back_also_from_format_1() {
+    for bytes in [&save(&one_of_each()), FORMAT_1] {
+        let store = restored(bytes, 11_000, true);
+        let values = ["shared", "timed", "diverged", "session:{a}", "large"].map(|name| text(&store, name).unwrap());
+        assert_eq!(values, ["42", "-7", "12", "text", "600 bytes elsewhere"]);
+        assert_eq!(store.ttl(key("timed")), Ok(Ttl::Ms(50_000)));
+        assert_eq!(["shared", "diverged", "timed"].map(|name| store.is_pending(key(name))), [true, true, false]);
+        assert!(copy(&store, "deleted").state.is_tombstone() && copy(&store, "short").state.is_tombstone());
+        assert_eq!(text(&store, "session:{a}:lock"), None);
+    }
+}
+
+#[test]
+fn a_clock_that_went_back_extends_no_ttl() {
+    assert_eq!(restored(FORMAT_1, 10, true).ttl(key("timed")), Ok(Ttl::Ms(60_000)));
+}
+
+#[test]
+fn no_file_loads_with_a_changed_bit_or_a_missing_end() {
+    let store = host(1_000, true);
+    for at in 0..FORMAT_1.len() {
+        assert!(matches!(load_into(&store, &FORMAT_1[..at]), Err(LoadError::CutOff(len)) if len == at as u64));
+        for bit in 0..8 {
+            let mut bytes = FORMAT_1.to_vec();
+            bytes[at] ^= 1 << bit;
+            assert!(load_into(&store, &bytes).is_err(), "bit {bit} of byte {at}");
+        }
+    }
+    assert_eq!(store.stats().bytes_used, 0);
+}
+
+#[test]
+fn a_full_standalone_store_fits_again() {
+    let store = host(1_000, false);
+    (0..120_000).for_each(|number| _ = store.incr(key(&number.to_string()), 1, None, WriteRole::Owner { term: 0 }));
+    assert!(store.stats().entries < 120_000);
+    assert_eq!(restored(&save(&store), 2_000, false).stats(), store.stats());
+}
+
+#[test]
+fn a_share_counts_once_however_often_its_snapshot_is_loaded() {
+    let (owner, first) = (host(1_000, true), host(1_000, true));
+    first.incr(key("n"), 5, None, WriteRole::Degraded).unwrap();
+    let bytes = save(&first);
+    first.incr(key("n"), 1, None, WriteRole::Degraded).unwrap();
+    owner.merge_handoff(&copy(&first, "n"), TERM);
+    for total in ["16", "26"] {
+        let next = restored(&bytes, 2_000, true);
+        next.incr(key("n"), 10, None, WriteRole::Degraded).unwrap();
+        owner.merge_handoff(&copy(&next, "n"), TERM);
+        assert_eq!(text(&owner, "n").unwrap(), total);
+    }
+}
+
+#[test]
+fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
+    for (expired, expected, lost) in [(false, [Some("2"), Some("12"), None], 0), (true, [None; 3], 2)] {
+        let store = restored(FORMAT_1, 2_000, true);
+        let origins = store.segment().annex().position.predecessors();
+        let (inherited, mut page) = (Inherited { origins, expired, loaded_at: 2_000 << 16, leased_at: 0 }, Some(0));
+        while let Some(from) = page {
+            page = store.forget_copies(from, &inherited);
+        }
+        assert_eq!(
+            ["shared", "diverged", "timed"].map(|name| text(&store, name)),
+            expected.map(|it| it.map(String::from))
+        );
+        assert_eq!(store.segment().metrics().lost(Lost::IncarnationEnded), lost);
+    }
+}
+
+#[test]
+fn each_key_is_whole_while_another_thread_writes() {
+    let (store, done) = (host(1_000, false), AtomicBool::new(false));
+    let write_all = |letter: u8| {
+        (0..50).for_each(|number| store.set(key(&number.to_string()), &[letter; 9_000], None, OWNER).unwrap())
+    };
+    write_all(b'a');
+    let files: Vec<Vec<u8>> = std::thread::scope(|scope| {
+        scope.spawn(|| (b'a'..=b'z').cycle().take_while(|_| !done.load(Ordering::Relaxed)).for_each(write_all));
+        let files = scope.spawn(|| (0..50).map(|_| save(&store)).collect()).join();
+        done.store(true, Ordering::Relaxed);
+        files.unwrap()
+    });
+    for store in files.iter().map(|bytes| restored(bytes, 1_000, false)) {
+        for value in (0..50).map(|number| text(&store, &number.to_string()).unwrap()) {
+            assert_eq!(value, value[..1].repeat(9_000));
+        }
+    }
+}
+
+#[test]
+fn the_fingerprint_shows_each_write_and_no_read() {
+    let store = one_of_each();
+    let mut last = store.fingerprint();
+    let mut has_changed = || std::mem::replace(&mut last, store.fingerprint()) != store.fingerprint();
+    let _ = (save(&store), text(&store, "short"));
+    assert!(!has_changed());
+    assert!(store.incr(key("timed"), 1, None, OWNER).is_ok() && has_changed());
+    assert!(store.expire(key("short"), None, OWNER).is_ok() && has_changed());
+}
+
+#[test]
+fn a_small_store_loads_counters_before_values_and_evicts_nothing() {
+    let large = host(1_000, false);
+    for number in 0..5_000 {
+        large.incr(key(&format!("n{number}")), 1, None, OWNER).unwrap();
+        large.set(key(&format!("v{number}")), &[b'x'; 900], None, OWNER).unwrap();
+    }
+    let small = Store::open(Segment::create(4 << 20).unwrap(), Clock::manual(1_000).0, large.options());
+    let loaded = load_into(&small, &save(&large)).unwrap();
+    assert!(loaded.keys > 5_000 && loaded.left_out > 0 && loaded.keys + loaded.left_out == 10_000, "{loaded:?}");
+    assert!((0..5_000).all(|number| text(&small, &format!("n{number}")).is_some()));
+    assert_eq!(small.segment().metrics().evictions.load(Ordering::Relaxed), 0);
+    small.verify().unwrap();
+}

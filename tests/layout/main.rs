@@ -1,0 +1,4 @@
+//! Holds the repository to its layout.
+
+mod layers;
+mod wishes;
