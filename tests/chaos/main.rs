@@ -35,12 +35,12 @@ fn target() -> PathBuf {
     dir
 }
 
-/// Runs a plan and judges it; the error says why nothing can be run here.
-fn judged(plan: &Plan, injection: Option<&str>, name: &str) -> Result<Verdict, String> {
+/// Runs a plan and judges it. Fails if the hosts cannot start.
+fn judged(plan: &Plan, injection: Option<&str>, name: &str) -> Verdict {
     let dir = tempfile::TempDir::new().expect("a directory");
     let planned = report::plan(plan);
     print!("{planned}");
-    let run = run::run(plan, dir.path(), KINDS, injection)?;
+    let run = run::run(plan, dir.path(), KINDS, injection).expect("hosts in network namespaces");
     let verdict = checker::judge(&run);
     let told = report::whole(&run, &verdict);
     print!("{told}");
@@ -54,7 +54,7 @@ fn judged(plan: &Plan, injection: Option<&str>, name: &str) -> Result<Verdict, S
         println!("logs and calls: {}", kept.display());
     }
     println!("report and picture: {}.txt, .svg", base.display());
-    Ok(verdict)
+    verdict
 }
 
 fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
@@ -72,54 +72,53 @@ fn caught(injection: &str, menu: Menu, rules: &[&str]) {
         // A slot is frozen for some milliseconds only: calls must be on their way.
         (plan.processes, plan.pause_us) = (4, 800);
     }
-    let verdict =
-        judged(&plan, Some(injection), &format!("{seed}-{}", injection.replace(':', "-"))).expect("namespaces");
+    let verdict = judged(&plan, Some(injection), &format!("{seed}-{}", injection.replace(':', "-")));
     assert!(verdict.broke(rules), "seed {seed}: {injection} was not found");
     println!("seed {seed}: {injection} was found");
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_injected_dropped_share_is_found() {
+fn an_injected_dropped_share_is_found() {
     caught("share-dropped:2", Menu::CutOff, &["sums", "hosts"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_injected_share_counted_twice_is_found() {
+fn an_injected_share_counted_twice_is_found() {
     caught("share-twice:2", Menu::CutOff, &["sums", "hosts", "at most once"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_injected_stale_copy_is_found() {
+fn an_injected_stale_copy_is_found() {
     caught("stale:10", Menu::Nothing, &["hosts", "own values"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_injected_resurrected_delete_is_found() {
+fn an_injected_resurrected_delete_is_found() {
     caught("resurrect:3", Menu::Nothing, &["own values", "deleted windows"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_injected_increment_that_slips_past_a_freeze_is_found() {
+fn an_injected_increment_that_slips_past_a_freeze_is_found() {
     caught("slip:1", Menu::Rolling, &["sums", "one order"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn a_injected_session_lock_that_stays_is_found() {
+fn an_injected_session_lock_that_stays_is_found() {
     caught("lock-kept:100", Menu::Nothing, &["session waits"]);
 }
 
 #[test]
 #[ignore = "planted faults; make chaos"]
-fn the_runs_without_a_injection_keep_all_promises() {
+fn the_runs_without_an_injection_keep_all_promises() {
     let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
     for menu in [Menu::CutOff, Menu::Nothing, Menu::Rolling] {
-        let verdict = judged(&Plan::draw(seed, 3, 12, menu), None, &format!("{seed}-{menu:?}")).expect("namespaces");
+        let verdict = judged(&Plan::draw(seed, 3, 12, menu), None, &format!("{seed}-{menu:?}"));
         assert!(verdict.is_right(), "seed {seed}, {menu:?}");
     }
 }
@@ -143,15 +142,11 @@ fn menu(seed: u64) -> Menu {
 }
 
 #[test]
-fn a_short_run_keeps_all_promises() {
+fn a_short_run_keeps_all_promises_in_namespaces() {
     let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
     println!("seed: EPHPM_KV_SEED={seed}");
     let plan = Plan::draw(seed, 3, 10, menu(seed));
-    match judged(&plan, None, &format!("{seed}-short")) {
-        Ok(verdict) => assert!(verdict.is_right(), "seed {seed}: see above"),
-        // Where a test may not make namespaces there is nothing to test; `make chaos` fails there.
-        Err(reason) => println!("not run: {reason}"),
-    }
+    assert!(judged(&plan, None, &format!("{seed}-short")).is_right(), "seed {seed}: see above");
 }
 
 #[test]
@@ -163,7 +158,7 @@ fn rounds_of_seeds_keep_all_promises() {
     let mut broken = Vec::new();
     for seed in first..first + rounds {
         let plan = Plan::draw(seed, hosts(seed), seconds, menu(seed));
-        let verdict = judged(&plan, None, &seed.to_string()).expect("namespaces to run in");
+        let verdict = judged(&plan, None, &seed.to_string());
         if !verdict.is_right() {
             broken.push(seed);
         }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan, Pool};
-use support::fpm::{is_root, plans, ready};
+use support::fpm::{need_root, plans, ready};
 use support::poll;
 use tempfile::TempDir;
 
@@ -68,11 +68,8 @@ impl Drop for Squatter {
 }
 
 #[test]
-fn a_host_socket_held_by_another_user_is_logged() {
-    if !is_root() {
-        println!("not run: another user needs root");
-        return;
-    }
+fn a_host_socket_held_by_another_user_is_logged_as_root() {
+    need_root();
     let dir = TempDir::new().expect("a directory");
     let path = socket_path(&dir);
     let squatter = Squatter::listen(&path);

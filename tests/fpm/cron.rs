@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 
 use support::fpm::load::{Load, Work};
 use support::fpm::master::php;
-use support::fpm::{is_root, plans, proc, settled, start_all};
+use support::fpm::{need_root, plans, proc, settled, start_all};
 use support::{number, seed};
 
 #[test]
@@ -44,11 +44,8 @@ fn cron_scripts_attach_to_the_host() {
 
 /// Only root can read the secret file. The master reads it before the workers drop privileges.
 #[test]
-fn a_script_that_may_not_read_the_secret_takes_part_through_the_hosts_node() {
-    if !is_root() {
-        println!("not run: who is not root cannot run a script as another user");
-        return;
-    }
+fn a_script_that_may_not_read_the_secret_takes_part_through_the_hosts_node_as_root() {
+    need_root();
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), "hush\n").expect("the secret");
     let path = file.path().to_string_lossy().into_owned();

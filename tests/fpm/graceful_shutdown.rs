@@ -4,7 +4,7 @@
 use support::fpm::client::Client;
 use support::fpm::load::{Load, Work};
 use support::fpm::master::{Fpm, Plan};
-use support::fpm::{is_root, metric_sum, plans, proc, ready, settled, start_all};
+use support::fpm::{metric_sum, need_root, plans, proc, ready, settled, start_all};
 use support::{number, seed};
 
 /// Repeatedly shuts the first host down with `end`, under load.
@@ -55,11 +55,8 @@ fn sigterm_to_every_process_loses_nothing() {
 }
 
 #[test]
-fn sigterm_to_the_first_process_of_a_container_loses_nothing() {
-    if !is_root() {
-        println!("not run: a container needs root");
-        return;
-    }
+fn sigterm_to_the_first_process_of_a_container_loses_nothing_in_namespaces() {
+    need_root();
     let mut plans = plans(2);
     plans[0].container = Some("mount -t tmpfs -o size=64m tmpfs /dev/shm && exec \"$@\"".into());
     assert_graceful_leave(&plans, |host| host.signal(libc::SIGTERM));

@@ -3,7 +3,7 @@
 //! They need php-fpm (`PHP_FPM`, default `php-fpm8.2`) and the module built with `--features testing`:
 //! `make test-module`. Sizes are for a small machine; `EPHPM_KV_TEST_SECONDS`, `EPHPM_KV_KILLS`, `EPHPM_KV_RELOADS` and
 //! `EPHPM_KV_STOPS` make them larger, `EPHPM_KV_SEED` repeats a run. Containers and pools of several users need root:
-//! without it those tests say so and end.
+//! without it `make test` counts those tests as skipped.
 
 mod bad_surroundings;
 mod closed_settings;

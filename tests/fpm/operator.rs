@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan, Pool, php};
-use support::fpm::{becomes, is_root, plans, proc, standalone, start_all};
+use support::fpm::{becomes, need_root, plans, proc, standalone, start_all};
 use support::host::module;
 use support::sources::root;
 use support::{poll, ports};
@@ -29,9 +29,10 @@ fn three(change: impl Fn(Plan) -> Plan) -> Vec<Fpm> {
     start_all(&plans(3).into_iter().map(change).collect::<Vec<_>>())
 }
 
-/// Whether the test has a network namespace of its own, see `scripts/alone.sh`.
-fn is_alone() -> bool {
-    is_root() && std::os::unix::process::parent_id() == 1
+/// Fails unless the test has a network namespace of its own, see `scripts/alone.sh`.
+fn need_own_namespaces() {
+    need_root();
+    assert_eq!(std::os::unix::process::parent_id(), 1, "this test needs its own namespaces: run it with `make test`");
 }
 
 #[test]
@@ -67,25 +68,36 @@ fn the_command_reads_and_writes_the_keys_of_a_server() {
     assert_eq!(host.client(0).eval("ephpm_kv_keys()"), "[\"user:1\"]");
 }
 
-#[test]
-fn the_command_finds_a_cluster_whose_settings_only_the_server_has() {
+/// Two hosts with settings that a bare PHP lacks, and a key of the second.
+fn two_with_own_settings() -> (Vec<Fpm>, String) {
     let hosts = start_all(
         &plans(2).into_iter().map(|plan| plan.set("replicas", "1").set("secret", "hush")).collect::<Vec<_>>(),
     );
-    let bare = |words: &str| {
-        let mut php = Command::new("php");
-        php.arg("-n").arg(format!("-dextension={}", module().display()));
-        run(php, words)
-    };
     let key = hosts[0].client(0).keys_owned_by(&hosts[1].plan.name, "k", 1).remove(0);
     assert_eq!(bare(&format!("--socket {} incr {key}", hosts[0].plan.host_socket())), "(integer) 1");
+    (hosts, key)
+}
+
+/// The same as [`run`], in a PHP without a php.ini.
+fn bare(words: &str) -> String {
+    let mut php = Command::new("php");
+    php.arg("-n").arg(format!("-dextension={}", module().display()));
+    run(php, words)
+}
+
+#[test]
+fn the_command_finds_a_cluster_whose_settings_only_the_server_has() {
+    let (hosts, key) = two_with_own_settings();
     assert_eq!(kv(&hosts[0], &format!("owner {key}")), hosts[1].plan.name);
-    if is_alone() {
-        assert!(bare("ping").contains("several servers run here"));
-        let mut hosts = hosts;
-        hosts.remove(0).terminate();
-        assert_eq!(bare(&format!("get {key}")), "1");
-    }
+}
+
+#[test]
+fn the_command_needs_no_socket_if_one_server_runs_in_namespaces() {
+    need_own_namespaces();
+    let (mut hosts, key) = two_with_own_settings();
+    assert!(bare("ping").contains("several servers run here"));
+    hosts.remove(0).terminate();
+    assert_eq!(bare(&format!("get {key}")), "1");
 }
 
 fn finds_counts_and_deletes(hosts: &[Fpm], askers: usize) {
@@ -186,10 +198,8 @@ fn all_sessions_of_a_user_end_on_all_hosts() {
 }
 
 #[test]
-fn a_closed_port_is_named_by_the_answer_the_state_the_metric_and_one_line() {
-    if !is_alone() {
-        return println!("not run: a firewall needs a network namespace");
-    }
+fn a_closed_port_is_named_by_the_answer_the_state_the_metric_and_one_line_in_namespaces() {
+    need_own_namespaces();
     let nft = |rules: &str| assert!(Command::new("nft").arg(rules).status().expect("nft runs").success());
     for (verdict, label, words) in
         [("reject with tcp reset", "refused", "has refused"), ("drop", "silent", "is silent")]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan};
-use support::fpm::{is_root, plans, proc, ready};
+use support::fpm::{is_root, need_root, plans, proc, ready};
 use support::poll;
 
 /// The counter that the preloaded script adds 1 to.
@@ -43,10 +43,7 @@ fn preloading_starts_nothing_and_counts_once() {
 }
 
 #[test]
-fn preloading_as_another_user_starts_nothing_and_counts_once() {
-    if !is_root() {
-        println!("not run: another user needs root");
-        return;
-    }
+fn preloading_as_another_user_starts_nothing_and_counts_once_as_root() {
+    need_root();
     check(Some("www-data"));
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan, Pool, php, php_fpm};
-use support::fpm::{becomes, is_root, next_snapshot, proc, snapshot_path, standalone};
+use support::fpm::{becomes, need_root, next_snapshot, proc, snapshot_path, standalone};
 use support::poll;
 use tempfile::TempDir;
 
@@ -100,10 +100,8 @@ fn a_reload_into_too_little_memory_keeps_all_keys_in_a_file() {
 }
 
 #[test]
-fn a_full_or_read_only_disk_gives_one_line_and_keeps_the_previous_snapshot() {
-    if !is_root() {
-        return println!("not run: only root can mount");
-    }
+fn a_full_or_read_only_disk_gives_one_line_and_keeps_the_previous_snapshot_in_namespaces() {
+    need_root();
     for (then, words) in [("true", "No space left"), ("mount -o remount,ro $d", "Read-only file system")] {
         let (mut plan, file, dir) = with_file();
         let host = Fpm::start(&plan);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::fpm::client::Request;
 use support::fpm::master::Pool;
-use support::fpm::{is_root, plans, proc, ready, start_all};
+use support::fpm::{need_root, plans, proc, ready, start_all};
 use support::poll;
 
 /// Its effective user, by number.
@@ -13,11 +13,8 @@ fn user(pid: u32) -> String {
 }
 
 #[test]
-fn pools_of_two_users_share_one_node_that_either_starts() {
-    if !is_root() {
-        println!("not run: pools of several users need root");
-        return;
-    }
+fn pools_of_two_users_share_one_node_that_either_starts_as_root() {
+    need_root();
     let mut plans = plans(2);
     plans[0].pools = vec![Pool::new("one", 2, "www-data"), Pool::new("two", 2, "nobody")];
     let hosts = start_all(&plans);
@@ -53,11 +50,8 @@ fn pools_of_two_users_share_one_node_that_either_starts() {
 }
 
 #[test]
-fn a_script_cannot_open_the_segment() {
-    if !is_root() {
-        println!("not run: where everybody is one user, that user may");
-        return;
-    }
+fn a_script_cannot_open_the_segment_as_root() {
+    need_root();
     let hosts = start_all(&plans(1));
     let client = hosts[0].client(0);
     assert_eq!(client.incr("closed"), (1, false));

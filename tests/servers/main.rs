@@ -1,8 +1,8 @@
 //! Tests Apache, `php -S` and CLI scripts as the hosts of real clusters on loopback.
 //!
 //! The tests need Apache with mod_php and the module built with `--features testing`: `make test-module`. Sizes are for
-//! a small machine; `EPHPM_KV_TEST_SECONDS` and `EPHPM_KV_RELOADS` make them larger. Without root, tests that need it
-//! print a note and pass.
+//! a small machine; `EPHPM_KV_TEST_SECONDS` and `EPHPM_KV_RELOADS` make them larger. Without root, `make test` counts
+//! the tests that need it as skipped.
 
 mod apache;
 mod attach;

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::fpm::{is_root, plans, ready};
+use support::fpm::{need_root, plans, ready};
 use support::host::{Spec, php};
 use support::poll;
 
@@ -62,11 +62,8 @@ fn counts_as_a_client(command: impl Fn(&Spec) -> Command, why: &str) {
 }
 
 #[test]
-fn an_unrelated_user_joins_as_a_client() {
-    if !is_root() {
-        println!("not run: another user needs root");
-        return;
-    }
+fn an_unrelated_user_joins_as_a_client_as_root() {
+    need_root();
     let nobody = |spec: &Spec| {
         let mut command = php(spec);
         command.uid(NOBODY).gid(NOBODY);
@@ -76,11 +73,8 @@ fn an_unrelated_user_joins_as_a_client() {
 }
 
 #[test]
-fn a_process_in_another_pid_namespace_joins_as_a_client() {
-    if !is_root() {
-        println!("not run: a namespace needs root");
-        return;
-    }
+fn a_process_in_another_pid_namespace_joins_as_a_client_in_namespaces() {
+    need_root();
     let contained = |spec: &Spec| {
         let inner = php(spec);
         let mut command = Command::new("unshare");

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use support::cluster::specs;
-use support::fpm::is_root;
+use support::fpm::need_root;
 use support::host::{Host, Spec, php};
 use tempfile::TempDir;
 
@@ -55,11 +55,8 @@ fn processes_attach_through_the_socket_file_and_remove_it_on_exit() {
 }
 
 #[test]
-fn a_file_of_another_user_that_cannot_be_replaced_is_reported() {
-    if !is_root() {
-        println!("not run: another user needs root");
-        return;
-    }
+fn a_file_of_another_user_that_cannot_be_replaced_is_reported_as_root() {
+    need_root();
     for mode in [0o666, 0o755] {
         let dir = TempDir::new().expect("a directory");
         let (spec, path) = at_a_path(&dir);

@@ -90,6 +90,12 @@ pub fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
+/// Fails without root. Such a test ends its name with `_as_root` or `_in_namespaces`: `scripts/test.sh` then counts it
+/// as skipped where it cannot run.
+pub fn need_root() {
+    assert!(is_root(), "this test needs root");
+}
+
 /// The plan of a host without a cluster.
 pub fn standalone() -> Plan {
     plans(1).remove(0).standalone()
