@@ -12,11 +12,9 @@ use crate::pages::{Block, blocks};
 const BEFORE: &str = "$ip = '192.0.2.7';\n";
 
 /// Blocks that are neither PHP nor settings of ours, by how they begin, and why they are not run.
-const NOT_RUN: [(&str, &str); 15] = [
+const NOT_RUN: [(&str, &str); 13] = [
     ("make", "builds, installs or tests everything, as root"),
     ("(umask 077; openssl rand", "writes to /etc as root"),
-    ("$ ps ", "looks at a running server"),
-    ("$ ss ", "looks at a running server"),
     ("$ ephpm-kv why", "needs a cluster whose majority has died"),
     ("# nftables", "changes a firewall as root"),
     ("[Service]", "is for systemd"),
