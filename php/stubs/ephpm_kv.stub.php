@@ -17,7 +17,10 @@
  *   below as "on a refusal".
  * - Without an owner in reach an increment is counted on this host and merged later, and a set, delete or new expiry is
  *   made on this host and replayed later, unless the key was written elsewhere meanwhile; {@see ephpm_kv_degraded()} says
- *   so. No call waits longer than `ephpm_kv.timeout_ms`.
+ *   so.
+ * - A call waits up to `ephpm_kv.timeout_ms` for an owner. The first calls of a host also wait for its snapshot, and up to
+ *   `ephpm_kv.join_wait_ms` (2 s) for its cluster. Calls that ask several hosts can take longer.
+ * - Full memory evicts values, also those that are held as locks. It never evicts counters or rate limits.
  * - With `ephpm_kv.enabled=0`, or when the set-up failed (a warning at start-up says why), every function returns what
  *   it returns on a refusal, without a warning.
  */
@@ -120,7 +123,7 @@ function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void
 function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array {}
 
 /**
- * Reads a value.
+ * Reads a value from this host's copy. Under a lock, use {@see ephpm_kv_get_fresh()}.
  *
  * @param string $key 1 to 1,024 bytes
  * @return string|null the bytes, a counter in decimal; null if there is no such key, and on a refusal
@@ -130,7 +133,7 @@ function ephpm_kv_get(string $key): ?string {}
 
 /**
  * Reads a value at the key's owner. {@see ephpm_kv_get()} reads this host's copy, which lacks the writes that other hosts made in
- * the last 10 to 20 ms. Without the owner it reads a copy, and is degraded.
+ * the last 10 to 20 ms, or more in a large cluster. Without the owner it reads a copy, and is degraded.
  *
  * @param string $key 1 to 1,024 bytes
  * @return string|null as with {@see ephpm_kv_get()}
@@ -167,7 +170,8 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool {}
 
 /**
  * Stores a value unless the key exists: of any number of callers on any hosts one wins. Decided by the key's owner, and
- * answered when a quorum of the hosts knows of it, which takes a round trip; there is no degraded answer.
+ * answered when a quorum of the hosts knows of it, which takes a round trip; there is no degraded answer. Full memory
+ * can evict the value, and then a second caller wins.
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB); an integer as with {@see ephpm_kv_set()}
@@ -243,9 +247,9 @@ function ephpm_kv_ttl(string $key): int {}
 function ephpm_kv_pttl(string $key): int {}
 
 /**
- * Deletes every key of this namespace, on all hosts.
+ * Deletes every key of this namespace on all hosts, PHP's sessions included. Rate limits stay.
  *
- * @return bool true if every owner did; false if one was out of reach, and on a refusal
+ * @return bool true if every owner confirmed; false if one did not in time, as in a large flush, and on a refusal
  */
 function ephpm_kv_flush_all(): bool {}
 
@@ -253,7 +257,7 @@ function ephpm_kv_flush_all(): bool {}
  * Whether the last operation of this thread was degraded: answered without the key's owner, or by a host that cannot
  * be sure to speak for the cluster.
  *
- * @return bool false before the first operation
+ * @return bool false before the first operation, and on a host with no cluster configured
  */
 function ephpm_kv_degraded(): bool {}
 
@@ -315,10 +319,10 @@ function ephpm_kv_forget(array $node_ids): bool {}
 
 /**
  * Decides whether one more hit is within a limit and counts it if it is, in one atomic step at the key's owner: all hosts
- * together never allow more. A hit that is not allowed is not counted. Limits are apart from the keys of other functions, and
- * ephpm_kv_flush_all() leaves them alone; nothing of a limit is ever evicted while it counts.
+ * together allow no more, unless an answer is degraded. A hit that is not allowed is not counted. Limits are apart from the keys
+ * of other functions, and ephpm_kv_flush_all() leaves them alone; nothing of a limit is ever evicted while it counts.
  *
- * @param string $key who or what is limited, 1 to 1,024 bytes
+ * @param string $key who or what is limited, 1 to 1,024 bytes. Give each rule its own key: two rules on one key share one count
  * @param int $limit hits per window, 1 to 4,294,967,295. Another one than before takes effect at once
  * @param int|float $window seconds, greater than 0, at most 315,576,000
  * @param int $cost how many hits this one is worth. 0 is always allowed and counts nothing, less than 0 gives back. More than
