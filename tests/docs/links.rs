@@ -1,4 +1,4 @@
-//! Links within the repository lead somewhere.
+//! Links within the repository lead somewhere, and the README leads to every page.
 
 use std::path::Path;
 
@@ -35,4 +35,16 @@ fn every_link_leads_somewhere() {
         }
     }
     assert!(lost.is_empty(), "{}", lost.join("\n"));
+}
+
+#[test]
+fn the_readme_has_every_page_of_the_manual_in_its_table() {
+    let readme = Page::read("README.md").text;
+    let rows: Vec<&str> = readme.lines().filter(|line| line.starts_with("| [")).collect();
+    for Page { name, .. } in pages::all() {
+        if name != "README.md" && !name.starts_with("docs/design/") {
+            let link = format!("]({name})");
+            assert!(rows.iter().any(|row| row.contains(&link)), "README.md's table lacks {name}");
+        }
+    }
 }

@@ -22,9 +22,9 @@ pub struct Block {
     pub output: Option<String>,
 }
 
-/// `README.md`, `CONTRIBUTING.md` and all pages under `docs/`.
+/// `README.md`, `CHANGELOG.md`, `CONTRIBUTING.md` and all pages under `docs/`.
 pub fn all() -> Vec<Page> {
-    let mut names = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned()];
+    let mut names = Vec::from(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(str::to_owned));
     for folder in ["docs", "docs/design"] {
         let files =
             std::fs::read_dir(root().join(folder)).expect(folder).map(|entry| entry.expect("an entry").file_name());
