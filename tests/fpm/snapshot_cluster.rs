@@ -1,4 +1,4 @@
-//! Three php-fpm hosts stop and start with their snapshots. `src/node/simulation/run/restarts.rs` tries more orders.
+//! Three php-fpm hosts stop and start with their snapshots. `crates/simulation/src/run/restarts.rs` tries more orders.
 
 use std::time::Duration;
 

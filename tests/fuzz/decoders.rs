@@ -1,5 +1,5 @@
 //! Fuzz targets for each decoder of untrusted bytes and for the segment. `cargo fuzz` searches for failing inputs, and
-//! `tests/fuzz.rs` runs the same code on the corpus and on mutations of it.
+//! `tests/fuzz/main.rs` runs the same code on the corpus and on mutations of it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

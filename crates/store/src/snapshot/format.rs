@@ -1,4 +1,4 @@
-//! The bytes of a snapshot. Format 1 never changes: `tests/store/snapshot-format-1` must load in every release.
+//! The bytes of a snapshot. Format 1 never changes: `crates/store/tests/store/snapshot-format-1` must load in every release.
 //!
 //! A file has the magic, the format (32 bits) and blocks. A block has its length (32 bits), a checksum (64 bits) and
 //! that many bytes; integers are little endian. The checksum is XXH3, seeded with that of the block before. The first

@@ -1,5 +1,5 @@
 //! Threads of one process on one segment, as under a threaded server: what they count adds up, and nothing is torn.
-//! `EPHPM_KV_THREAD_TURNS` turns for each thread. (Other processes are `tests/store_processes.rs`.)
+//! `EPHPM_KV_THREAD_TURNS` turns for each thread. (Other processes are `crates/store/tests/store_processes.rs`.)
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
