@@ -364,6 +364,7 @@ mod tests {
         assert!(text.contains("ephpm_kv_lost_total{reason=\"unresolved\"} 2\n"));
         assert!(text.contains("ephpm_kv_members 3\n"));
         assert!(text.contains("ephpm_kv_replication_lag_seconds 0.012\n"));
+        assert!(text.contains("# TYPE ephpm_kv_members "));
         for line in text.lines().filter(|line| line.starts_with("# TYPE")) {
             assert_eq!(text.matches(line).count(), 1, "{line}");
         }

@@ -284,6 +284,7 @@ fn killed_at_any_moment(clustered: bool) {
     let recoveries = store.segment().metrics().lock_recoveries.load(Ordering::Relaxed);
     println!("{recoveries} locks taken over");
     assert!(recoveries > 0);
+    assert!(ledger.done.0.iter().any(|done| done.load(Ordering::SeqCst) > 0), "no increment succeeded");
     if clustered {
         return;
     }

@@ -166,7 +166,8 @@ mod tests {
         let parts: Vec<&str> = text.split(':').collect();
         let other_inode = format!("{}:{}:{}:{}:1", parts[0], parts[1], parts[2], parts[3]);
         let twice = format!("{}:{}:{}:{}:{}", parts[0], parts[1], parts[1], parts[3], parts[4]);
-        let no_pipe = format!("{}:{}:{}:{}:{}", parts[0], parts[0], parts[2], parts[3], parts[4]);
+        let file = tempfile::tempfile().unwrap();
+        let no_pipe = format!("{}:{}:{}:{}:{}", parts[0], file.as_raw_fd(), parts[2], parts[3], parts[4]);
         for wrong in ["", "1:2:3", "a:b:c:d:e", "0:1:2:3:4", "90000:90001:90002:1:1", &other_inode, &twice, &no_pipe] {
             assert!(Descriptors::inherit(wrong).is_err(), "{wrong}");
         }

@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(Segment::join(empty).err().unwrap().why, "not a segment");
         let mut unsealed = one.descriptors().duplicate().unwrap();
         unsealed.memory = rustix::fs::memfd_create("plain", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        assert!(Segment::join(unsealed).is_err());
+        assert_eq!(Segment::join(unsealed).err().unwrap().why, "its size is not sealed");
         // SAFETY: the field is aligned and no thread reads it meanwhile.
         unsafe { (*one.base.cast::<Header>().as_ptr()).layout = layout() + 1 };
         let error = Segment::join(one.descriptors().duplicate().unwrap()).err().unwrap();

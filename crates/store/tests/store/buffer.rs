@@ -123,21 +123,27 @@ fn a_refused_amount_and_one_without_a_known_result_count_as_lost() {
 fn threads_lose_nothing_while_amounts_are_taken() {
     let (host, is_done) = (open(), AtomicBool::new(false));
     let add = || {
+        let mut buffered = 0_u32;
         for _ in 0..100_000 {
-            if !host.store.buffer(KEY, 1, None) {
+            if host.store.buffer(KEY, 1, None) {
+                buffered += 1;
+            } else {
                 host.store.incr(KEY, 1, None, OWNER).unwrap();
             }
         }
+        buffered
     };
-    std::thread::scope(|scope| {
+    let buffered = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 host.store.take_buffered(|_| true).iter().for_each(|it| host.store.apply_buffered(it, OWNER).unwrap());
             }
         });
-        [scope.spawn(add), scope.spawn(add), scope.spawn(add)].into_iter().for_each(|it| it.join().unwrap());
+        let buffered = [scope.spawn(add), scope.spawn(add), scope.spawn(add)].map(|it| it.join().unwrap());
         is_done.store(true, Ordering::Relaxed);
+        buffered
     });
+    assert_ne!(buffered, [0; 3], "the buffer refused every increment");
     host.store.empty_buffer();
     assert_eq!(host.value(), Some(300_000));
     host.store.verify().unwrap();

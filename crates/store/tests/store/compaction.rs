@@ -110,13 +110,17 @@ fn compactions_go_when_nobody_can_have_copies_of_what_they_cover() {
     let (a, b, c) = heir();
     assert!(c.compact(3, &[a.origin(), b.origin()]));
     assert_eq!(c.shares().len(), 3);
+    let with_compactions = c.copy().unwrap();
     c.hand.fetch_add(COMPACTION_KEPT_S * 1_000, Ordering::Relaxed);
     assert!(c.compact(3, &[]));
     assert_eq!((c.value(), c.shares().len()), (Some(16), 1));
-    // A copy that still has them learns nothing wrong, and forgets them in time.
+    // A copy that still has them learns nothing wrong.
     let d = Host::new(1_000_000);
     d.take(&b.copy().unwrap());
+    d.take(&with_compactions);
     d.take(&c.copy().unwrap());
+    assert_eq!(d.value(), Some(16));
+    d.store.verify().unwrap();
     c.store.verify().unwrap();
 }
 
@@ -124,7 +128,7 @@ fn compactions_go_when_nobody_can_have_copies_of_what_they_cover() {
 
 /// Forks of ownership, compactions on any side and of any host (gone or not), hosts that are replaced after they have
 /// told all, and copies that come again, late and out of order.
-fn history(seed: u64) -> Result<(), String> {
+fn history(seed: u64, compactions: &mut u32) -> Result<(), String> {
     let mut dice = Dice(seed);
     let n = 2 + dice.below(3);
     let mut hosts: Vec<Host> = (0..n).map(|i| Host::new(1_000_000 + i as u64 * 50_000)).collect();
@@ -165,7 +169,7 @@ fn history(seed: u64) -> Result<(), String> {
         } else if chance < 0.40 {
             if view[i] == i {
                 let gone: Vec<u64> = origins.iter().copied().filter(|_| dice.chance() < 0.5).collect();
-                hosts[i].compact(terms[i], &gone);
+                *compactions += u32::from(hosts[i].compact(terms[i], &gone));
             }
         } else if chance < 0.48 {
             if let Some(copy) = hosts[i].copy() {
@@ -226,7 +230,9 @@ fn history(seed: u64) -> Result<(), String> {
 
 #[test]
 fn random_histories_with_compactions_end_exact() {
+    let mut compactions = 0;
     let wrong: Vec<(u64, String)> =
-        (0..2_000).filter_map(|seed| history(seed).err().map(|error| (seed, error))).collect();
+        (0..2_000).filter_map(|seed| history(seed, &mut compactions).err().map(|error| (seed, error))).collect();
     assert!(wrong.is_empty(), "{} wrong, first {}: {}", wrong.len(), wrong[0].0, wrong[0].1);
+    assert!(compactions > 100, "only {compactions} compactions changed an entry");
 }

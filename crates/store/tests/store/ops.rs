@@ -74,6 +74,7 @@ fn what_cannot_be_done_changes_nothing() {
     assert_eq!(store.incr(key(b"m"), -1, None, OWNER), Err(Refusal::Overflow));
     let huge = vec![b'x'; 16 * MB as usize + 1];
     assert_eq!(store.set(key(b"text"), &huge, None, OWNER), Err(Refusal::ValueTooLarge));
+    assert_eq!(get(&store, b"text").unwrap(), b"abc");
     assert_eq!(store.set(key(b"text"), &huge[1..], None, OWNER), Err(Refusal::MemoryFull));
     assert_eq!(get(&store, b"n").unwrap(), i64::MAX.wrapping_sub(1).to_string().into_bytes());
     store.verify().unwrap();

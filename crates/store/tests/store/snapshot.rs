@@ -110,7 +110,7 @@ fn no_file_loads_with_a_changed_bit_or_a_missing_end() {
 fn a_full_standalone_store_fits_again() {
     let store = host(1_000, false);
     (0..120_000).for_each(|number| _ = store.incr(key(&number.to_string()), 1, None, WriteRole::Owner { term: 0 }));
-    assert!(store.stats().entries < 120_000);
+    assert!((5_000..120_000).contains(&store.stats().entries), "{:?}", store.stats());
     assert_eq!(restored(&save(&store), 2_000, false).stats(), store.stats());
 }
 

@@ -26,10 +26,10 @@ fn store() -> Store {
 fn what_threads_count_adds_up_while_others_write_and_sweep() {
     let (store, turns) = (store(), turns());
     let limit = Rule { limit: turns, window_ms: 3_600_000, policy: Policy::Fixed };
-    let allowed = AtomicU64::new(0);
+    let (allowed, found) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
-            let (store, allowed) = (&store, &allowed);
+            let (store, allowed, found) = (&store, &allowed, &found);
             scope.spawn(move || {
                 for turn in 0..turns {
                     let name = format!("counter {}", turn % KEYS);
@@ -50,7 +50,9 @@ fn what_threads_count_adds_up_while_others_write_and_sweep() {
                                 Value::Bytes(bytes) => bytes.iter().all(|byte| *byte == bytes[0]),
                                 _ => false,
                             };
-                            assert_ne!(store.read(key, whole), Ok(Some(false)), "a value of two writers");
+                            let read = store.read(key, whole);
+                            assert_ne!(read, Ok(Some(false)), "a value of two writers");
+                            found.fetch_add(u64::from(read == Ok(Some(true))), Ordering::Relaxed);
                         }
                     }
                 }
@@ -64,6 +66,7 @@ fn what_threads_count_adds_up_while_others_write_and_sweep() {
     };
     assert_eq!((0..KEYS).map(counted).sum::<i64>(), (THREADS * turns) as i64);
     assert_eq!(allowed.into_inner(), turns, "of {} hits", THREADS * turns);
+    assert!(found.into_inner() > 0, "no read found a value");
     store.verify().expect("the store is whole");
 }
 
@@ -122,7 +125,7 @@ fn dropping_a_copy_loses_no_concurrent_degraded_increment() {
             std::thread::yield_now();
         }
     };
-    let mut lost = 0;
+    let (mut lost, mut refused) = (0, 0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for turn in 1..=turns() / 4 {
@@ -138,7 +141,9 @@ fn dropping_a_copy_loses_no_concurrent_degraded_increment() {
             let counted = store.incr(key, 1, None, WriteRole::Degraded).is_ok();
             wait_for(&dropped, turn);
             lost += u32::from(counted && store.read(key, |_| ()) == Ok(None));
+            refused += u64::from(!counted);
         }
     });
     assert_eq!(lost, 0);
+    assert!(refused <= turns() / 8, "{refused} of {} increments were refused", turns() / 4);
 }
