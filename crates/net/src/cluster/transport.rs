@@ -278,7 +278,11 @@ mod tests {
         let socket = bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let before = rustix::net::sockopt::socket_recv_buffer_size(&socket).unwrap();
         prepare(&socket).unwrap();
-        assert!(rustix::net::sockopt::socket_recv_buffer_size(&socket).unwrap() >= before);
+        // A second socket shows what the system allows without privileges.
+        let probe = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        rustix::net::sockopt::set_socket_recv_buffer_size(&probe, RECEIVE_BUFFER).unwrap();
+        let allowed = rustix::net::sockopt::socket_recv_buffer_size(&probe).unwrap();
+        assert!(rustix::net::sockopt::socket_recv_buffer_size(&socket).unwrap() >= allowed.max(before));
     }
 
     #[test]

@@ -392,6 +392,10 @@ mod tests {
             // The sender that overflows the table succeeds with its second message.
             assert!((0..2).any(|_| !carry(&mut a, &mut b, b"one").1.is_empty()));
         }
+        // All senders had one address, so the table of addresses needs its own overflow.
+        for port in 0..=PEERS_MAX as u16 {
+            b.seal(at(port), b"one");
+        }
         assert!(b.senders.len() <= SENDERS_MAX && b.peers.len() <= PEERS_MAX);
     }
 }

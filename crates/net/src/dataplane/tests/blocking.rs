@@ -177,9 +177,7 @@ fn after_a_timeout_the_next_call_gets_its_own_answer() {
     assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(5));
     host.release_after(Duration::ZERO, "slow", value(-1)).join().unwrap();
     for _ in 0..50 {
-        let Response::Reply(_) = blocking.call(&Request::Ping, soon()).map(|_| value(0)).unwrap() else {
-            unreachable!()
-        };
+        assert_eq!(blocking.call(&Request::Ping, soon()).unwrap(), Response::Pong { vouches: true });
     }
     assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(10));
     assert_eq!(blocking.id_last(), 53);

@@ -79,8 +79,8 @@ fn arb_slots() -> impl Strategy<Value = Vec<SlotRange>> {
     vec((0_u16..16_384, 1_u16..16_384).prop_map(|(first, count)| SlotRange { first, count }), 0..5)
 }
 
-fn arb_request() -> impl Strategy<Value = Request> {
-    let op = prop_oneof![
+fn arb_op() -> impl Strategy<Value = Op> {
+    prop_oneof![
         (vec(any::<i64>(), 1..6), any::<Option<u64>>()).prop_map(|(deltas, ttl_ms)| Op::Incr { deltas, ttl_ms }),
         (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::Set { value, ttl_ms }),
         (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::SetNx { value, ttl_ms }),
@@ -93,12 +93,15 @@ fn arb_request() -> impl Strategy<Value = Request> {
         Just(Op::Del),
         any::<Option<u64>>().prop_map(|ttl_ms| Op::Expire { ttl_ms }),
         any::<bool>().prop_map(|bytes| Op::Get { bytes }),
-    ];
+    ]
+}
+
+fn arb_request() -> impl Strategy<Value = Request> {
     let wants = prop_oneof![Just(Wants::All), arb_slots().prop_map(Wants::Slots)];
     let applied = (any::<u64>(), vec(any::<u64>(), 0..5)).prop_map(|(stream, ids)| AppliedIds { stream, ids });
     prop_oneof![
         Just(Request::Ping),
-        (arb_key(), op).prop_map(|(key, op)| call(key, op)),
+        (arb_key(), arb_op()).prop_map(|(key, op)| call(key, op)),
         (any::<u64>(), any::<u64>(), arb_copies(), vec(applied, 0..3)).prop_map(
             |(position, after, copies, applied)| Request::Replicate(Batch { position, after, copies, applied })
         ),
@@ -207,16 +210,17 @@ proptest! {
     }
 
     #[test]
-    fn unanswered_calls_round_trip(request in arb_request(), node_id in ".{0,20}", origin: u64, stream: u64, id: u64) {
-        if let Request::Call(call) = request {
-            let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, told: !id };
-            let mut out = BytesMut::new();
-            encode_unanswered(&unanswered, &mut out);
-            for len in 0..out.len() {
-                prop_assert_eq!(decode_unanswered(BytesMut::from(&out[..len])), None);
-            }
-            prop_assert_eq!(decode_unanswered(out), Some(unanswered));
+    fn unanswered_calls_round_trip(
+        key in arb_key(), op in arb_op(), node_id in ".{0,20}", origin: u64, stream: u64, id: u64
+    ) {
+        let call = Call { key, op };
+        let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, told: !id };
+        let mut out = BytesMut::new();
+        encode_unanswered(&unanswered, &mut out);
+        for len in 0..out.len() {
+            prop_assert_eq!(decode_unanswered(BytesMut::from(&out[..len])), None);
         }
+        prop_assert_eq!(decode_unanswered(out), Some(unanswered));
     }
 
     #[test]
