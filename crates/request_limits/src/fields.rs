@@ -63,9 +63,10 @@ mod tests {
             let limited =
                 RequestLimit { name: "a".into(), rule: Rule { limit: 3, window_ms: 60_000, policy }, key: Vec::new() };
             let mut state = (Vec::new(), 0);
-            for t in expected {
+            for (request, t) in expected.into_iter().enumerate() {
                 let (decision, next) = limited.rule.weigh(Hit { cost: 1, counts: true }, Some((&state.0, state.1)));
                 state = next.unwrap_or(state);
+                assert_eq!(decision.allowed, request < 3, "{decision:?}");
                 assert!(RateLimit(&limited, &decision).to_string().ends_with(&format!(";t={t}")), "{decision:?}");
                 assert!(decision.allowed || RetryAfter(&decision).to_string() == format!("Retry-After: {t}"));
             }
