@@ -103,6 +103,7 @@ impl Restarts {
     /// Changes counters and short values at their owners, and with `large` also values that only replicas keep.
     fn write(&mut self, large: bool) -> Result<(), String> {
         self.until(Self::has_everything)?;
+        let mut has_written = false;
         for _ in 0..30 {
             let kind = self.run.random.below(if large { 3 } else { 2 });
             let name = format!("{kind}:{}", self.run.random.below(15));
@@ -114,6 +115,10 @@ impl Restarts {
                 _ => store.set(key(&name), value.as_bytes(), None, role).map(|()| Some(value)),
             };
             self.model.insert(name, written.expect("a write"));
+            has_written = true;
+        }
+        if !has_written {
+            return Err(format!("at {} no key to write has an owner", self.run.now));
         }
         self.pass(300)
     }

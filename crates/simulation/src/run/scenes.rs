@@ -222,6 +222,7 @@ fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
     let lines = between(&[scene.order[0], scene.order[2]], &[scene.order[1]]);
     scene.run.play(Fault::Cut { lines, data: true, gossip: false });
     scene.run.pass(5_000);
+    scene.assert_has(2, LARGE);
     scene.run.play(Fault::KillHost(scene.order[0]));
     scene.run.heal();
     scene.run.pass(8_000);
@@ -524,11 +525,20 @@ fn an_owner_that_starts_empty_does_not_deny_an_increment_of_its_old_segment() {
         let mut scene = Scene::new(seed);
         scene.run.workload.keys[0].usage = Use::Count;
         let (owner, caller) = (scene.order[0], scene.order[4]);
+        let is_direct = seed % 2 == 0;
+        let call = |run: &mut Run| {
+            run.call(caller, 0, Op::Incr { deltas: vec![1], ttl_ms: None });
+            run.hosts[caller].process.as_mut().expect("a node").inbox[0].2 = is_direct;
+            run.pass(100);
+        };
+        if is_direct {
+            // The first call only opens the direct connection, and goes through the node.
+            call(&mut scene.run);
+        }
         scene.cut(|from, to| (from, to) == (0, 4));
-        scene.run.call(caller, 0, Op::Incr { deltas: vec![1], ttl_ms: None });
-        let (.., is_direct) = &mut scene.run.hosts[caller].process.as_mut().expect("a node").inbox[0];
-        *is_direct = seed % 2 == 0;
-        scene.run.pass(100);
+        call(&mut scene.run);
+        let state = scene.store(0).state(scene.run.workload.keys[0].key.as_key());
+        assert_eq!(state.as_ref().and_then(counter_value), Some(1 + i64::from(is_direct)), "seed {seed}");
         scene.run.play(Fault::KillHost(owner));
         // This drops the reply.
         scene.run.play(Fault::Break(owner, caller));
