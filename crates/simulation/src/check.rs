@@ -1,6 +1,6 @@
 //! Judges a run: copies that agree, sums that are exact, deletes that stay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use kv_store::metrics::Lost;
@@ -26,6 +26,19 @@ const TTL_HELD_MS: u64 = 1_000;
 /// What has a deadline that a run sees the end of lives for so long at the most.
 const SHORT_TTL_MS: u64 = 2_500;
 
+/// A check of the outcome that a run's faults can switch off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Check {
+    /// A counter has its exact sum: no loss is excused.
+    ExactSum,
+    Gapless,
+    Retired,
+    LastWrite,
+    OneWinner,
+    EveryWord,
+    NoMeansNo,
+}
+
 /// What a run came to.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
@@ -47,6 +60,8 @@ pub struct Verdict {
     pub lost: u64,
     /// Injected faults that were played.
     pub injected: u64,
+    /// The checks that had something to compare and no excuse.
+    pub judged: BTreeSet<Check>,
     /// Requests of visitors.
     pub visits: u64,
     /// Those that had to see what the one before had written.
@@ -220,7 +235,11 @@ pub fn sums(run: &Run) -> Verdict {
                     ));
                 }
                 let itemised = i128::from(verdict.lost);
-                if missing > may_be_lost + if lossless { 0 } else { itemised } {
+                let excused = may_be_lost + if lossless { 0 } else { itemised };
+                if expected != 0 && excused == 0 {
+                    verdict.judged.insert(Check::ExactSum);
+                }
+                if missing > excused {
                     verdict.violations.push(format!(
                         "{name}: {expected} counted, but the value is {value}: {missing} are missing (a kill explains \
                          {may_be_lost}, itemised in all {itemised})"
@@ -365,6 +384,7 @@ fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
     let late = owners.iter().position(|record| record.at >= begin + 1_000).unwrap_or(owners.len());
     let settled = owners[late..].windows(2).filter(|pair| pair[0].at >= begin + 1_000 && pair[1].at >= begin + 1_000);
     for pair in settled {
+        verdict.judged.insert(Check::Gapless);
         if value(pair[1]) - pair[1].delta() != value(pair[0]) {
             verdict.violations.push(format!("{name}: {:?} does not follow {:?}", pair[1], pair[0]));
             return;
@@ -396,7 +416,11 @@ fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, v
     let killed = run.kills.iter().any(|kill| kill.at >= at && kill.isolated_since <= at + 2_000);
     // An owner that is cut off holds the lease for a second more. Its last writes lose to the takeover.
     let is_troubled = run.plan.troubles.iter().any(|(_, from, until)| (*from..=*until).contains(&at));
-    if clean && !killed && !is_troubled && *value != Seen::Absent {
+    if !clean || killed || is_troubled {
+        return;
+    }
+    verdict.judged.insert(Check::Retired);
+    if *value != Seen::Absent {
         verdict.violations.push(format!("{name} was deleted at {at} and is {value:?}"));
     }
 }
@@ -416,6 +440,7 @@ fn last_write(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &
     if !is_lossless(&run.plan) || set.degraded || set.is_open() {
         return;
     }
+    verdict.judged.insert(Check::LastWrite);
     let changes = |record: &&&Record| match record.op {
         Op::Set { .. } => record.ret == Ret::Done(true),
         Op::Del => record.ret == Ret::Done(true),
@@ -441,6 +466,9 @@ fn one_winner(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &
     {
         // Hosts that started while a cut kept them apart are two clusters, and cannot know it.
         return;
+    }
+    if !winners.is_empty() {
+        verdict.judged.insert(Check::OneWinner);
     }
     if winners.len() > 1 || winners.iter().any(|winner| winner.degraded) {
         verdict.violations.push(format!("{name}: {} won: {:?} and {:?}", winners.len(), winners[0], winners.last()));
@@ -468,6 +496,9 @@ fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdi
         let times = words.get(word.as_str()).copied().unwrap_or(0);
         let acknowledged = matches!(record.ret, Ret::Value(_)) && !record.degraded;
         let must_be_there = || acknowledged && is_lossless(&run.plan) && !run.has_strangers(record.origin, record.at);
+        if !verdict.judged.contains(&Check::EveryWord) && must_be_there() {
+            verdict.judged.insert(Check::EveryWord);
+        }
         if times > 1 || times == 0 && must_be_there() {
             verdict.violations.push(format!("{name}: {word} is there {times} times in {text}: {record:?}"));
         }
@@ -482,10 +513,12 @@ fn no_means_no(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: 
         Op::SetNx { value, .. } | Op::Append { value } => Some(&value[..]) == last,
         _ => false,
     };
-    let Some(record) = calls.iter().find(is_last).filter(|record| matches!(record.ret, Ret::Refused(_))) else {
+    let is_refused = |record: &&&Record| matches!(record.ret, Ret::Refused(_));
+    if !is_lossless(&run.plan) || !run.kills.is_empty() || !calls.iter().any(|record| is_refused(&record)) {
         return;
-    };
-    if is_lossless(&run.plan) && run.kills.is_empty() {
+    }
+    verdict.judged.insert(Check::NoMeansNo);
+    if let Some(record) = calls.iter().find(is_last).filter(is_refused) {
         verdict.violations.push(format!("{name} is {text:?}, but this was refused: {record:?}"));
     }
 }

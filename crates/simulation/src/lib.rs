@@ -29,9 +29,10 @@ mod trace;
 mod visitors;
 mod visits;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use check::Verdict;
+use check::{Check, Verdict};
 use faults::Plan;
 use injection::Injection;
 use parking_lot::Mutex;
@@ -94,6 +95,8 @@ struct Sums {
     late: u64,
     visits: u64,
     visits_judged: u64,
+    /// The runs in which each check applied.
+    judged: BTreeMap<Check, u64>,
 }
 
 impl Sums {
@@ -108,6 +111,7 @@ impl Sums {
         self.forked_runs += u64::from(verdict.forks != 0);
         self.late += u64::from(verdict.is_late);
         self.founded_twice += u64::from(verdict.founded_twice);
+        verdict.judged.iter().for_each(|check| *self.judged.entry(*check).or_default() += 1);
     }
 
     fn assert_few_are_late(&self) {

@@ -117,10 +117,8 @@ fn the_wrong_token_is_refused() {
 }
 
 #[test]
-fn another_user_of_the_segment_is_served() {
-    if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: needs root to become somebody else");
-    }
+fn another_user_of_the_segment_is_served_as_root() {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let host = Host::start();
     let address = host.address.clone();
     let outcome = std::thread::spawn(move || {
