@@ -237,11 +237,11 @@ impl Host {
         Info { state: fields[0].clone(), members: number(1), memory_used: number(4), reason: unescape(&fields[7]) }
     }
 
-    /// The value of one metric, as it stands in the Prometheus text (name and labels); 0 when it is not there.
+    /// The value of one metric, as it stands in the Prometheus text (name and labels). Panics if it is missing.
     pub fn metric(&mut self, name: &str) -> f64 {
         let text = unescape(&self.ask(&["metrics"])[0]);
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(str::to_owned));
-        line.map_or(0.0, |value| value.trim().parse().expect("a number"))
+        line.unwrap_or_else(|| panic!("no metric {name}: {text}")).trim().parse().expect("a number")
     }
 
     /// Makes calls, which start the node, until it is ready and sees `members` members.

@@ -205,16 +205,17 @@ impl Client {
         self.info().node_pid
     }
 
-    /// The value of one metric (name and labels); 0 when it is not there.
+    /// The value of one metric (name and labels). Panics if it is missing.
     pub fn metric(&self, name: &str) -> f64 {
         let text = self.body(Request::ask("metrics"));
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.map_or(0.0, |value| value.trim().parse().expect("a number"))
+        line.unwrap_or_else(|| panic!("no metric {name}: {text}")).trim().parse().expect("a number")
     }
 
     /// The sum of a metric over its labels.
     pub fn metric_sum(&self, name: &str) -> f64 {
         let text = self.body(Request::ask("metrics"));
+        assert!(text.lines().any(|line| line.starts_with(name)), "no metric {name}: {text}");
         let values = text.lines().filter(|line| line.starts_with(name)).filter_map(|line| line.rsplit_once(' '));
         values.map(|(_, value)| value.trim().parse::<f64>().expect("a number")).sum()
     }

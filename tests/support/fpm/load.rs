@@ -207,6 +207,8 @@ impl Ledger {
     pub fn check(&self, finals: &[i64], lost: i64) {
         println!("{}", self.line());
         assert!(self.wrong.is_empty(), "{:#?}", self.wrong);
+        assert!(self.tallies.values().any(|tally| tally.completed > 0), "no increment was completed");
+        assert_eq!(finals.len(), self.tallies.len(), "one final value for each counter");
         let mut missing = 0;
         for ((key, tally), value) in self.tallies.iter().zip(finals) {
             let Tally { completed, cut, .. } = tally;

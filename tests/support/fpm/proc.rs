@@ -77,6 +77,7 @@ pub fn descriptors(pid: u32) -> Vec<(u32, String)> {
             Some((entry.file_name().to_str()?.parse().ok()?, link.to_string_lossy().into_owned()))
         })
         .collect();
+    assert!(!links.is_empty(), "cannot read the descriptors of {pid}");
     links.sort_unstable();
     links
 }
