@@ -116,10 +116,12 @@ fn malformed_peer_messages_are_harmless() {
         let (mut peer, _) = Peer::connect(port, [PROTOCOL, PROTOCOL]);
         let body: Vec<u8> = (0..random() % 200).map(|_| random() as u8).collect();
         // Send each request type with a random body, then a truncated frame.
-        survived += usize::from(peer.send_raw((round % 0x24) as u8, &body).is_some());
+        survived += usize::from(peer.send_raw((round % 0x2a) as u8, &body).is_some());
         let _ = peer.stream.write_all(&[200, 0, 0, 0, 2, 1]);
     }
     println!("{survived} of 300 were answered");
+    // Some of the types are unassigned, and the node answers those with an error.
+    assert!(survived > 0, "no frame reached the decoder");
     assert_healthy(&mut cluster, "malformed");
     cluster.quit();
 }

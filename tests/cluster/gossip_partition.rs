@@ -1,5 +1,6 @@
 //! Counts stay exact during a partition that blocks one host's gossip (UDP) but not TCP.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use support::accounts::nothing_lost;
@@ -43,6 +44,8 @@ fn ports(cluster: &Cluster) -> Vec<u16> {
 
 /// Heals the partition. Asserts that calls succeeded within their deadline and each increment counted once.
 fn heal_and_judge(mut cluster: Cluster, relays: &[Relay], ports: &[u16], control: Control) {
+    let dropped: u64 = relays.iter().map(|relay| relay.faults.dropped.load(Ordering::Relaxed)).sum();
+    assert!(dropped > 0, "the partition dropped no datagram");
     cut(relays, ports, false);
     for host in &mut cluster.hosts {
         wait(host, Duration::from_secs(60));

@@ -145,10 +145,10 @@ fn exit_in_a_signal_handler_is_a_graceful_leave() {
     let [own, _] = keys(&mut cluster, "term");
     assert_eq!(cluster.hosts[0].incr(&own, 7), (7, false));
     let mut leaver = cluster.hosts.remove(0);
-    leaver.run("pcntl_async_signals(true); pcntl_signal(SIGTERM, function () { exit(0); });");
+    leaver.run("pcntl_async_signals(true); pcntl_signal(SIGTERM, function () { exit(7); });");
     leaver.signal(libc::SIGTERM);
     let status = leaver.quit();
-    assert!(status.success(), "{status}");
+    assert_eq!(status.code(), Some(7), "the handler did not end the process");
     cluster.wait_ready();
     // The handover lost nothing, and the call is not degraded.
     assert_eq!(cluster.hosts[0].incr(&own, 1), (8, false));

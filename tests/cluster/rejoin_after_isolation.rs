@@ -43,6 +43,8 @@ fn tombstone_expiry_bounds_memory_under_many_deletes() {
     });
     let (early, late) = (used[..used.len() / 2].iter().max(), used[used.len() / 2..].iter().max());
     assert!(late.unwrap_or(&0) < &(early.unwrap_or(&0) * 2), "{used:?}");
+    // Linear growth stays just below that bound.
+    assert!(used.windows(2).any(|pair| pair[1] <= pair[0]), "memory grew in every round: {used:?}");
     cluster.quit();
 }
 

@@ -68,6 +68,7 @@ fn memory_descriptors_and_threads_stay_flat() {
         let ops = |path: &str| format!("ephpm_kv_ops_total{{op=\"incr\",path=\"{path}\"}}");
         let [local, remote, degraded] = ["local", "remote", "degraded"].map(|path| host.metric(&ops(path)));
         println!("{}: {local} local, {remote} remote, {degraded} degraded increments", host.spec.name);
+        assert!(local > 0.0 && remote > 0.0, "{}: the load counted nothing", host.spec.name);
     }
     println!("verdict: {}", if verdict.is_empty() { "flat" } else { "not flat" });
     assert!(verdict.is_empty(), "not flat: {verdict:#?}");

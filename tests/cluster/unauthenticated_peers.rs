@@ -94,6 +94,7 @@ fn connections(port: u16, count: usize, speak: bool) -> impl FnMut() + Send {
             stream.set_nonblocking(true).expect("a socket");
             open.push(stream);
         }
+        assert!(count == 0 || !open.is_empty(), "cannot connect to the node");
         std::thread::sleep(Duration::from_secs(1));
     }
 }
@@ -158,5 +159,9 @@ fn unauthenticated_traffic_degrades_no_call_and_uses_bounded_memory() {
     }
     assert!(after < before + 32 * 1_024, "{before} KiB before, {after} KiB after");
     assert_eq!(cluster.hosts[0].info().members, 3);
+    support::poll("the node counts the flood", Duration::from_secs(10), || {
+        let refused = cluster.hosts[1].metric("ephpm_kv_refused_total{plane=\"gossip\"}");
+        if refused > 0.0 { Ok(()) } else { Err("it has refused no datagram".to_owned()) }
+    });
     cluster.quit();
 }

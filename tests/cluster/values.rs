@@ -224,13 +224,18 @@ fn concurrent_sets_on_all_hosts_leave_the_same_value_everywhere() {
         let done = (0..3).filter(|index| dir.join(format!("done-{index}")).exists()).count();
         if done == 3 { Ok(()) } else { Err(format!("{done} of 3")) }
     });
+    let mut present = 0;
     for number in 0..10 {
         let key = format!("same:{number}");
-        poll(&format!("{key} is the same everywhere"), SOON, || {
+        let value = poll(&format!("{key} is the same everywhere"), SOON, || {
             let found: Vec<(String, bool)> = cluster.hosts.iter_mut().map(|host| read(host, &key)).collect();
-            if found.iter().all(|one| *one == found[0] && !one.1) { Ok(()) } else { Err(format!("{found:?}")) }
+            let same = found.iter().all(|one| *one == found[0] && !one.1);
+            if same { Ok(found[0].0.clone()) } else { Err(format!("{found:?}")) }
         });
+        assert_ne!(value, "mixed", "{key}");
+        present += usize::from(value != "absent");
     }
+    assert!(present > 0, "no key has a value");
     cluster.quit();
 }
 
@@ -527,7 +532,7 @@ fn reads_stay_correct_during_takeovers_and_handovers() {
             println!("copy_all_max={copy_all_max}, host{index}: reads, degraded, wrong: {text}");
             let numbers: Vec<u64> = text.split(' ').take(3).map(|number| number.parse().expect("a number")).collect();
             assert_eq!(numbers[2], 0, "{text}");
-            assert!(numbers[0] > 100, "{text}");
+            assert!(numbers[0] - numbers[1] > 100, "too few reads that were not degraded: {text}");
         }
         for key in &keys {
             wait_read(&mut cluster, key, &format!("{LARGE} v"));

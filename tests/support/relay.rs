@@ -19,6 +19,8 @@ pub struct Faults {
     pub request_delay_ms: AtomicU64,
     /// The relay drops datagrams from the hosts that bind these ports.
     pub deaf_to: Mutex<Vec<u16>>,
+    /// The number of datagrams to the host that the relay has dropped.
+    pub dropped: AtomicU64,
     /// Whether to record the traffic to the host.
     pub records: AtomicBool,
     /// The recorded traffic.
@@ -154,6 +156,7 @@ fn datagrams(socket: &UdpSocket, target: SocketAddr, faults: &Arc<Faults>) {
     while !faults.stop.load(Ordering::Relaxed) {
         let Ok((length, sender)) = socket.recv_from(&mut buffer) else { continue };
         if faults.is_deaf_to(sender.port()) {
+            faults.dropped.fetch_add(1, Ordering::Relaxed);
             continue;
         }
         let side = sides.entry(sender).or_insert_with(|| {
