@@ -31,6 +31,7 @@ fn assert_graceful_leave(plans: &[Plan], end: impl Fn(&Fpm)) {
         ready(std::slice::from_ref(&stays), 1);
         let (mut ledger, peers) = (own.stop(), peer.stop());
         println!("round {round}: {status}; where it stays: {}", peers.line());
+        assert!(status.success(), "round {round}: {status}");
         peers.exact();
         ledger.add(peers);
         ledger.check(&settled(std::slice::from_ref(&stays), &ledger.keys()), 0);

@@ -71,7 +71,7 @@ fn follows_its_server(plan: &Plan) {
         worker.joins(&host);
     }
     let maps = std::fs::read_to_string(format!("/proc/{}/maps", worker.child.id())).expect("its mappings");
-    assert!(maps.matches("memfd:ephpm_kv").count() <= 2, "it frees old segments");
+    assert!((1..=2).contains(&maps.matches("memfd:ephpm_kv").count()), "it frees old segments");
 }
 
 #[test]

@@ -142,6 +142,7 @@ fn after_a_power_cut_an_old_snapshot_brings_no_deleted_key_back() {
     next_snapshot(&hosts[0].client(0));
     let file = snapshot_path(&hosts[0]);
     let old = std::fs::read(&file).expect("a snapshot");
+    assert!(old.windows(4).any(|it| it == b"gone"), "the old snapshot has no key to bring back");
     delete(&hosts[1]);
     count(&hosts[2]);
     for file in hosts.iter().map(snapshot_path) {

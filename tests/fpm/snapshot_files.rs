@@ -114,7 +114,8 @@ fn a_full_or_read_only_disk_gives_one_line_and_keeps_the_previous_snapshot_in_na
         assert_eq!(client.eval("[ephpm_kv_set('big', str_repeat('hush', 50000)), ephpm_kv_incr('n')]"), "[true,2]");
         becomes(&client, "preg_match('/^ephpm_kv_snapshot_failures_total [3-9]/m', ephpm_kv_metrics())", "1");
         has_one_line(&host.log(), words);
-        assert_eq!(fs::read(format!("/proc/{}/root{}", host.master(), file.display())).ok(), fs::read(&file).ok());
+        let mounted = fs::read(format!("/proc/{}/root{}", host.master(), file.display())).expect("the mounted file");
+        assert_eq!(mounted, fs::read(&file).expect("the previous snapshot"));
         if then == "true" {
             client.eval("ephpm_kv_del('big')");
             next_snapshot(&client);

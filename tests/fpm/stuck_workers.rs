@@ -53,6 +53,11 @@ fn a_killed_or_crashed_worker_does_not_affect_the_others() {
     let segment =
         proc::descriptors(worker).into_iter().find(|(_, link)| link.contains("memfd:")).expect("the segment").0;
     assert!(marked(Path::new(&format!("/proc/{worker}/fd/{segment}"))), "what is searched for is in the segment");
+    // The machine may write no dump, or write it elsewhere. The flag `dd` keeps a mapping out of every dump.
+    let maps = std::fs::read_to_string(format!("/proc/{worker}/smaps")).expect("its mappings");
+    let (_, mapping) = maps.split_once("memfd:ephpm_kv").expect("the segment");
+    let flags = mapping.lines().find(|line| line.starts_with("VmFlags:")).expect("its flags");
+    assert!(flags.split(' ').any(|flag| flag == "dd"), "a dump would contain the segment: {flags}");
     for owner in &hosts {
         let key = clients[0].keys_owned_by(&owner.plan.name, "busy", 1).remove(0);
         let after = cut_off(&hosts[0], Request::new("endless.php").arg("key", &key));

@@ -121,6 +121,7 @@ fn removing_bind_leaves_the_cluster_and_restoring_it_rejoins() {
     assert_eq!(clients[0].info().origin, before.origin);
     let joined = settled(&clients, &keys);
     println!("counted on both sides meanwhile: {joined:?}");
+    assert!(joined[0] >= 2, "each side had counted at least 2: {joined:?}");
     assert_eq!(clients[0].incr(&keys[0]), (joined[0] + 1, false));
     servers.into_iter().for_each(WebServer::stop);
 }
