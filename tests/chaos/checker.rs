@@ -20,6 +20,9 @@ pub const STARVED: Duration = Duration::from_millis(400);
 
 /// Examples of one violation that are told.
 const TOLD_MAX: usize = 8;
+/// These rules need a time without trouble. A short run on a busy machine may give them nothing to check.
+const NEED_CALM: [&str; 6] =
+    ["one order", "windows in turn", "deleted windows", "own values", "one winner", "session writes"];
 
 /// What one rule came to.
 #[derive(Debug)]
@@ -138,6 +141,9 @@ pub fn judge(run: &Run) -> Verdict {
     findings.extend(values::values(run, &troubles));
     findings.push(order::remaining_time(run));
     findings.extend(sessions::sessions(run));
+    for finding in findings.iter_mut().filter(|finding| finding.checked == 0 && !NEED_CALM.contains(&finding.rule)) {
+        finding.violations.push("the run gave this rule nothing to check".to_owned());
+    }
     Verdict { findings }
 }
 

@@ -331,7 +331,8 @@ impl Slot {
         if let Some(injection) = injection {
             env.insert("EPHPM_KV_INJECT".to_owned(), injection.to_owned());
         }
-        if number == plan.clock_host && Path::new(FAKETIME).exists() {
+        if number == plan.clock_host {
+            assert!(Path::new(FAKETIME).exists(), "{FAKETIME} is missing: install the package libfaketime");
             let file = write_offset(dir, number, 0);
             let set = [
                 ("LD_PRELOAD", FAKETIME),
