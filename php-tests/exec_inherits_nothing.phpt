@@ -15,6 +15,7 @@ echo run(host(free_port(), ["log" => $log]), "const OURS = " . var_export($ours,
     function inherited(): string
     {
         exec("ls -l /proc/self/fd", $all);
+        preg_grep("/ 1 -> /", $all) or die("ls lists no descriptors\n");
         $all = preg_replace("/^.* -> /", "", $all);
         $ours = fn($target) => $target === ini_get("ephpm_kv.log") || preg_match('/memfd|socket|eventfd|eventpoll/', $target);
         return implode(" ", array_diff(array_filter($all, $ours), OURS));

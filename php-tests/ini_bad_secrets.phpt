@@ -22,7 +22,8 @@ function start(array $settings): string
 $bind = ["ephpm_kv.bind" => "127.0.0.1:1"];
 foreach (["secret" => "hush,,hush", "secret_file" => "relative/hush"] as $name => $value) {
     $output = start($bind + ["ephpm_kv.$name" => $value]);
-    echo str_contains(strstr($output, "\n1 ", true), "hush") ? "shown\n" : "hidden\n";
+    $warnings = strstr($output, "\n1 ", true) or die("the host does not count: $output");
+    echo str_contains($warnings, "hush") ? "shown\n" : "hidden\n";
     echo strstr($output, "(", true), strpos($output, "no cluster is started, this host counts alone") > 0 ? "refused\n" : "started\n";
 }
 ?>

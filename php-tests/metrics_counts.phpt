@@ -23,7 +23,7 @@ foreach (["incr" => 6, "get" => 4, "set" => 2, "expire" => 1, "del" => 1] as $op
 ephpm_kv_flush_all();
 echo "del ", metric('ops_total{op="del",path="local"}'), ", entries ", metric("entries"), "\n";
 for ($n = 0; @ephpm_kv_incr("n$n") !== false; $n++);
-var_dump(metric("memory_full_total") > 0, metric("entries") == $n, metric("memory_bytes") <= 4 << 20);
+var_dump((int) metric("memory_full_total") > 0, metric("entries") == $n, metric("memory_bytes") <= 4 << 20);
 var_dump(metric("evictions_total"), metric("degraded_total"), metric('lost_total{reason="memory_full"}'));
 ?>
 --EXPECT--

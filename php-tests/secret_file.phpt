@@ -15,7 +15,7 @@ file_put_contents($file, "$secret\n");
 $code = <<<'CODE'
     ephpm_kv_incr("k");
     $needle = strrev(getenv("BACKWARDS"));
-    $found = 0;
+    $found = $copies = 0;
     $memory = fopen("/proc/self/mem", "rb");
     stream_set_read_buffer($memory, 0);
     foreach (file("/proc/self/maps") as $line) {
@@ -23,9 +23,10 @@ $code = <<<'CODE'
         for ($at = hexdec($range[1]); $at < hexdec($range[2]); $at += 4096) {
             if (fseek($memory, $at) !== 0 || ($page = @fread($memory, 4096)) === false) { continue; }
             // As it stands in the file: with the end of its line, which this script's own copy does not have.
-            for ($o = -1; ($o = strpos($page, $needle, $o + 1)) !== false;) { $found += ($page[$o + 32] ?? "") === "\n"; }
+            for ($o = -1; ($o = strpos($page, $needle, $o + 1)) !== false; $copies++) { $found += ($page[$o + 32] ?? "") === "\n"; }
         }
     }
+    $copies > 0 or die("the search misses this script's own copy\n");
     echo ephpm_kv_info()["state"], " ", ephpm_kv_info()["reason"], " ", $found, "\n";
     CODE;
 foreach ([0644, 0640] as $mode) {

@@ -47,16 +47,18 @@ final class LaravelRateLimiterTest extends TestCase
     /** Over two ends of a window: at no moment is there a counter without its end. */
     public function testACounterAlwaysEnds(): void
     {
-        [$begun, $windows, $before] = [hrtime(true), 0, 0];
+        [$begun, $windows, $before, $seen] = [hrtime(true), 0, 0, 0];
         while ($windows < 3) {
             $hits = $this->limiter->hit('user:1', 1);
             $left = ephpm_kv_pttl('laravel:limit:user:1');
             $this->assertNotSame(-1, $left);
             $this->assertLessThanOrEqual(1000, $left);
+            $seen += (int)($left > 0);
             $windows += (int)($hits <= $before || $before === 0);
             $before = $hits;
             $this->assertLessThan(10e9, hrtime(true) - $begun, 'the windows do not end');
         }
+        $this->assertGreaterThan(0, $seen, 'the counter has another key');
     }
 
     /** Processes that are killed while they count at the ends of windows leave no counter without its end either. */
@@ -76,7 +78,7 @@ final class LaravelRateLimiterTest extends TestCase
                 }
             }
         };
-        [$children, $killed, $begun] = [[], 0, hrtime(true)];
+        [$children, $killed, $seen, $begun] = [[], 0, 0, hrtime(true)];
         try {
             while ((int)ephpm_kv_get('killed:windows') < $windows) {
                 while (count($children) < 3) {
@@ -88,7 +90,9 @@ final class LaravelRateLimiterTest extends TestCase
                 pcntl_waitpid(array_shift($children), $status);
                 $killed++;
                 foreach ($keys as $key) {
-                    $this->assertNotSame(-1, ephpm_kv_pttl("laravel:limit:$key"), "$key, after $killed were killed");
+                    $left = ephpm_kv_pttl("laravel:limit:$key");
+                    $this->assertNotSame(-1, $left, "$key, after $killed were killed");
+                    $seen += (int)($left > 0);
                 }
                 $this->assertLessThan(60e9 + 10e6 * $windows, hrtime(true) - $begun, 'the windows do not end');
             }
@@ -98,6 +102,6 @@ final class LaravelRateLimiterTest extends TestCase
                 pcntl_waitpid($child, $status);
             }
         }
-        $this->assertGreaterThan(0, $killed);
+        $this->assertGreaterThan(0, $seen, 'the counters have other keys');
     }
 }
