@@ -20,9 +20,8 @@
 // If a process stalls for longer than the TTL, it loses the lock unnoticed. Extend the lock before each step that must not
 // happen twice. Where you can, make writes to other systems conditional.
 //
-// ephpm_kv_get() reads this host's copy, which may be some milliseconds behind. Read what the lock guards by a call that
-// its owner decides and whose answer renews this host's copy: ephpm_kv_incr($key, 0) for a counter, ephpm_kv_expire() and
-// then ephpm_kv_get() for anything else.
+// ephpm_kv_get() reads this host's copy, which may be some milliseconds behind. Read what the lock guards with
+// ephpm_kv_get_fresh(). Full memory can evict a held lock: see docs/GUARANTEES.md.
 
 declare(strict_types=1);
 

@@ -20,4 +20,4 @@ fuzz() {
 }
 export -f fuzz
 cargo fuzz build --fuzz-dir "$PWD" --strip-dead-code=true
-cargo fuzz list --fuzz-dir "$PWD" | xargs -P 2 -I TARGET bash -c 'fuzz TARGET'
+cargo fuzz list --fuzz-dir "$PWD" | grep . | xargs -P 2 -I TARGET bash -c 'fuzz TARGET'

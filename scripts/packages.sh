@@ -41,7 +41,7 @@ files() { # lists all files except apt's state and runtime files
     on "$1" find / -xdev -regex '/\(root\|run\|tmp\|var/cache\|var/lib/apt\|var/log\)' -prune -o -print | sort
 }
 nothing_is_left() {
-    diff "$base/$1/files" <(files "$1")
+    [[ -s $base/$1/files ]] && diff "$base/$1/files" <(files "$1")
 }
 counts() { # checks the README's first snippet in the CLI, and that php-fpm loads the module
     local said
@@ -168,7 +168,7 @@ done
 for host in one two three; do
     leave "$host"
 done
-check "upgrade: none of $(wc -l <"$base/answers") requests has failed" bash -c '! grep -vE "^[0-9]+$" "$1"' bash "$base/answers"
+check "upgrade: none of $(wc -l <"$base/answers") requests has failed" bash -c 'test -s "$1" && ! grep -vE "^[0-9]+$" "$1"' bash "$base/answers"
 check 'upgrade: every host has counted them all' soon all_counted
 
 summary

@@ -62,7 +62,7 @@ two_hosts() {
 complains_once() { # PHP warns about an invalid value once at startup, not once per thread
     local complaints
     complaints=$(drive -d ephpm_kv.secret=, 1 8 2 "$tests/count.php" "$tests/total.php" 2>&1 |
-        grep -c 'the value is not allowed')
+        grep -c 'the value is not allowed') || return
     ((complaints == 1)) || echo "$complaints complaints"
 }
 

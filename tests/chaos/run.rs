@@ -109,8 +109,7 @@ pub fn run(plan: &Plan, dir: &Path, kinds: &str, injection: Option<&str>) -> Res
             scope.spawn(move || stage.check(stage.fleet.start(host)));
         }
     });
-    // A cluster that does not form is a failure. An error would mean that this machine cannot run the test.
-    stage.await_ready().unwrap_or_else(|reason| panic!("{reason}"));
+    stage.await_ready()?;
 
     let control = Control::start();
     let began = now_ns();

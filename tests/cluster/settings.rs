@@ -1,10 +1,11 @@
 //! The log and timeout settings take effect.
 
 use std::os::unix::net::UnixDatagram;
-use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use support::cluster::{Cluster, specs};
+use support::fpm::need_own_namespaces;
 use support::host::{Host, Value};
 use tempfile::TempDir;
 
@@ -37,47 +38,33 @@ fn every_host_logs_to_its_file_by_its_level() {
     cluster.quit();
 }
 
-/// A socket bound to `/dev/log` if that path is free. Removed on drop.
-struct DevLog(UnixDatagram);
-
-impl DevLog {
-    fn take() -> Option<Self> {
-        let socket = UnixDatagram::bind("/dev/log").ok()?;
-        socket.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
-        Some(Self(socket))
-    }
-}
-
-impl Drop for DevLog {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file("/dev/log");
-    }
+/// Gives the test's mount namespace a `/dev` without `/dev/log`.
+fn hide_the_system_log() {
+    need_own_namespaces();
+    let dir = TempDir::new().expect("a directory");
+    let script = "mount -t tmpfs dev $0 && cp -a /dev/null /dev/urandom $0 && mount --move $0 /dev";
+    assert!(Command::new("sh").args(["-c", script]).arg(dir.path()).status().expect("sh runs").success());
 }
 
 #[test]
-fn syslog_gets_whole_lines_and_may_be_absent() {
+fn syslog_gets_whole_lines_and_may_be_absent_in_namespaces() {
+    hide_the_system_log();
     let dir = TempDir::new().expect("a directory");
     let mut spec = specs(1, dir.path()).remove(0);
     spec.ini.insert("log".into(), "syslog".into());
     spec.ini.insert("join".into(), "no-such-host.invalid:7400".into());
-    if !Path::new("/dev/log").exists() {
-        let mut host = Host::start(&spec);
-        assert_eq!(host.incr("syslog", 1), (1, true), "a script counts wherever it may log");
-        assert!(host.quit().success());
-    }
-    let Some(log) = DevLog::take() else {
-        // `/dev/log` is not available to the test, so only check that the host works.
-        let mut host = Host::start(&spec);
-        assert_eq!(host.incr("syslog", 1), (1, true));
-        assert!(host.quit().success());
-        return;
-    };
+    let mut host = Host::start(&spec);
+    assert_eq!(host.incr("syslog", 1), (1, true), "a script counts wherever it may log");
+    assert!(host.quit().success());
+
+    let log = UnixDatagram::bind("/dev/log").expect("/dev/log is free");
+    log.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
     std::fs::write(spec.stderr_path(), "").expect("an empty file");
     let mut host = Host::start(&spec);
     assert_eq!(host.incr("syslog", 1), (1, true));
     let mut buffer = [0; 2_048];
     let line = loop {
-        let length = log.0.recv(&mut buffer).expect("a line");
+        let length = log.recv(&mut buffer).expect("a line");
         let line = String::from_utf8_lossy(&buffer[..length]).into_owned();
         assert!(line.starts_with(&format!("<28>ephpm_kv[{}]: ", host.pid())), "{line}");
         if line.contains("no-such-host.invalid") {

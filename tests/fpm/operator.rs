@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan, Pool, php};
-use support::fpm::{becomes, need_root, plans, proc, standalone, start_all};
+use support::fpm::{becomes, need_own_namespaces, plans, proc, standalone, start_all};
 use support::host::module;
 use support::sources::root;
 use support::{poll, ports};
@@ -27,12 +27,6 @@ fn comes_to_say(words: &str, text: impl Fn() -> String) {
 
 fn three(change: impl Fn(Plan) -> Plan) -> Vec<Fpm> {
     start_all(&plans(3).into_iter().map(change).collect::<Vec<_>>())
-}
-
-/// Fails unless the test has a network namespace of its own, see `scripts/alone.sh`.
-fn need_own_namespaces() {
-    need_root();
-    assert_eq!(std::os::unix::process::parent_id(), 1, "this test needs its own namespaces: run it with `make test`");
 }
 
 #[test]

@@ -96,6 +96,12 @@ pub fn need_root() {
     assert!(is_root(), "this test needs root");
 }
 
+/// Fails unless the test has network, PID and mount namespaces of its own, see `scripts/alone.sh`.
+pub fn need_own_namespaces() {
+    need_root();
+    assert_eq!(std::os::unix::process::parent_id(), 1, "this test needs its own namespaces: run it with `make test`");
+}
+
 /// The plan of a host without a cluster.
 pub fn standalone() -> Plan {
     plans(1).remove(0).standalone()
