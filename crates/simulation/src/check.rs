@@ -26,6 +26,9 @@ const TTL_HELD_MS: u64 = 1_000;
 /// What has a deadline that a run sees the end of lives for so long at the most.
 const SHORT_TTL_MS: u64 = 2_500;
 
+/// Without faults a share reaches its owner within this time.
+const HANDOFF_MS: u64 = 1_000;
+
 /// A check of the outcome that a run's faults can switch off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
@@ -372,18 +375,19 @@ fn was_rivalled(at: &Counted, calls: &[&Record], counted: &[Counted]) -> bool {
 
 /// Without faults the values of a key are distinct and gapless, across owners.
 fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
-    let begin = run.plan.begin;
-    let calm = run.plan.weather == super::faults::Weather::Calm;
-    if !calm || run.workload.records.iter().any(|record| record.degraded && record.at >= begin) {
+    if run.plan.weather != super::faults::Weather::Calm {
         return;
     }
     let value = |record: &Record| if let Ret::Value(value) = record.ret { i128::from(value) } else { 0 };
-    let mut owners: Vec<&&Record> = calls.iter().filter(|record| !record.degraded).collect();
+    let (degraded, mut owners): (Vec<&Record>, Vec<&Record>) = calls.iter().partition(|record| record.degraded);
     owners.sort_by_key(|record| value(record));
-    // Shares that were counted before the cluster was there are handed off by then.
-    let late = owners.iter().position(|record| record.at >= begin + 1_000).unwrap_or(owners.len());
-    let settled = owners[late..].windows(2).filter(|pair| pair[0].at >= begin + 1_000 && pair[1].at >= begin + 1_000);
-    for pair in settled {
+    // A share makes a gap when it reaches the owner. Hosts count in shares while they start, join and leave.
+    let is_settled = |pair: &&[&Record]| {
+        let (from, to) = (pair[0].at.min(pair[1].at), pair[0].done.max(pair[1].done));
+        from >= run.plan.begin + HANDOFF_MS
+            && !degraded.iter().any(|share| share.at <= to && share.done + HANDOFF_MS > from)
+    };
+    for pair in owners.windows(2).filter(is_settled) {
         verdict.judged.insert(Check::Gapless);
         if value(pair[1]) - pair[1].delta() != value(pair[0]) {
             verdict.violations.push(format!("{name}: {:?} does not follow {:?}", pair[1], pair[0]));
@@ -409,10 +413,15 @@ fn forks(counted: &[Counted]) -> u64 {
     forks
 }
 
-/// A key that was deleted for good, by its owner, and counted nowhere apart before: stays so.
+/// A key that was deleted for good, by its owner, after all its shares had been delivered: stays so.
 fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
     let Some(at) = run.workload.retired[key] else { return };
-    let clean = calls.iter().all(|record| !record.degraded && matches!(record.how, How::Inline | How::Asked));
+    let is_delivered = |record: &Record| {
+        let troubled = run.plan.troubles.iter().any(|(_, from, until)| *from <= at && *until >= record.at);
+        record.done.max(run.plan.begin) + HANDOFF_MS <= at && !troubled
+    };
+    let is_the_owners = |record: &Record| !record.degraded && matches!(record.how, How::Inline | How::Asked);
+    let clean = calls.iter().all(|record| is_the_owners(record) || is_delivered(record));
     let killed = run.kills.iter().any(|kill| kill.at >= at && kill.isolated_since <= at + 2_000);
     // An owner that is cut off holds the lease for a second more. Its last writes lose to the takeover.
     let is_troubled = run.plan.troubles.iter().any(|(_, from, until)| (*from..=*until).contains(&at));

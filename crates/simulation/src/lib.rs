@@ -41,9 +41,6 @@ use run::Run;
 /// Seeds that every test run tries.
 const SEEDS: u64 = 40;
 
-/// Among so many seeds there is one with two owners of a slot.
-const SEEDS_TO_FORK: u64 = 300;
-
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
@@ -114,8 +111,29 @@ impl Sums {
         verdict.judged.iter().for_each(|check| *self.judged.entry(*check).or_default() += 1);
     }
 
-    fn assert_few_are_late(&self) {
+    fn assert_few_are_excused(&self) {
+        assert!(self.founded_twice <= self.runs / 200, "too many runs had two clusters and were not checked: {self:?}");
         assert!(self.late <= self.runs / 200, "the copies of {} of {} runs agreed late", self.late, self.runs);
+    }
+
+    /// Fails if the faults were too tame, or excused a check in too many runs. Each floor is at most half of the usual share.
+    fn assert_every_check_applied(&self) {
+        use Check::{EveryWord, ExactSum, Gapless, LastWrite, NoMeansNo, OneWinner, Retired};
+        let floors = [
+            (ExactSum, 3),
+            (LastWrite, 4),
+            (OneWinner, 4),
+            (EveryWord, 4),
+            (NoMeansNo, 4),
+            (Gapless, 40),
+            (Retired, 40),
+        ];
+        for (check, one_in) in floors {
+            let runs = self.judged.get(&check).copied().unwrap_or(0);
+            assert!(runs >= self.runs / one_in, "{check:?} applied in only {runs} of {} runs", self.runs);
+        }
+        assert!(self.forked_runs >= self.runs / 40, "too few runs gave a slot two owners: {self:?}");
+        assert!(self.visits_judged >= self.visits / 6, "too few visits were checked: {self:?}");
     }
 }
 
@@ -141,9 +159,10 @@ fn whatever_breaks_the_sums_are_exact() {
         println!("EPHPM_KV_SEED={seed}: {}", verdict.violations.join("\n    "));
     }
     assert!(failed.is_empty(), "{} of {seeds} seeds failed, the first is EPHPM_KV_SEED={}", failed.len(), failed[0].0);
-    sums.assert_few_are_late();
-    // In about 3 of 100 runs.
-    assert!(sums.forks > 0 || seeds < SEEDS_TO_FORK, "no slot had two owners in any run: the faults are too tame");
+    sums.assert_few_are_excused();
+    if seeds >= SEEDS {
+        sums.assert_every_check_applied();
+    }
 }
 
 fn all_hold(plan: fn(&mut random::Random) -> Plan) {
@@ -159,7 +178,7 @@ fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) {
     let (failed, sums) = run_all(1, seeds, play, |verdict| !verdict.violations.is_empty());
     println!("{sums:?}");
     assert!(failed.is_empty(), "{failed:#?}");
-    sums.assert_few_are_late();
+    sums.assert_few_are_excused();
 }
 
 #[test]
@@ -219,7 +238,8 @@ fn a_lock_has_one_winner_while_partitions_change_the_voters() {
 #[test]
 fn seeds_that_have_found_faults_hold() {
     for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235, 5, 20, 502, 1_641, 8_737, 11_575] {
-        assert_eq!(run(seed, Injection::Nothing).violations, [""; 0], "seed {seed}");
+        let verdict = run(seed, Injection::Nothing);
+        assert!(verdict.violations.is_empty() && !verdict.founded_twice, "seed {seed}: {verdict:?}");
     }
 }
 
@@ -244,8 +264,12 @@ fn a_seed_repeats_its_run() {
 const SEEDS_TO_FIND: u64 = 300;
 
 fn is_found(injection: Injection) {
+    is_found_from(1, injection);
+}
+
+fn is_found_from(first_seed: u64, injection: Injection) {
     let mut played = 0;
-    for seed in 1..=SEEDS_TO_FIND {
+    for seed in first_seed..first_seed + SEEDS_TO_FIND {
         let verdict = run(seed, injection);
         // The checker of the outcome must find it without the invariants.
         if verdict.violations.len() > verdict.broken && run(seed, Injection::Nothing).violations.is_empty() {
@@ -279,7 +303,8 @@ fn a_delete_that_is_undone_is_found() {
 
 #[test]
 fn an_increment_that_slips_past_a_freeze_is_found() {
-    is_found(Injection::SlipPastFreeze);
+    // Few runs have a call in the moment of a freeze. This is the first.
+    is_found_from(110, Injection::SlipPastFreeze);
 }
 
 #[test]

@@ -184,6 +184,13 @@ impl Run {
         (self, verdict)
     }
 
+    /// Fails if an invariant has broken so far, or if a second cluster has switched some off.
+    #[track_caller]
+    fn assert_invariants_held(&self) {
+        assert!(self.watcher.broken.0.is_empty(), "seed {}: {:?}", self.seed, self.watcher.broken);
+        assert!(!self.watcher.founded_twice(), "seed {}: members have founded two clusters", self.seed);
+    }
+
     /// Whether the run breaks `invariant` before its heal.
     pub fn breaks(mut self, invariant: Invariant) -> bool {
         while self.now < self.plan.heal && !self.watcher.broken.0.contains_key(&invariant) {

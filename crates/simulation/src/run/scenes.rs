@@ -84,7 +84,7 @@ impl Scene {
     fn assert_has(&self, rank: usize, value: &'static [u8]) {
         let body = self.store(rank).state(self.run.workload.keys[0].key.as_key()).map(|state| state.body);
         assert_eq!(body, Some(Body::Bytes(Bytes::from_static(value))), "seed {}", self.run.seed);
-        assert!(self.run.watcher.broken.0.is_empty(), "{:?}", self.run.watcher.broken);
+        self.run.assert_invariants_held();
     }
 }
 
@@ -365,7 +365,7 @@ fn a_redirect_that_names_the_caller_gives_it_no_slot() {
     scene.set(4, b"written");
     assert_ne!(scene.run.log().lock().injected, 0);
     assert!(!scene.run.holds(scene.order[4], scene.run.workload.keys[0].slot));
-    assert!(scene.run.watcher.broken.0.is_empty(), "{:?}", scene.run.watcher.broken);
+    scene.run.assert_invariants_held();
 }
 
 /// The lines between two groups of hosts, in both directions.
@@ -381,7 +381,7 @@ fn assert_one_side_has_the_lease(mut run: Run, majority: &[HostIndex]) {
     run.heal();
     run.pass(AGREE_WITHIN_MS);
     assert_eq!(run.all_ready(), Ok(()));
-    assert!(run.watcher.broken.0.is_empty(), "{:?}", run.watcher.broken);
+    run.assert_invariants_held();
 }
 
 /// Needs the members that the reply to an empty claim names.
@@ -548,6 +548,6 @@ fn an_owner_that_starts_empty_does_not_deny_an_increment_of_its_old_segment() {
         scene.run.play(Fault::Start(owner));
         scene.run.world.network.lock().mend(owner, caller, scene.run.now);
         scene.run.pass(3_000);
-        assert!(scene.run.watcher.broken.0.is_empty(), "seed {seed}: {:?}", scene.run.watcher.broken);
+        scene.run.assert_invariants_held();
     }
 }
