@@ -24,6 +24,8 @@ fn churn(host: &mut Host, prefix: &str, count: usize) {
 
 #[test]
 fn tombstone_expiry_bounds_memory_under_many_deletes() {
+    /// The tombstones of one round: 400 from each of three hosts, 80 bytes each. A sample may see all or none of them.
+    const ROUND_BYTES: u64 = 3 * 400 * 80;
     let mut cluster = Cluster::with(3, |spec| set_retention(spec, 600_000, 500));
     let rounds = number("EPHPM_KV_TEST_ROUNDS", 12);
     let mut used = Vec::new();
@@ -36,15 +38,11 @@ fn tombstone_expiry_bounds_memory_under_many_deletes() {
         used.push(cluster.hosts.iter_mut().map(|host| host.info().memory_used).max().unwrap_or(0));
     }
     println!("bytes used: {used:?}");
-    // With every tombstone kept it would grow by the same amount each round.
     poll("the tombstones are gone", Duration::from_secs(20), || {
         let now: Vec<u64> = cluster.hosts.iter_mut().map(|host| host.info().memory_used).collect();
         if now.iter().all(|now| *now < 20_000) { Ok(()) } else { Err(format!("{now:?}")) }
     });
-    let (early, late) = (used[..used.len() / 2].iter().max(), used[used.len() / 2..].iter().max());
-    assert!(late.unwrap_or(&0) < &(early.unwrap_or(&0) * 2), "{used:?}");
-    // Linear growth stays just below that bound.
-    assert!(used.windows(2).any(|pair| pair[1] <= pair[0]), "memory grew in every round: {used:?}");
+    assert!(used.iter().all(|used| *used < 4 * ROUND_BYTES), "more than the last rounds were kept: {used:?}");
     cluster.quit();
 }
 
