@@ -13,6 +13,9 @@ use kv_store::store::{Drained, Inherited, Op, RequestId, Store, StoreOptions, Va
 
 const OWNER: WriteRole = WriteRole::Owner { term: 7 };
 
+/// Words that are compared at once.
+const BLOCK: usize = 128;
+
 /// Overwrites words of a segment and keeps using it. Every operation must terminate. Once one detects the damage, the
 /// store must refuse all calls.
 ///
@@ -29,7 +32,10 @@ pub fn segment(data: &[u8]) {
     let file = std::fs::File::from(segment.descriptors().duplicate().expect("descriptors").memory);
     file.read_exact_at(&mut image, 0).expect("the segment");
     let words = image.as_chunks::<8>().0;
-    let used: Vec<usize> = (0..words.len()).filter(|at| words[*at] != [0; 8]).collect();
+    // Most of a segment is empty, and a comparison of whole blocks skips it quickly.
+    let blocks = image.chunks(BLOCK * 8).enumerate().filter(|(_, block)| **block != [0; BLOCK * 8]);
+    let candidates = blocks.flat_map(|(index, block)| index * BLOCK..index * BLOCK + block.len() / 8);
+    let used: Vec<usize> = candidates.filter(|at| words[*at] != [0; 8]).collect();
     let is_used = |word: u32| used[word as usize % used.len()];
     for change in data.as_chunks::<8>().0.iter().take(16) {
         let [a, b, c, how, value @ ..] = *change;
