@@ -1,7 +1,7 @@
 # make           build modules/ephpm_kv.so
 # make demo      run three web servers as one cluster and kill one of them
 # make test      run all tests (unit, phpt, real processes); ends with "N passed, N failed"
-# make check     run lint, unit tests and phpt, in two minutes
+# make check     run lint, unit tests and phpt
 # Each target installs what it needs (Debian 12 with Rust; missing packages need root).
 
 # Adds rustup's folder only if cargo is missing: a changed PATH makes the build parse PHP's headers again.
@@ -42,12 +42,23 @@ $(MODULE): $(SOURCES) | setup
 demo: $(MODULE)
 	@php -n examples/demo/run.php $(CURDIR)/$(MODULE)
 
+# `make test CRATE=store` runs the tests of one folder of crates/. `CRATE=extension` runs those of src/ and php-tests/.
 # `make test ONLY=failover` runs the Rust tests whose name or module has that word.
+CRATE :=
 ONLY :=
-test: setup-test $(if $(ONLY),,$(MODULE))
-	@scripts/test.sh $(if $(ONLY),only '$(ONLY)',all)
+ifneq ($(CRATE),)
+test: $(if $(filter extension,$(CRATE)),setup)
+	@scripts/test.sh crate '$(CRATE)'
+else ifneq ($(ONLY),)
+test: setup-test
+	@scripts/test.sh only '$(ONLY)'
+else
+# The script installs the tests' packages while it builds the module.
+test: setup
+	@scripts/test.sh all
+endif
 
-check: setup-test lint $(MODULE)
+check: lint
 	@scripts/test.sh check
 
 # Builds the module with fault injection for the tests of real processes: target/testing-modules/ephpm_kv.so.
@@ -78,7 +89,7 @@ chaos: setup-test
 
 # Many nodes in one process on a simulated network: EPHPM_KV_SIM_SEEDS seeds (2,000), from EPHPM_KV_SIM_FIRST (1) on.
 # EPHPM_KV_SEED=N runs one seed and prints its events. EPHPM_KV_SIM_FEW_SLOTS=1 uses 128 slots, which is faster.
-simulation: setup-test
+simulation:
 	@EPHPM_KV_SIM_SEEDS=$${EPHPM_KV_SIM_SEEDS:-2000} scripts/test.sh simulation
 
 # Looks for inputs that break a decoder, ten minutes for each: EPHPM_KV_FUZZ_SECONDS.

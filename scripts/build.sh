@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the module and puts it at a path. Usage: build.sh PATH [CARGO OPTION...]
 #   PHP, PHP_CONFIG, CARGO_TARGET_DIR   for another PHP than the system's: one target directory for each
+#   LTO=off                             for tests with another PHP: the link does not optimise all crates again
 set -euo pipefail
 cd "$(dirname "$0")/.."
 path=$1
@@ -16,7 +17,7 @@ if [[ ! -d $target && -d target/release ]]; then
 fi
 # RUSTFLAGS overrides the flags in .cargo/config.toml.
 [[ -z ${RUSTFLAGS+set} ]] || export RUSTFLAGS+=' -C embed-bitcode=yes'
-cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto=thin
+cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto="${LTO:-thin}"
 mkdir -p "$(dirname "$path")"
 # Replaces the file by a rename, because a PHP process may have the old one mapped.
 cp "$target/release/libephpm_kv.so" "$path.new"

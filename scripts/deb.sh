@@ -12,7 +12,7 @@ grep -qF "## [$version]" CHANGELOG.md || version+=$(date -ud "@$time" +~%Y%m%d%H
 licenses() { # prints the licenses of the module and of the libraries that it contains
     cat LICENSE
     printf '\nThe module contains these Rust libraries. Apache-2.0 is /usr/share/common-licenses/Apache-2.0.\n'
-    cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' | sed '/^ephpm_kv /d; s/ (\*)$//' |
+    cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' | sed '/^ephpm_kv /d; /^kv_/d; s/ (\*)$//' |
         sort -u | while read -r name number license; do
             local source=("${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$name-${number#v}")
             printf '\n=== %s %s: %s\n\n' "$name" "${number#v}" "$license"

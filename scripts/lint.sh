@@ -2,12 +2,12 @@
 # Checks formatting, clippy's lints and the syntax of every script.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cargo fmt --check
+cargo fmt --all --check
 cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
-cargo clippy --release --locked --all-targets --all-features -- -D warnings
+cargo clippy --release --locked --workspace --all-targets --features testing -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1
-done < <(find benches tests examples php \( -name '*.php' -o -name ephpm-kv \) -print0 2>/dev/null)
+done < <(find benches tests examples php php-tests \( -name '*.php' -o -name ephpm-kv \) -print0 2>/dev/null)
 for file in scripts/*.sh .ci/run; do
     bash -n "$file"
 done

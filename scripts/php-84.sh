@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the module for PHP 8.4, which comes from packages of Debian 13: the first run unpacks them below target/php-8.4/.
 # As root.
+# Usage: php-84.sh [--without-module]
 #   target/php-8.4/root          the unpacked packages
 #   target/php-8.4/enter         runs a command in that root, with the repository, /proc and /dev mounted
 #   target/php-8.4/modules       the module
@@ -59,4 +60,5 @@ wrapper php-config <<END
 chroot '$root' php-config8.4 "\$@" | sed 's#/usr/include#$root&#g'
 END
 
-PHP=$base/php PHP_CONFIG=$base/php-config CARGO_TARGET_DIR=$base/cargo scripts/build.sh "$base/modules/ephpm_kv.so"
+[[ ${1:-} != --without-module ]] || exit 0
+LTO=off PHP=$base/php PHP_CONFIG=$base/php-config CARGO_TARGET_DIR=$base/cargo scripts/build.sh "$base/modules/ephpm_kv.so"

@@ -2,6 +2,7 @@
 # Builds a thread-safe debug PHP from Debian's source package, and the module for it. Both are kept below
 # target/php-zts/, so that a second run only checks whether the module is up to date.
 # Downloads from this machine's apt mirror and leaves the apt configuration unchanged.
+# Usage: php-zts.sh [--without-module]
 #   target/php-zts/php           the PHP, a link to the folder of its version
 #   target/php-zts/modules       the module
 set -euo pipefail
@@ -35,8 +36,10 @@ if ! built; then
     echo "Building PHP $version (thread-safe, debug); the log is $work/log" >&2
     prefix=$root/$version
     configure=(./configure --prefix="$prefix" --disable-all --enable-zts --enable-debug --disable-cgi --disable-phpdbg
-        --enable-embed=shared --enable-filter --enable-pcntl --enable-posix --enable-session CFLAGS='-O0 -g1')
-    (cd "$work/php" && "${configure[@]}" && make -j"$(nproc)" && make install) >"$work/log" 2>&1 || {
+        --enable-embed=shared --enable-filter --enable-pcntl --enable-posix --enable-session CFLAGS=-O0)
+    # PHP compiles each file twice, for the library and for the program. The program can use the library's objects.
+    once() { sed -i 's/^build_old_libs=yes/build_old_libs=no/' libtool && sed -i 's/:\.lo=\.o//g' Makefile; }
+    (cd "$work/php" && "${configure[@]}" && once && make -j"$(nproc)" EXTRA_CFLAGS='-w -g1' && make install) >"$work/log" 2>&1 || {
         tail -n 20 "$work/log" >&2
         exit 1
     }
@@ -45,5 +48,6 @@ if ! built; then
     rm -rf "$work"
 fi
 
-export PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config CARGO_TARGET_DIR=$root/cargo
-scripts/build.sh "$root/modules/ephpm_kv.so" "$@"
+[[ ${1:-} != --without-module ]] || exit 0
+export LTO=off PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config CARGO_TARGET_DIR=$root/cargo
+scripts/build.sh "$root/modules/ephpm_kv.so"

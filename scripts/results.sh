@@ -1,6 +1,7 @@
 # Sourced by the scripts that count tests and end with "N passed, N failed".
 passed=0
 failed=0
+skipped=0
 
 # add_counts NAME STATUS PASSED FAILED: adds the results of one suite.
 # If the suite fails without a failed test, or runs no test, it counts as one failure.
@@ -44,7 +45,12 @@ fail() { # fail NAME STATUS
     failed=$((failed + 1))
 }
 
+skip() { # skip NAME: counts a test or a suite that this machine cannot run
+    echo "skipped $1"
+    skipped=$((skipped + 1))
+}
+
 summary() { # prints the totals; fails if a test failed or none passed
-    echo "$passed passed, $failed failed"
+    echo "$passed passed, $failed failed$( ((skipped == 0)) || echo ", $skipped skipped")"
     ((failed == 0 && passed > 0))
 }

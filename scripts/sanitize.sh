@@ -14,8 +14,8 @@ for sanitizer in thread address; do
         RUSTFLAGS="-Zsanitizer=$sanitizer" CARGO_TARGET_DIR="target/sanitize-$sanitizer" \
             cargo test --locked --quiet -Zbuild-std --target "$host" "$@" --test-threads=1
     }
-    with --lib -- store segment wire record --skip simulation
-    with --test 'store*' --
+    with --package kv_store --lib --tests --
+    with --package kv_net --lib -- wire
 done
 unset RUSTC_BOOTSTRAP
 echo '== valgrind: the phpt suite'

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs tests and ends with one line "N passed, N failed". Usage: test.sh all|only WORD|check|module|simulation|chaos|soak
+# Runs tests and ends with one line "N passed, N failed", and ", N skipped" if this machine cannot run some.
+# Usage: test.sh all|crate NAME|only WORD|check|module|simulation|chaos|soak
 # Fails if a test fails, a suite cannot start or no test runs.
 #   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
 #   target/released/ephpm_kv.so          the released module, for a cluster of two versions
@@ -16,7 +17,9 @@ trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 export STATE_DIRECTORY=$work/state
 
 # Dependencies are compiled once, for the module and for the tests.
-options=(--config .config/cargo-tests.toml --release --locked --features testing)
+profile=(--config .config/cargo-tests.toml --release)
+everything=("${profile[@]}" --locked --workspace --exclude kv_benches --features testing --lib --tests)
+
 nextest() { # runs the installed nextest, or else conda-forge's
     if cargo nextest --version >/dev/null 2>&1; then
         cargo nextest "$@"
@@ -25,35 +28,78 @@ nextest() { # runs the installed nextest, or else conda-forge's
     fi
 }
 
-build() { # builds the Rust tests and their module
-    cargo test "${options[@]}" --lib --tests --no-run || exit
+# Builds tests with these options of cargo, and sets `built`. With it nextest runs them without cargo, which may be busy.
+list_tests() {
+    nextest list "$@" --list-type binaries-only --message-format json >"$work/binaries.json" || exit
+    cargo metadata --locked --format-version 1 >"$work/metadata.json" || exit
+    built=(--binaries-metadata "$work/binaries.json" --cargo-metadata "$work/metadata.json")
+}
+
+build() { # builds all Rust tests and their module
+    cargo build "${everything[@]}" || exit
     mkdir -p target/testing-modules
-    cp "$CARGO_TARGET_DIR/release/deps/libephpm_kv.so" target/testing-modules/new
+    cp "$CARGO_TARGET_DIR/release/libephpm_kv.so" target/testing-modules/new
     mv -f target/testing-modules/{new,ephpm_kv.so}
     # Some tests load the module as another user, which may lack access to the repository.
     chmod 755 "$work"
     cp target/testing-modules/ephpm_kv.so "$work"
     export EPHPM_KV_TEST_MODULE=$work/ephpm_kv.so
+    list_tests "${everything[@]}"
 }
 
-rust() { # rust NAME NEXTEST-OPTION...
-    local name=$1
+# The tests that this machine cannot run, and nextest's profile.
+impossible='none()'
+own=()
+((EUID == 0)) || impossible+=' + test(/_as_root$/)'
+use_namespaces() { # gives each test its own network and PID namespaces, so that tests run in parallel
+    if ((EUID == 0)) && scripts/alone.sh true 2>/dev/null; then
+        export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"
+        own=(--profile alone)
+    else
+        impossible+=' + test(/_in_namespaces$/)'
+    fi
+}
+build_released() {
+    scripts/released.sh
+    case $? in
+    0) ;;
+    75) impossible+=' + test(/^released::|the_released_module/)' ;;
+    *) exit 1 ;;
+    esac
+}
+
+rust() { # rust FILTER NEXTEST-OPTION...: runs the built tests that the filter picks, and names those that it skips
+    local filter=$1 name
     shift
-    nextest run "${options[@]}" "$@" 2>&1 | tee "$work/log"
-    add_log "$name" "${PIPESTATUS[0]}" "$work/log"
+    while read -r name; do
+        skip "$name"
+    done < <(nextest list "${built[@]}" -E "($filter) & ($impossible)" --message-format json 2>/dev/null |
+        grep -oE '"[a-z0-9_:]+":\{[^{}]*"filter-match":\{"status":"matches"' | cut -d '"' -f 2)
+    nextest run "${built[@]}" -E "($filter) - ($impossible)" "$@" 2>&1 | tee "$work/log"
+    add_log nextest "${PIPESTATUS[0]}" "$work/log"
 }
 
+declare -A running
 beside() { # beside NAME COMMAND...: starts a background suite; `finish NAME` waits for it and counts its tests
     mkdir -p "$logs"
     "${@:2}" >"$logs/$1.log" 2>&1 &
     running[$1]=$!
 }
-declare -A running
+niced() { # niced NICENESS COMMAND...: `nice` for a function, in the subshell of `beside`
+    renice -n "$1" -p "$BASHPID" >/dev/null
+    "${@:2}"
+}
+await() { # await NAME: waits for a background step that has no tests, and exits if it has failed
+    wait "${running[$1]}" || {
+        cat "$logs/$1.log" >&2
+        exit 1
+    }
+}
 finish() {
     wait "${running[$1]}"
     local status=$?
     if ((status == 75)); then
-        echo "$1: skipped because this PHP is unavailable" >&2
+        skip "$1: this PHP is unavailable"
         return
     fi
     echo "== $1"
@@ -61,80 +107,99 @@ finish() {
     add_log "$1" "$status" "$logs/$1.log"
 }
 
-prepare() { # builds the Rust tests, and sets the nextest options `own` and `without`
-    build
-    scripts/released.sh
-    case $? in
-    0) without=() ;;
-    75) without=(-E 'not (test(/^released::|the_released_module/))') ;;
-    *) exit 1 ;;
-    esac
-    own=()
-    if ((EUID == 0)) && scripts/alone.sh true 2>/dev/null; then
-        # Each test gets its own network and PID namespaces, so that tests run in parallel.
-        export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"
-        own=(--profile alone)
-    fi
+quickly() { # quickly CARGO-OPTION...: runs tests, by default in the dev profile, which compiles incrementally
+    list_tests --locked "$@"
+    rust 'all()'
+}
+quickly_with_phpt() {
+    cargo build --locked || exit
+    cp "$CARGO_TARGET_DIR/debug/libephpm_kv.so" "$work/ephpm_kv.so"
+    PHPT_MODULES=$work beside phpt scripts/phpt.sh
+    quickly "$@"
+    finish phpt
+}
+
+others=(84 85 zts)
+each_other_php() { # each_other_php [OPTION]: runs scripts/php-NAME.sh. A failure shows again in the suite of that PHP.
+    local name
+    for name in "${others[@]}"; do
+        scripts/php-"$name".sh "$@"
+    done
+    true
+}
+install_tools() {
+    scripts/setup.sh test && each_other_php --without-module
 }
 
 case "${1:-all}" in
 all)
-    prepare
-    # Builds the modules for the other PHPs at low priority while the tests run.
-    others=(84 85 zts)
-    beside modules nice -n 19 sh -c 'for name; do scripts/php-$name.sh; done' sh "${others[@]}"
-    rust tests --lib --tests "${own[@]}" "${without[@]}"
-    wait "${running[modules]}"
-    names=()
+    beside tools install_tools
+    make --no-print-directory modules/ephpm_kv.so || exit
+    build
+    build_released
+    await tools
+    use_namespaces
+    # Most tests wait for timers. The steps that only compute get the processor time that those leave.
+    computing='package(kv_simulation) + binary(fuzz)'
+    beside modules niced 10 each_other_php
+    beside simulation niced 19 nextest run "${built[@]}" --profile computing -E "$computing"
+    rust "not ($computing)" "${own[@]}"
+    await modules
     for name in "${others[@]}"; do
         beside "php-$name" scripts/other-php.sh "$name"
-        names+=("php-$name")
     done
     beside phpt scripts/phpt.sh
     beside library scripts/library.sh
-    for name in phpt library "${names[@]}"; do
+    for name in phpt library "${others[@]/#/php-}" simulation; do
         finish "$name"
     done
-    ((${#without[@]} == 0)) || echo 'released: the history does not have the release, so its test was left out' >&2
+    ;;
+crate)
+    case $2 in
+    extension) quickly_with_phpt --package ephpm_kv ;;
+    simulation) quickly "${profile[@]}" --package kv_simulation ;;
+    *) quickly --package "kv_$2" ;;
+    esac
     ;;
 only)
-    prepare
-    rust tests --lib --tests "${own[@]}" "${without[@]}" -- "$2"
+    build
+    build_released
+    use_namespaces
+    rust "test(~$2) + binary_id(/$2/)" "${own[@]}"
     ;;
 check)
-    beside phpt scripts/phpt.sh
-    # The simulation takes as long as all the rest.
-    rust units --lib -E 'not test(/^node::simulation/)'
-    finish phpt
+    # The simulation takes longer than all the rest.
+    quickly_with_phpt --workspace --exclude kv_simulation --exclude kv_tests --exclude kv_benches --lib
     ;;
 module)
     build
     exit
     ;;
 simulation)
-    # Uses cargo test to avoid nextest's time limits.
-    cargo test "${options[@]}" ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots} --lib node::simulation::whatever -- --nocapture
-    exit
+    list_tests "${profile[@]}" --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
+    rust 'test(=whatever_breaks_the_sums_are_exact)' --profile endless --no-capture
     ;;
 chaos)
     build
     export EPHPM_KV_CHAOS_ROUNDS=${EPHPM_KV_CHAOS_ROUNDS:-3}
-    rust hosts --test chaos --no-capture --run-ignored only
+    rust 'binary(chaos)' --no-capture --run-ignored only
     export EPHPM_KV_TEST_SECONDS=${EPHPM_KV_TEST_SECONDS:-20} EPHPM_KV_TEST_CALLS=${EPHPM_KV_TEST_CALLS:-200000}
     export EPHPM_KV_KILLS=${EPHPM_KV_KILLS:-1000} EPHPM_KV_RELOADS=${EPHPM_KV_RELOADS:-100} EPHPM_KV_STOPS=${EPHPM_KV_STOPS:-50}
+    faults='failover_after_kill|timeout_safety|gossip_partition|fork_and_exit|restart_and_takeover|one_count|create_with_expiry'
+    faults+='|kill_storm|reload|graceful_shutdown|restart::|recycled_workers|graceful_restarts'
+    build_released
+    use_namespaces
     for ((round = 1; round <= EPHPM_KV_CHAOS_ROUNDS; round++)); do
         echo "round $round"
-        rust chaos --test cluster --test fpm --test servers --no-capture -- failover_after_kill timeout_safety gossip_partition \
-            fork_and_exit restart_and_takeover one_count create_with_expiry kill_storm reload graceful_shutdown restart:: \
-            recycled_workers graceful_restarts
+        rust "(binary(cluster) + binary(fpm) + binary(servers)) & test(/$faults/)" --no-capture
     done
     ;;
 soak)
     build
-    rust soak --test cluster --no-capture --run-ignored only -- soak
+    rust 'binary(cluster) & test(/^soak/)' --no-capture --run-ignored only
     ;;
 *)
-    echo "usage: $0 all|only WORD|check|module|simulation|chaos|soak" >&2
+    echo "usage: $0 all|crate NAME|only WORD|check|module|simulation|chaos|soak" >&2
     exit 2
     ;;
 esac
