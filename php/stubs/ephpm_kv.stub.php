@@ -20,7 +20,9 @@
  *   so.
  * - A call waits up to `ephpm_kv.timeout_ms` for an owner. The first calls of a host also wait for its snapshot, and up to
  *   `ephpm_kv.join_wait_ms` (2 s) for its cluster. Calls that ask several hosts can take longer.
- * - Full memory evicts values, also those that are held as locks. It never evicts counters or rate limits.
+ * - Full memory is normal, and the kind of a key decides what gives way. `$kind` names it: "cache" is evicted, integers too, also
+ *   after increments. "limit" is evicted only by a flood of limits, the least used first. "lock" is never evicted; without
+ *   room it is refused. Any other string throws `ValueError`. Keys `session:{...}` are sessions, whatever `$kind` says.
  * - With `ephpm_kv.enabled=0`, or when the set-up failed (a warning at start-up says why), every function returns what
  *   it returns on a refusal, without a warning.
  */
@@ -30,11 +32,12 @@
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
+ * @param string|null $kind "cache", "limit" or "lock", only for a key that this call creates; null: a counter, which is never evicted
  * @return int|false the new value, which is the cluster's; false on a refusal (a value that is not an integer, a
  *     result beyond 64 bits, memory full)
- * @throws ValueError if the key is empty or too long
+ * @throws ValueError if the key is empty or too long, or the kind is unknown
  */
-function ephpm_kv_incr(string $key, int $by = 1): int|false {}
+function ephpm_kv_incr(string $key, int $by = 1, ?string $kind = null): int|false {}
 
 /**
  * Adds to a counter and, only when this call creates it, sets its TTL in the same atomic step. A counter that is
@@ -43,10 +46,11 @@ function ephpm_kv_incr(string $key, int $by = 1): int|false {}
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
  * @param int|float $ttl seconds from creation to expiry, greater than 0
+ * @param string|null $kind as with {@see ephpm_kv_incr()}
  * @return int|false the new value, which is the cluster's; `$by` when the call created the counter; false on a refusal
- * @throws ValueError if the key is empty or too long, or the TTL is not in range
+ * @throws ValueError if the key is empty or too long, the TTL is not in range, or the kind is unknown
  */
-function ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl): int|false {}
+function ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl, ?string $kind = null): int|false {}
 
 /**
  * Deletes a key.
@@ -157,35 +161,39 @@ function ephpm_kv_get_fresh(string $key): ?string {}
 function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false {}
 
 /**
- * Stores a value, whatever was there before. A canonical decimal integer ("42", "-7", not "07" or "1.5") is stored as
- * a counter.
+ * Stores a value, whatever was there before. A canonical decimal integer ("42", "-7", not "07" or "1.5") can be
+ * incremented.
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB)
  * @param int|float $ttl seconds; 0: no expiry
+ * @param string|null $kind "cache", "limit" or "lock"; null: cache. An integer without a kind is evicted after the cache,
+ *     until its first increment makes it a counter
  * @return bool true if it was stored; false on a refusal (memory full)
- * @throws ValueError if the key is empty or too long, the value is too long, or the TTL is negative or not in range
+ * @throws ValueError if the key is empty or too long, the value is too long, the TTL is not in range, or the kind is unknown
  */
-function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool {}
+function ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool {}
 
 /**
  * Stores a value unless the key exists: of any number of callers on any hosts one wins. Decided by the key's owner, and
  * answered when a quorum of the hosts knows of it, which takes a round trip; there is no degraded answer. Full memory
- * can evict the value, and then a second caller wins.
+ * can evict a value that is no lock, and then a second caller wins.
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB); an integer as with {@see ephpm_kv_set()}
  * @param int|float $ttl seconds; 0: no expiry
+ * @param string|null $kind "cache", "limit" or "lock"; null: a lock if the value is from {@see ephpm_kv_lock_token()},
+ *     or has a TTL and at most 256 bytes and is not "0"; otherwise as with {@see ephpm_kv_set()}
  * @return bool true if it was stored; false if the key exists, on a refusal (memory full), and, without a warning, when no
  *     owner answered in time: {@see ephpm_kv_degraded()} tells the last case. What such a call has stored all the same is undone
  *     within a second of an owner being reachable, unless a later write has built on it or the calling host dies first.
- * @throws ValueError if the key is empty or too long, the value is too long, or the TTL is negative or not in range
+ * @throws ValueError if the key is empty or too long, the value is too long, the TTL is not in range, or the kind is unknown
  */
-function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0): bool {}
+function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool {}
 
 /**
- * Adds bytes at the end of a value. A key that exists keeps its expiry; one that does not begins with `$value` and no
- * expiry. A result that is a canonical decimal integer is stored as a counter, as with {@see ephpm_kv_set()}. Decided as
+ * Adds bytes at the end of a value. A key that exists keeps its expiry and kind; one that does not begins with `$value` and no
+ * expiry. A result that is a canonical decimal integer can be incremented, as with {@see ephpm_kv_set()}. Decided as
  * {@see ephpm_kv_setnx()} is.
  *
  * @param string $key 1 to 1,024 bytes
@@ -203,11 +211,13 @@ function ephpm_kv_append(string $key, string $value): int|false {}
  * @param string|null $expected what {@see ephpm_kv_get()} must give now, byte for byte; null: no such key
  * @param string|null $new the new value, as with {@see ephpm_kv_set()}; null: delete the key
  * @param int|float $ttl seconds, of the new value; 0: no expiry (the old one is not kept)
+ * @param string|null $kind "cache", "limit" or "lock"; null: a key that exists keeps its kind, and a new one gets that of
+ *     {@see ephpm_kv_setnx()}
  * @return bool true if it was replaced; false if the value is another, on a refusal, and, without a warning, when no owner
  *     answered in time, as with {@see ephpm_kv_setnx()}
- * @throws ValueError if the key is empty or too long, a value is too long, or the TTL is negative or not in range
+ * @throws ValueError if the key is empty or too long, a value is too long, the TTL is not in range, or the kind is unknown
  */
-function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0): bool {}
+function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0, ?string $kind = null): bool {}
 
 /**
  * A new value for a lock that ends with this process. A key that {@see ephpm_kv_setnx()} or {@see ephpm_kv_cas()} sets to it
@@ -285,6 +295,7 @@ function ephpm_kv_owner(string $key): string {}
  *     entries: int,
  *     memory_used: int,
  *     memory_total: int,
+ *     memory: array<string, array{bytes: int, entries: int, evictions: int, refusals: int}>,
  *     layout: int,
  *     protocol: int,
  *     origin: string,
@@ -297,6 +308,8 @@ function ephpm_kv_owner(string $key): string {}
  *     `protocol` are versions, `origin` names the host's segment. Where the Composer package stands in for the extension,
  *     `version` is "polyfill", and nothing is shared: each PHP process counts alone. `snapshot` is the path of the snapshot
  *     file, `snapshot_time` the Unix time at which it was last current, and `snapshot_error` why its last write failed.
+ *     `memory` has this host's kinds, in this order: cache, integers, counters, locks, limits, new_sessions (opened once),
+ *     sessions (in use) and tombstones.
  */
 function ephpm_kv_info(): array {}
 
@@ -320,7 +333,7 @@ function ephpm_kv_forget(array $node_ids): bool {}
 /**
  * Decides whether one more hit is within a limit and counts it if it is, in one atomic step at the key's owner: all hosts
  * together allow no more, unless an answer is degraded. A hit that is not allowed is not counted. Limits are apart from the keys
- * of other functions, and ephpm_kv_flush_all() leaves them alone; nothing of a limit is ever evicted while it counts.
+ * of other functions, and ephpm_kv_flush_all() leaves them alone. Only a flood of limits evicts limits, the least used first.
  *
  * @param string $key who or what is limited, 1 to 1,024 bytes. Give each rule its own key: two rules on one key share one count
  * @param int $limit hits per window, 1 to 4,294,967,295. Another one than before takes effect at once
@@ -334,7 +347,8 @@ function ephpm_kv_forget(array $node_ids): bool {}
  *     `remaining` is the room that is left. `reset_after`: seconds until the whole limit is there again, if nothing else is
  *     counted. `retry_after`: seconds until the same hit would be allowed, 0 if it is; $window if it never will be.
  *     `degraded`: this host decided alone, without the owner. Hits counted meanwhile are added to the owner's ("fixed"), or
- *     are this host's view only ("sliding", "gcra"). On a refusal (memory full) the hit is allowed, and `degraded`
+ *     are this host's view only ("sliding", "gcra"). It is also true while this host has evicted limits within `$window`.
+ *     On a refusal (memory full) the hit is allowed, and `degraded`
  * @throws ValueError if an argument is out of its range
  */
 function ephpm_ratelimit(string $key, int $limit, int|float $window, int $cost = 1, string $policy = "fixed"): array {}

@@ -32,6 +32,7 @@ final class PolyfillTest extends TestCase
     public function testTheMetricsAreTheSame(): void
     {
         $metrics = $this->php(...self::EXTENSION, ...['-r', 'echo ephpm_kv_metrics();']);
+        $metrics = preg_replace('/^(ephpm_kv_memory_total_bytes) [1-9]\d*$/m', '$1 0', $metrics);
         $this->assertStringEqualsFile(__DIR__ . '/../src/Polyfill/metrics.txt', $metrics, 'the file is what the extension prints');
     }
 

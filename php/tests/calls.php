@@ -13,20 +13,21 @@ $key = static fn(): string => $one('a', 'b', 'c', '12', "\0\xff\"", mt_rand(0, 9
 $by = static fn(): int => $one(1, 1, -3, 0, 40, PHP_INT_MAX, PHP_INT_MIN, mt_rand());
 $value = static fn(): string => $one('', '7', '-7', '07', '1.5', 'text', (string)PHP_INT_MAX, '9223372036854775808', mt_rand(0, 9) ? 'x' : str_repeat('v', 2000));
 $ttl = static fn(): int|float => $one(0, 600, 5000.5, 100000, mt_rand(0, 9) ? 600 : $one(-1, NAN, INF, 315576001));
+$kind = static fn(): ?string => $one(null, null, 'cache', 'limit', 'lock', mt_rand(0, 9) ? null : $one('', 'Lock', 'counter'));
 $rule = static fn(): array => [
     $key(), $one(3, 7, mt_rand(0, 9) ? 5 : 0), $one(3600, mt_rand(0, 9) ? 7200.5 : 0),
     $one(1, 1, 1, 2, 0, -1, 5, PHP_INT_MIN, PHP_INT_MAX), $one('fixed', 'sliding', 'gcra'),
 ];
 $calls = [
-    'ephpm_kv_incr' => fn() => [$key(), $by()], 'ephpm_kv_decr' => fn() => [$key(), $by()],
-    'ephpm_kv_incr_by' => fn() => [$key(), $by()], 'ephpm_kv_incr_ttl' => fn() => [$key(), $by(), $ttl()],
+    'ephpm_kv_incr' => fn() => [$key(), $by(), $kind()], 'ephpm_kv_decr' => fn() => [$key(), $by()],
+    'ephpm_kv_incr_by' => fn() => [$key(), $by()], 'ephpm_kv_incr_ttl' => fn() => [$key(), $by(), $ttl(), $kind()],
     'ephpm_kv_incr_async' => fn() => [$key(), $by(), $ttl()],
     'ephpm_kv_incr_multi' => fn() => [[$key() => $by(), $key() => $by(), 5 => $one(1, 1, '1', null)], $one(null, 600, $ttl())],
     'ephpm_kv_get' => fn() => [$key()], 'ephpm_kv_exists' => fn() => [$key()], 'ephpm_kv_del' => fn() => [$key()],
     'ephpm_kv_ttl' => fn() => [$key()], 'ephpm_kv_pttl' => fn() => [$key()], 'ephpm_kv_expire' => fn() => [$key(), $ttl()],
-    'ephpm_kv_set' => fn() => [$key(), $value(), $ttl()], 'ephpm_kv_setnx' => fn() => [$key(), $value(), $ttl()],
+    'ephpm_kv_set' => fn() => [$key(), $value(), $ttl(), $kind()], 'ephpm_kv_setnx' => fn() => [$key(), $value(), $ttl(), $kind()],
     'ephpm_kv_append' => fn() => [$key(), $value()],
-    'ephpm_kv_cas' => fn() => [$key(), $one(null, '7', $value()), $one(null, $value()), $ttl()],
+    'ephpm_kv_cas' => fn() => [$key(), $one(null, '7', $value()), $one(null, $value()), $ttl(), $kind()],
     'ephpm_ratelimit' => $rule, 'ephpm_ratelimit_reset' => fn() => [$key()],
     'ephpm_ratelimit_peek' => fn() => array_diff_key($rule(), [3 => 0]),
     'ephpm_ratelimit_multi' => fn() => [[$rule(), 'second' => ['another'] + $rule()]],

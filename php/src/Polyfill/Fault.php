@@ -24,6 +24,7 @@ final class Fault
             'window' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),
             'limit' => $value < 1 || $value > 4_294_967_295 ? 'must be between 1 and 4294967295' : null,
             'policy' => isset(Rule::POLICIES[$value]) ? null : 'must be "fixed", "sliding" or "gcra"',
+            'kind' => $value === null || isset(Kind::NAMED[$value]) ? null : 'must be "cache", "limit", "lock" or null',
             default => null,
         };
     }

@@ -42,6 +42,10 @@ final class Host
     {
         $info = $this->info();
         $gauges = ['ephpm_kv_entries' => $info['entries'], 'ephpm_kv_memory_bytes' => $info['memory_used']];
+        $gauges['ephpm_kv_memory_total_bytes'] = $info['memory_total'];
+        foreach ($info['memory'] as $kind => $use) {
+            $gauges["ephpm_kv_kind_bytes{kind=\"$kind\"}"] = $use['bytes'];
+        }
         return $this->enabled ? $this->metrics->text($gauges) : '';
     }
 
@@ -69,6 +73,7 @@ final class Host
             'entries' => $this->keys->count() + $this->limits->count(),
             'memory_used' => $this->keys->used() + $this->limits->used(),
             'memory_total' => $this->enabled ? $this->memory : 0,
+            'memory' => $this->kinds(),
             'layout' => 0,
             'protocol' => 0,
             'origin' => '',
@@ -76,5 +81,21 @@ final class Host
             'snapshot_time' => 0,
             'snapshot_error' => '',
         ];
+    }
+
+    /** @return array<string, array{bytes: int, entries: int, evictions: int, refusals: int}> */
+    private function kinds(): array
+    {
+        $kinds = [];
+        foreach (Kind::cases() as $kind) {
+            $sizes = [...$this->keys->sizes($kind), ...$this->limits->sizes($kind)];
+            $kinds[$kind->value] = [
+                'bytes' => array_sum($sizes),
+                'entries' => count($sizes),
+                'evictions' => $this->metrics->value($kind->sample('evictions')),
+                'refusals' => $this->metrics->value($kind->sample('refusals')),
+            ];
+        }
+        return $kinds;
     }
 }

@@ -12,7 +12,12 @@ final class Metrics
 
     public function count(string $sample): void
     {
-        $this->samples[$sample] = ($this->samples[$sample] ?? 0) + 1;
+        $this->samples[$sample] = $this->value($sample) + 1;
+    }
+
+    public function value(string $sample): int
+    {
+        return $this->samples[$sample] ?? 0;
     }
 
     /** @param array<string, int> $gauges what is not counted */

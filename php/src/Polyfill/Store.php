@@ -10,7 +10,7 @@ final class Store
     /** About what PHP needs for an entry besides the bytes of its key and value. */
     private const OVERHEAD = 200;
 
-    /** @var array<array{int|string|array<list<int>>, ?int, int, int}> by key: value, expiry (milliseconds; null: none), size, version */
+    /** @var array<array{int|string|array<list<int>>, ?int, int, int, Kind}> by key: value, expiry (ms; null: none), size, version, kind */
     private array $entries = [];
 
     /** The sum of their sizes. */
@@ -23,10 +23,10 @@ final class Store
     {
     }
 
-    /** The TTL is for a counter that begins here. */
-    public function add(string $key, int|float $by, int|float|null $ttl = null): int
+    /** The TTL and the kind are for a counter that begins here. */
+    public function add(string $key, int|float $by, int|float|null $ttl = null, ?string $named = null): int
     {
-        [$value, $expiry] = $this->find($key) ?? [0, self::expiry($ttl)];
+        [$value, $expiry, , , $kind] = $this->find($key) ?? [0, self::expiry($ttl), 4 => Kind::of($key, $named, Kind::Counters)];
         // PHP makes a float of what does not fit, as of -PHP_INT_MIN.
         if (is_float($by) || is_int($value) && is_float($value + $by)) {
             throw new Refusal('the result would overflow a 64-bit integer');
@@ -35,7 +35,7 @@ final class Store
             throw new Refusal('the value is not an integer');
         }
         $sum = $value + $by;
-        $this->put($key, $sum, $expiry);
+        $this->put($key, $sum, $expiry, $kind === Kind::Integers ? Kind::Counters : $kind);
         return $sum;
     }
 
@@ -57,14 +57,15 @@ final class Store
         return $slept ? $this->wait($key, $last, $milliseconds - $sleep) : false;
     }
 
-    public function set(string $key, string $value, int|float|null $ttl): bool
+    public function set(string $key, string $value, int|float|null $ttl, ?string $named): bool
     {
-        $this->put($key, self::parse($value), self::expiry($ttl));
+        $value = self::parse($value);
+        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofValue($value)));
         return true;
     }
 
     /** Replaces the value if it is the expected one. Null stands for no such key. */
-    public function replace(string $key, ?string $expected, ?string $new, int|float $ttl): bool
+    public function replace(string $key, ?string $expected, ?string $new, int|float $ttl, ?string $named): bool
     {
         if ($this->get($key) !== $expected) {
             return false;
@@ -73,17 +74,19 @@ final class Store
             $this->delete($key);
             return true;
         }
-        return $this->set($key, $new, $ttl);
+        $value = self::parse($new);
+        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, $this->find($key)[4] ?? Kind::ofValue($value, $ttl > 0)));
+        return true;
     }
 
     public function append(string $key, string $more): int
     {
-        [$value, $expiry] = $this->find($key) ?? ['', null];
+        [$value, $expiry, , , $kind] = $this->find($key) ?? ['', null, 4 => null];
         $value .= $more;
         if (strlen($value) > $this->valueMax) {
             throw new Refusal('the value is longer than ephpm_kv.value_max');
         }
-        $this->put($key, self::parse($value), $expiry);
+        $this->put($key, self::parse($value), $expiry, $kind ?? Kind::of($key, null, Kind::ofValue(self::parse($value))));
         return strlen($value);
     }
 
@@ -136,7 +139,7 @@ final class Store
     /** @param array<list<int>> $memory */
     public function remember(string $key, array $memory, int $milliseconds): void
     {
-        $this->put($key, $memory, self::now() + $milliseconds);
+        $this->put($key, $memory, self::now() + $milliseconds, Kind::Limits);
     }
 
     /** @return \Generator<string, array{bool, int}> for each live key: whether it is a counter, and its size */
@@ -152,6 +155,12 @@ final class Store
     public function count(): int
     {
         return count(array_filter($this->entries, static fn(array $entry): bool => !self::ended($entry)));
+    }
+
+    /** @return list<int> the sizes of the entries of a kind, with those that have ended and are not freed yet */
+    public function sizes(Kind $kind): array
+    {
+        return array_column(array_filter($this->entries, static fn(array $entry): bool => $entry[4] === $kind), 2);
     }
 
     /** About how many bytes of memory this takes. */
@@ -188,7 +197,7 @@ final class Store
         return $entry[1] !== null && $entry[1] <= self::now();
     }
 
-    /** @return array{mixed, ?int, int}|null */
+    /** @return array{mixed, ?int, int, int, Kind}|null */
     private function find(string $key): ?array
     {
         $entry = $this->entries[$key] ?? null;
@@ -196,15 +205,16 @@ final class Store
     }
 
     /** @param int|string|array<list<int>> $value */
-    private function put(string $key, int|string|array $value, ?int $expiry): void
+    private function put(string $key, int|string|array $value, ?int $expiry, Kind $kind): void
     {
         $size = self::OVERHEAD + strlen($key) + (is_string($value) ? strlen($value) : 0);
-        if (!$this->fits($size - ($this->entries[$key][2] ?? 0), $key)) {
+        if (!$this->fits($size - ($this->entries[$key][2] ?? 0), $key, $kind)) {
+            $this->metrics->count($kind->sample('refusals'));
             $this->metrics->count('ephpm_kv_memory_full_total');
             throw new Refusal('memory is full (ephpm_kv.memory)');
         }
         $this->remove($key);
-        $this->entries[$key] = [$value, $expiry, $size, $this->version += 2];
+        $this->entries[$key] = [$value, $expiry, $size, $this->version += 2, $kind];
         $this->used += $size;
     }
 
@@ -214,18 +224,19 @@ final class Store
         unset($this->entries[$key]);
     }
 
-    /** Whether so many bytes more have room. What has ended makes room, then the oldest values; counters and limits do not. */
-    private function fits(int $more, string $key): bool
+    /** Whether so many bytes more have room. What has ended makes room, then the oldest keys that `$kind` may evict. */
+    private function fits(int $more, string $key, Kind $kind): bool
     {
-        foreach ([self::ended(...), static fn(array $entry): bool => is_string($entry[0])] as $yields) {
+        foreach ([null, ...$kind->evicts()] as $victims) {
             foreach ($this->entries as $other => $entry) {
                 if ($this->used + $more <= $this->memory) {
                     return true;
                 }
-                if ((string)$other !== $key && $yields($entry)) {
+                if ((string)$other !== $key && ($victims === null ? self::ended($entry) : $entry[4] === $victims)) {
                     $this->remove((string)$other);
-                    if (!self::ended($entry)) {
+                    if ($victims !== null) {
                         $this->metrics->count('ephpm_kv_evictions_total');
+                        $this->metrics->count($victims->sample('evictions'));
                     }
                 }
             }

@@ -8,20 +8,21 @@ use Ephpm\Kv\Polyfill\Clients;
 use Ephpm\Kv\Polyfill\Fault;
 use Ephpm\Kv\Polyfill\Finder;
 use Ephpm\Kv\Polyfill\Host;
+use Ephpm\Kv\Polyfill\Kind;
 use Ephpm\Kv\Polyfill\Limits;
 use Ephpm\Kv\Polyfill\Rule;
 use Ephpm\Kv\Polyfill\Store;
 
-function ephpm_kv_incr(string $key, int $by = 1): int|false
+function ephpm_kv_incr(string $key, int $by = 1, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by));
+    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, null, $kind));
 }
 
-function ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl): int|false
+function ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, $ttl));
+    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, $ttl, $kind));
 }
 
 function ephpm_kv_del(string $key): int
@@ -92,16 +93,16 @@ function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|f
     return $call->run('get', false, static fn(Store $keys) => $keys->wait($key, max(0, $last_version), $timeout_ms));
 }
 
-function ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool
+function ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('set', false, static fn(Store $keys) => $keys->set($key, $value, $ttl));
+    return $call->run('set', false, static fn(Store $keys) => $keys->set($key, $value, $ttl, $kind));
 }
 
-function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0): bool
+function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('setnx', false, static fn(Store $keys) => $keys->replace($key, null, $value, $ttl));
+    return $call->run('setnx', false, static fn(Store $keys) => $keys->replace($key, null, $value, $ttl, $kind));
 }
 
 function ephpm_kv_append(string $key, string $value): int|false
@@ -110,10 +111,10 @@ function ephpm_kv_append(string $key, string $value): int|false
     return $call->run('append', false, static fn(Store $keys) => $keys->append($key, $value));
 }
 
-function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0): bool
+function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0, ?string $kind = null): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('cas', false, static fn(Store $keys) => $keys->replace($key, $expected, $new, $ttl));
+    return $call->run('cas', false, static fn(Store $keys) => $keys->replace($key, $expected, $new, $ttl, $kind));
 }
 
 function ephpm_kv_exists(string $key): bool
@@ -168,7 +169,7 @@ function ephpm_kv_metrics(): string
 function ephpm_kv_lock_token(): string
 {
     new Call(__FUNCTION__, func_num_args(), []);
-    return 'held:' . bin2hex(random_bytes(8));
+    return Kind::TOKEN . bin2hex(random_bytes(8));
 }
 
 function ephpm_kv_forget(array $node_ids): bool
