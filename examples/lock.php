@@ -21,7 +21,7 @@
 // happen twice. Where you can, make writes to other systems conditional.
 //
 // ephpm_kv_get() reads this host's copy, which may be some milliseconds behind. Read what the lock guards with
-// ephpm_kv_get_fresh(). Full memory can evict a held lock: see docs/GUARANTEES.md.
+// ephpm_kv_get_fresh(). Full memory never evicts a lock. If there is no room for a new one, take() fails with a warning.
 
 declare(strict_types=1);
 
@@ -35,7 +35,7 @@ final class KvLock
     public static function take(string $key, int|float $ttl): ?self
     {
         $token = ephpm_kv_lock_token();
-        return ephpm_kv_setnx($key, $token, $ttl) ? new self($key, $token) : null;
+        return ephpm_kv_setnx($key, $token, $ttl, 'lock') ? new self($key, $token) : null;
     }
 
     /** Like take(), but retries for `$patience` seconds. */
@@ -55,7 +55,7 @@ final class KvLock
     /** Extends the lock to `$ttl` seconds from now. Returns false if the lock is lost. */
     public function extend(int|float $ttl): bool
     {
-        return ephpm_kv_cas($this->key, $this->token, $this->token, $ttl);
+        return ephpm_kv_cas($this->key, $this->token, $this->token, $ttl, 'lock');
     }
 
     /** Releases the lock. Returns false if the lock is lost. */

@@ -5,7 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv;
 
 /**
- * Fits the input of frameworks to the extension's limits, and covers functions that release 0.1.0 lacks.
+ * Fits the input of frameworks to the extension's limits, and covers what releases 0.1.0 and 0.2.0 lack.
  *
  * @internal
  */
@@ -22,6 +22,20 @@ final class Extension
 
     /** The end of that pause, by hrtime(). */
     private static int|float $pauseEnd = 0;
+    /** Whether the extension's writes take a kind. */
+    private static bool $hasKinds;
+
+    /**
+     * The last argument of a write, to be unpacked. It is empty for releases before 0.3.0, which throw for it.
+     *
+     * @param 'cache'|'limit'|'lock'|null $kind
+     * @return list<?string>
+     */
+    public static function kind(?string $kind): array
+    {
+        self::$hasKinds ??= (new \ReflectionFunction('ephpm_kv_set'))->getNumberOfParameters() > 3;
+        return self::$hasKinds ? [$kind] : [];
+    }
 
     /** A longer key keeps its beginning, so that a prefix finds it. A hash replaces the rest. */
     public static function key(string $key): string
@@ -42,10 +56,10 @@ final class Extension
     }
 
     /** False if the value is longer than `ephpm_kv.value_max`, or memory is full. */
-    public static function set(string $key, string $value, int|float|string $seconds): bool
+    public static function set(string $key, string $value, int|float|string $seconds, ?string $kind): bool
     {
         try {
-            return @ephpm_kv_set($key, $value, self::ttl($seconds));
+            return @ephpm_kv_set($key, $value, self::ttl($seconds), ...self::kind($kind));
         } catch (\ValueError) {
             return false;
         }
@@ -76,9 +90,9 @@ final class Extension
      * A `setnx` that waits for a takeover on the command line, where a false makes a scheduler skip its task.
      * Web requests do not wait: without a quorum they would use up the server's workers.
      */
-    public static function claim(string $key, string $value, int|float|string|null $seconds): bool
+    public static function claim(string $key, string $value, int|float|string|null $seconds, string $kind): bool
     {
-        $write = static fn(): bool => @ephpm_kv_setnx($key, $value, self::ttl($seconds));
+        $write = static fn(): bool => @ephpm_kv_setnx($key, $value, self::ttl($seconds), ...self::kind($kind));
         return PHP_SAPI === 'cli' ? self::overTakeover($write) : $write();
     }
 

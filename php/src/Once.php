@@ -31,7 +31,7 @@ final class Once
         $rounds = isset(self::$held[$lock]) || !function_exists('ephpm_kv_wait') ? 0 : self::ROUNDS;
         while ($rounds > 0 && hrtime(true) < $until) {
             $token = ephpm_kv_lock_token();
-            if (@ephpm_kv_setnx($lock, $token, self::SECONDS)) {
+            if (@ephpm_kv_setnx($lock, $token, self::SECONDS, ...Extension::kind('lock'))) {
                 // exit() and a fatal error skip a finally block, and a worker outlives both.
                 self::$held ?? register_shutdown_function(static fn() => array_map(self::release(...), array_keys(self::$held)));
                 self::$held[$lock] = [$token, getmypid()];

@@ -38,10 +38,10 @@ final class Space
     }
 
     /** False if the value cannot be serialized or stored. */
-    public function set(string $name, mixed $value, int|float $ttl): bool
+    public function set(string $name, mixed $value, int|float $ttl, string $kind = 'cache'): bool
     {
         try {
-            return Extension::set($name, self::encode($value), $ttl);
+            return Extension::set($name, self::encode($value), $ttl, $kind);
         } catch (\Exception) {
             return false;
         }

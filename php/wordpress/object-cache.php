@@ -13,6 +13,8 @@ if (extension_loaded('ephpm_kv') && function_exists('ephpm_kv_get_fresh')) :
 class WP_Object_Cache
 {
     private const TTL_MAX = 315_576_000;
+    /** The longest value of an {@see add()} that counts as a lock, as with a plain `ephpm_kv_setnx()`. */
+    private const LOCK_BYTES_MAX = 256;
 
     public int $cache_hits = 0;
     public int $cache_misses = 0;
@@ -25,6 +27,8 @@ class WP_Object_Cache
 
     private readonly string $prefix;
     private int $blog = 1;
+    /** Whether the extension's writes take a kind. */
+    private static bool $has_kinds;
 
     public function __construct()
     {
@@ -56,7 +60,9 @@ class WP_Object_Cache
             return false;
         }
         $this->cache[$group][$name] = self::copy($data);
-        if (!$this->is_shared($name, $group) || self::write(ephpm_kv_set(...), $name, $data, $expire)) {
+        // WordPress keeps two of its own locks in transients without an expiry.
+        $is_lock = $group === 'transient' && ($key === 'doing_cron' || str_starts_with((string)$key, 'wp_generating_att_'));
+        if (!$this->is_shared($name, $group) || self::write(ephpm_kv_set(...), $name, $data, $expire, $is_lock)) {
             return true;
         }
         // WordPress has changed its database, so the old value must not stay.
@@ -64,7 +70,11 @@ class WP_Object_Cache
         return false;
     }
 
-    /** Of all hosts that add a key, one succeeds. None does while the key's owner is unreachable. */
+    /**
+     * Of all hosts that add a key, one succeeds. None does while the key's owner is unreachable.
+     *
+     * A short value with an expiry is a lock, as plugins take them. A 0 is the start of a count.
+     */
     public function add($key, $data, $group = '', $expire = 0): bool
     {
         $name = $this->name($key, $group);
@@ -72,7 +82,8 @@ class WP_Object_Cache
         if ($name === '' || $is_suspended || array_key_exists($name, $this->cache[$group] ?? [])) {
             return false;
         }
-        $added = !$this->is_shared($name, $group) || self::write(ephpm_kv_setnx(...), $name, $data, $expire);
+        $is_lock = (int)$expire > 0 && $data !== 0;
+        $added = !$this->is_shared($name, $group) || self::write(ephpm_kv_setnx(...), $name, $data, $expire, $is_lock);
         // WordPress expects to read what it has just added, also if the cluster could not store it.
         if ($added || !@ephpm_kv_exists($name)) {
             $this->cache[$group][$name] = self::copy($data);
@@ -201,11 +212,20 @@ class WP_Object_Cache
         return is_object($value) && !$value instanceof UnitEnum ? clone $value : $value;
     }
 
-    /** Integers are serialized too. A full memory evicts no counter, and WordPress caches many integers without an expiry. */
-    private static function write(Closure $store, string $name, mixed $value, mixed $seconds): bool
+    /** @return list<string> the last argument of a write; none for release 0.2.0, which throws for it */
+    private static function kind(string $kind): array
+    {
+        self::$has_kinds ??= (new ReflectionFunction('ephpm_kv_set'))->getNumberOfParameters() > 3;
+        return self::$has_kinds ? [$kind] : [];
+    }
+
+    /** Integers are serialized too. Release 0.2.0 evicts no bare integer, and WordPress caches many without an expiry. */
+    private static function write(Closure $store, string $name, mixed $value, mixed $seconds, bool $is_lock): bool
     {
         try {
-            return @$store($name, serialize($value), max(0, min(self::TTL_MAX, (int)$seconds)));
+            $stored = serialize($value);
+            $kind = self::kind($is_lock && strlen($stored) <= self::LOCK_BYTES_MAX ? 'lock' : 'cache');
+            return @$store($name, $stored, max(0, min(self::TTL_MAX, (int)$seconds)), ...$kind);
         } catch (Exception | ValueError) {
             return false;
         }
@@ -222,16 +242,17 @@ class WP_Object_Cache
         return $value;
     }
 
-    /** The first increment turns a value into a counter. */
+    /** The first increment turns a value into a bare integer. The key keeps its kind. */
     private static function count(string $name, int $by): int|false
     {
         $stored = @ephpm_kv_get_fresh($name);
         if ($stored === null) {
             return false;
         }
+        $kind = self::kind('cache');
         if (!is_numeric($stored)) {
             // A refused increment brings this host's copy up to date, with its expiry.
-            @ephpm_kv_incr_ttl($name, 0, 0.001);
+            @ephpm_kv_incr_ttl($name, 0, 0.001, ...$kind);
         }
         $left = @ephpm_kv_pttl($name);
         $ttl = $left === -1 ? 0 : max(1, $left) / 1000;
@@ -240,9 +261,9 @@ class WP_Object_Cache
             @ephpm_kv_cas($name, $stored, (string)max(is_numeric($value) ? (int)$value : 0, min(0, -$by)), $ttl);
         }
         // If the key expires just now, the increment must not create one without an end.
-        $sum = $ttl === 0 ? @ephpm_kv_incr($name, $by) : @ephpm_kv_incr_ttl($name, $by, $ttl);
+        $sum = $ttl === 0 ? @ephpm_kv_incr($name, $by, ...$kind) : @ephpm_kv_incr_ttl($name, $by, $ttl, ...$kind);
         if ($sum !== false && $sum < 0 && $by < 0) {
-            @ephpm_kv_incr_ttl($name, min(-$sum, -$by), 0.001);
+            @ephpm_kv_incr_ttl($name, min(-$sum, -$by), 0.001, ...$kind);
         }
         return $sum;
     }

@@ -28,7 +28,7 @@ final class Lock extends \Illuminate\Cache\Lock
 
     public function acquire()
     {
-        return Extension::claim($this->name, $this->token . $this->owner, $this->seconds);
+        return Extension::claim($this->name, $this->token . $this->owner, $this->seconds, 'lock');
     }
 
     /** Only its owner can. */
@@ -66,7 +66,7 @@ final class Lock extends \Illuminate\Cache\Lock
     /** Waits for a takeover, or a lock without an end would stay for ever. */
     private function replace(string $value, ?string $new, float $seconds = 0): bool
     {
-        return Extension::overTakeover(fn(): bool => @ephpm_kv_cas($this->name, $value, $new, $seconds));
+        return Extension::overTakeover(fn(): bool => @ephpm_kv_cas($this->name, $value, $new, $seconds, ...Extension::kind('lock')));
     }
 
     private function around(mixed $callback, \Closure $run): mixed

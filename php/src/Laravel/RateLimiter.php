@@ -48,11 +48,11 @@ class RateLimiter extends \Illuminate\Cache\RateLimiter
     {
         $seconds = (int)Extension::ttl(max(1, $this->secondsUntil($decaySeconds)));
         // A refusal (memory full) must not block anybody.
-        $hits = (int)@ephpm_kv_incr_ttl($this->name($key), (int)$amount, $seconds);
+        $hits = (int)@ephpm_kv_incr_ttl($this->name($key), (int)$amount, $seconds, ...Extension::kind('limit'));
         if ($hits === (int)$amount) {
             // Laravel's limiter reads this timer on hosts that still run it, and it follows the clock of a test.
             $left = max(1, min($seconds, @ephpm_kv_ttl($this->name($key))));
-            Extension::set($this->name("$key:timer"), (string)($this->currentTime() + $left), $left);
+            Extension::set($this->name("$key:timer"), (string)($this->currentTime() + $left), $left, 'limit');
         }
         return $hits;
     }

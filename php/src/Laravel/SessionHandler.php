@@ -63,12 +63,12 @@ final class SessionHandler implements \SessionHandlerInterface
         }
         $user = ($this->user)();
         if ($user !== null && "=$user" !== $before) {
-            Extension::set("$key:user", "=$user", $seconds + self::SPARE);
+            Extension::set("$key:user", "=$user", $seconds + self::SPARE, kind: null);
         } elseif ($before !== null && @ephpm_kv_ttl("$key:user") < $seconds + self::SPARE / 2) {
             @ephpm_kv_expire("$key:user", Extension::ttl($seconds + self::SPARE));
         }
         // Laravel ignores a false, and the visitor would lose the session without a trace.
-        return Extension::set($key, $data, $seconds)
+        return Extension::set($key, $data, $seconds, kind: null)
             ?: throw new \RuntimeException('ephpm_kv cannot store a session of ' . strlen($data) . ' bytes: see ephpm_kv.value_max and ephpm_kv.memory');
     }
 

@@ -18,6 +18,9 @@ use Illuminate\Contracts\Cache\LockProvider;
  */
 final class Store extends TaggableStore implements FlushesLocks, LockProvider
 {
+    /** The longest value of an {@see add()} that counts as a lock, as with a plain `ephpm_kv_setnx()`. */
+    private const LOCK_BYTES_MAX = 256;
+
     private Space $space;
 
     /** @var list<string> the keys that are read at their owner, during {@see once()} */
@@ -70,7 +73,8 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function put($key, $value, $seconds)
     {
-        return Extension::set($this->name((string)$key), Space::encode($value), max(1, $seconds));
+        $kind = is_int($value) && self::isCalledByLimiter() ? 'limit' : 'cache';
+        return Extension::set($this->name((string)$key), Space::encode($value), max(1, $seconds), $kind);
     }
 
     public function putMany(array $values, $seconds)
@@ -82,11 +86,21 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         return $all;
     }
 
-    /** Sets the value unless the key is there: of all hosts that try, one does. */
+    /**
+     * Sets the value unless the key is there: of all hosts that try, one does.
+     *
+     * A short value with a TTL is a lock, as the scheduler's mutexes are. A 0 is the start of a count.
+     */
     public function add($key, $value, $seconds)
     {
         try {
-            return Extension::claim($this->name((string)$key), Space::encode($value), $seconds);
+            $stored = Space::encode($value);
+            $kind = match (true) {
+                is_int($value) && self::isCalledByLimiter() => 'limit',
+                $seconds > 0 && $value !== 0 && strlen($stored) <= self::LOCK_BYTES_MAX => 'lock',
+                default => 'cache',
+            };
+            return Extension::claim($this->name((string)$key), $stored, $seconds, $kind);
         } catch (\ValueError) {
             return false;
         }
@@ -96,7 +110,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function increment($key, $value = 1)
     {
         $name = $this->name((string)$key);
-        $sum = @ephpm_kv_incr($name, (int)$value);
+        $sum = @ephpm_kv_incr($name, (int)$value, ...Extension::kind('cache'));
         if ($sum !== false) {
             return $sum;
         }
@@ -105,7 +119,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         if (!is_int($number) && is_numeric($number) && abs((float)$number) < PHP_INT_MAX) {
             @ephpm_kv_cas($name, $stored, (string)(int)$number, Extension::ttl(@ephpm_kv_pttl($name) / 1000));
         }
-        return @ephpm_kv_incr($name, (int)$value);
+        return @ephpm_kv_incr($name, (int)$value, ...Extension::kind('cache'));
     }
 
     public function decrement($key, $value = 1)
@@ -115,7 +129,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function forever($key, $value)
     {
-        return Extension::set($this->name((string)$key), Space::encode($value), 0);
+        return Extension::set($this->name((string)$key), Space::encode($value), 0, 'cache');
     }
 
     /** Gives a key that is there another time to live. */
@@ -163,5 +177,17 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function restoreLock($name, $owner)
     {
         return $this->lock($name, 0, $owner);
+    }
+
+    /** Whether Laravel's own rate limiter has called the repository. Its keys and values look like any others. */
+    private static function isCalledByLimiter(): bool
+    {
+        foreach (debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS, 6) as $frame) {
+            $class = $frame['class'] ?? \stdClass::class;
+            if ($class !== self::class && !is_a($class, \Illuminate\Cache\Repository::class, true)) {
+                return is_a($class, \Illuminate\Cache\RateLimiter::class, true);
+            }
+        }
+        return false;
     }
 }

@@ -53,7 +53,7 @@ final class CacheAdapter extends AbstractAdapter
     protected function doSave(array $values, int $lifetime): array|bool
     {
         foreach ($this->marshaller->marshall($values, $failed) as $id => $value) {
-            Extension::set(self::name((string)$id), $value, $lifetime) || $failed[] = $id;
+            Extension::set(self::name((string)$id), $value, $lifetime, 'cache') || $failed[] = $id;
         }
         return $failed;
     }

@@ -100,7 +100,8 @@ final class Limiter implements LimiterInterface
             $this->checkTime($time, max($now, $until), $queue->remaining($now));
             $queue->taken += $tokens;
             $ttl = Extension::ttl(max(0.001, $queue->timeOf($this->rule['limit']) - $now));
-            if ($tokens === 0 || @ephpm_kv_cas($this->reservationsKey, $stored, json_encode([$queue->start, $queue->taken]), $ttl)) {
+            $new = json_encode([$queue->start, $queue->taken]);
+            if ($tokens === 0 || @ephpm_kv_cas($this->reservationsKey, $stored, $new, $ttl, ...Extension::kind('limit'))) {
                 $retry = $time > $now ? $time : max($now, $queue->timeOf(1));
                 return new Reservation($time, $this->state($queue->remaining($now), $retry, $time === $now));
             }

@@ -21,7 +21,7 @@ final class LimiterStorage implements StorageInterface
     public function save(LimiterStateInterface $limiterState): void
     {
         $seconds = $limiterState->getExpirationTime();
-        $this->space->set($this->space->name($limiterState->getId()), $limiterState, $seconds === null ? 0 : max(1, $seconds));
+        $this->space->set($this->space->name($limiterState->getId()), $limiterState, $seconds === null ? 0 : max(1, $seconds), 'limit');
     }
 
     public function fetch(string $limiterStateId): ?LimiterStateInterface

@@ -66,7 +66,8 @@ final class LockStore implements BlockingStoreInterface
     {
         $ttl > 0 || throw new InvalidTtlException("The TTL of the lock \"$key\" must be above 0, not $ttl.");
         [$name, $token, $begun] = [$this->name($key), self::token($key), microtime(true)];
-        if (!@ephpm_kv_cas($name, $token, $token, Extension::ttl($ttl)) && !@ephpm_kv_setnx($name, $token, Extension::ttl($ttl))) {
+        $asLock = [Extension::ttl($ttl), ...Extension::kind('lock')];
+        if (!@ephpm_kv_cas($name, $token, $token, ...$asLock) && !@ephpm_kv_setnx($name, $token, ...$asLock)) {
             return false;
         }
         $key->setState($this->prefix, true);
@@ -83,7 +84,7 @@ final class LockStore implements BlockingStoreInterface
         return Extension::key($this->prefix . $key);
     }
 
-    /** An integer is stored as a counter, and a full memory evicts no counter. */
+    /** The token is an integer, because releases before 0.3.0 evict any other value when memory is full. */
     private static function token(Key $key): string
     {
         $key->hasState(self::class) || $key->setState(self::class, (string)random_int(1, PHP_INT_MAX));
