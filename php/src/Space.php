@@ -7,16 +7,23 @@ namespace Ephpm\Kv;
 /**
  * The keys of one cache, and its values with their types. A clear touches no other cache.
  *
+ * A key is the prefix, the generation, a colon and the name. So the cache `tenant:1:` lies inside generation 1 of the cache `tenant:`.
+ * Such a cache announces itself with its generation key, and a clear of the outer cache spares it.
+ *
  * @internal
  */
 final class Space
 {
+    private const GENERATION = 'generation';
+    /** The longest prefix whose keys a clear deletes. A longer one might not fit into a pattern. */
+    private const PREFIX_MAX = 480;
+
     private readonly string $generation;
 
     /** @param list<string>|bool $classes the classes that a value may have, as in unserialize() */
     public function __construct(public readonly string $prefix, private readonly array|bool $classes = true)
     {
-        $this->generation = Extension::key($prefix . 'generation');
+        $this->generation = Extension::key($prefix . self::GENERATION);
     }
 
     /** The key of the cluster that stands for $key: another one after each {@see clear()}. */
@@ -25,10 +32,29 @@ final class Space
         return Extension::key($this->prefix . (@ephpm_kv_get($this->generation) ?? '0') . ":$key");
     }
 
-    /** Hides all keys in one step. A delete by prefix could hit another cache, as `app:0:` lies inside `app:`. */
+    /** Announces keys that have no generation. The `#` keeps the announcement apart from a key named "generation". */
+    public static function announcePrefix(string $prefix): void
+    {
+        (new self("$prefix#"))->announce();
+    }
+
+    /** Protects the keys under this prefix from the clear of another cache. Call it before a write. */
+    public function announce(): void
+    {
+        // Only a prefix with a digit before a colon can lie inside a generation.
+        if (preg_match('/\d:/', $this->prefix) && !@ephpm_kv_exists($this->generation)) {
+            @ephpm_kv_incr($this->generation, 0);
+        }
+    }
+
+    /** Hides all keys in one step, and then frees their memory. What cannot be deleted safely is left to eviction. */
     public function clear(): bool
     {
-        return @ephpm_kv_incr($this->generation) !== false;
+        $generation = @ephpm_kv_incr($this->generation);
+        if ($generation !== false && strlen($this->prefix) <= self::PREFIX_MAX && function_exists('ephpm_kv_scan')) {
+            $this->deleteOwn($this->prefix . ($generation - 1) . ':');
+        }
+        return $generation !== false;
     }
 
     /** @return array{mixed}|null the value in a list; null if it is absent or unreadable */
@@ -40,6 +66,7 @@ final class Space
     /** False if the value cannot be serialized or stored. */
     public function set(string $name, mixed $value, int|float $ttl, string $kind = 'cache'): bool
     {
+        $this->announce();
         try {
             return Extension::set($name, self::encode($value), $ttl, $kind);
         } catch (\Exception) {
@@ -74,5 +101,56 @@ final class Space
     public static function refuseClass(string $class): never
     {
         throw new \DomainException("there is no class $class");
+    }
+
+    /** Deletes the keys that begin with `$old`, except those of other caches. */
+    private function deleteOwn(string $old): void
+    {
+        $others = $this->cachesInside($old);
+        if ($others === []) {
+            Extension::deletePrefix($old);
+        } elseif ($others !== null) {
+            $cursor = '0';
+            do {
+                [$cursor, $keys] = @ephpm_kv_scan($cursor, self::literal($old) . '*');
+                foreach ($keys as $key) {
+                    self::hasPrefix($key, $others) || @ephpm_kv_del(Extension::key($key));
+                }
+            } while ($cursor !== '0' && !ephpm_kv_degraded());
+        }
+    }
+
+    /** @return array<true>|null by prefix, the caches that have announced themselves under `$old`; null if some may be missing */
+    private function cachesInside(string $old): ?array
+    {
+        $keys = @ephpm_kv_keys(self::literal($this->prefix) . '*' . self::GENERATION);
+        // A list has stars in place of what looks like a session id. If it lacks our own key, it may lack others too.
+        if (ephpm_kv_degraded() || !in_array($this->generation, $keys, true)) {
+            return null;
+        }
+        $caches = [];
+        foreach (array_filter($keys, static fn(string $key): bool => str_starts_with($key, $old)) as $key) {
+            // A cached value can have such a name too, but it is rarely an integer.
+            if (str_contains($key, '***') || is_numeric(@ephpm_kv_get($key))) {
+                $caches[rtrim(explode('***', substr($key, 0, -strlen(self::GENERATION)))[0], '#')] = true;
+            }
+        }
+        return $caches;
+    }
+
+    /** @param array<true> $prefixes by prefix */
+    private static function hasPrefix(string $key, array $prefixes): bool
+    {
+        for ($length = strlen($key); $length > 0; $length--) {
+            if (isset($prefixes[substr($key, 0, $length)])) {
+                return true;
+            }
+        }
+        return false;
+    }
+
+    private static function literal(string $text): string
+    {
+        return addcslashes($text, '*?[\\');
     }
 }

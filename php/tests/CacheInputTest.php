@@ -20,7 +20,7 @@ final class CacheInputTest extends TestCase
             $this->assertSame(['a', false], [$pool->getItem("{$long}a")->get(), $pool->hasItem("{$long}b")]);
             $this->assertSame([true, false], [$pool->clear(), $pool->hasItem("{$long}a")]);
         }
-        $this->assertSame(1, ephpm_kv_count_prefix('long:0:xxx'));
+        $this->assertSame(0, ephpm_kv_count_prefix('long:0:xxx'));
     }
 
     public function testKeysOfDigitsStayStrings(): void

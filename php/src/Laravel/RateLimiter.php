@@ -48,7 +48,7 @@ class RateLimiter extends \Illuminate\Cache\RateLimiter
     {
         $seconds = (int)Extension::ttl(max(1, $this->secondsUntil($decaySeconds)));
         // A refusal (memory full) must not block anybody.
-        $hits = (int)@ephpm_kv_incr_ttl($this->name($key), (int)$amount, $seconds, ...Extension::kind('limit'));
+        $hits = (int)@ephpm_kv_incr_ttl($this->name($key, toWrite: true), (int)$amount, $seconds, ...Extension::kind('limit'));
         if ($hits === (int)$amount) {
             // Laravel's limiter reads this timer on hosts that still run it, and it follows the clock of a test.
             $left = max(1, min($seconds, @ephpm_kv_ttl($this->name($key))));
@@ -84,9 +84,12 @@ class RateLimiter extends \Illuminate\Cache\RateLimiter
         return max(0, $end === null ? @ephpm_kv_ttl($this->name($key)) : (int)$end - $this->currentTime());
     }
 
-    private function name(mixed $key): string
+    private function name(mixed $key, bool $toWrite = false): string
     {
         [$store, $key] = [$this->cache->getStore(), $this->cleanRateLimiterKey((string)$key)];
-        return $store instanceof Store ? $store->name($key) : Extension::key(self::prefixOf($this) . "laravel:limit:$key");
+        if (!$store instanceof Store) {
+            return Extension::key(self::prefixOf($this) . "laravel:limit:$key");
+        }
+        return $toWrite ? $store->nameToWrite($key) : $store->name($key);
     }
 }

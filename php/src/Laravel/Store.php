@@ -38,6 +38,13 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         return $this->space->name($key);
     }
 
+    /** @internal as {@see name()}, for a write that may create the key */
+    public function nameToWrite(string $key): string
+    {
+        $this->space->announce();
+        return $this->name($key);
+    }
+
     /**
      * Calls `$load`. If one of the keys is absent, one process does so first, and the others wait.
      *
@@ -74,7 +81,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function put($key, $value, $seconds)
     {
         $kind = is_int($value) && self::isCalledByLimiter() ? 'limit' : 'cache';
-        return Extension::set($this->name((string)$key), Space::encode($value), max(1, $seconds), $kind);
+        return Extension::set($this->nameToWrite((string)$key), Space::encode($value), max(1, $seconds), $kind);
     }
 
     public function putMany(array $values, $seconds)
@@ -100,7 +107,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
                 $seconds > 0 && $value !== 0 && strlen($stored) <= self::LOCK_BYTES_MAX => 'lock',
                 default => 'cache',
             };
-            return Extension::claim($this->name((string)$key), $stored, $seconds, $kind);
+            return Extension::claim($this->nameToWrite((string)$key), $stored, $seconds, $kind);
         } catch (\ValueError) {
             return false;
         }
@@ -109,7 +116,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     /** A float or a numeric string becomes an integer first. False for any other value. */
     public function increment($key, $value = 1)
     {
-        $name = $this->name((string)$key);
+        $name = $this->nameToWrite((string)$key);
         $sum = @ephpm_kv_incr($name, (int)$value, ...Extension::kind('cache'));
         if ($sum !== false) {
             return $sum;
@@ -129,7 +136,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function forever($key, $value)
     {
-        return Extension::set($this->name((string)$key), Space::encode($value), 0, 'cache');
+        return Extension::set($this->nameToWrite((string)$key), Space::encode($value), 0, 'cache');
     }
 
     /** Gives a key that is there another time to live. */
@@ -143,7 +150,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         return @ephpm_kv_del($this->name((string)$key)) === 1;
     }
 
-    /** Clears this store's keys and no others. Locks are kept. */
+    /** Clears this store's keys and no others, and frees their memory. Locks are kept. */
     public function flush()
     {
         return $this->space->clear();
@@ -171,6 +178,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function lock($name, $seconds = 0, $owner = null)
     {
+        $this->space->announce();
         return new Lock(Extension::key("{$this->space->prefix}lock:$name"), $seconds, $owner);
     }
 

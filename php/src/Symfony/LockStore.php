@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Symfony;
 
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Space;
 use Symfony\Component\Lock\BlockingStoreInterface;
 use Symfony\Component\Lock\Exception\InvalidTtlException;
 use Symfony\Component\Lock\Exception\LockConflictedException;
@@ -65,6 +66,7 @@ final class LockStore implements BlockingStoreInterface
     private function take(Key $key, float $ttl): bool
     {
         $ttl > 0 || throw new InvalidTtlException("The TTL of the lock \"$key\" must be above 0, not $ttl.");
+        Space::announcePrefix($this->prefix);
         [$name, $token, $begun] = [$this->name($key), self::token($key), microtime(true)];
         $asLock = [Extension::ttl($ttl), ...Extension::kind('lock')];
         if (!@ephpm_kv_cas($name, $token, $token, ...$asLock) && !@ephpm_kv_setnx($name, $token, ...$asLock)) {
