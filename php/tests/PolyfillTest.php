@@ -10,15 +10,14 @@ use PHPUnit\Framework\TestCase;
 /** The polyfill and the extension, each in a PHP of its own. */
 final class PolyfillTest extends TestCase
 {
-    private const EXTENSION = ['-d', 'extension=' . __DIR__ . '/../../modules/ephpm_kv.so'];
     private const POLYFILL = ['-d', 'auto_prepend_file=' . __DIR__ . '/polyfill.php'];
 
     public function testRandomCallsGetTheSameAnswers(): void
     {
         $seed = getenv('EPHPM_KV_SEED') ?: (string)random_int(1, 1_000_000);
         $calls = [__DIR__ . '/calls.php', $seed];
-        $expected = explode("\n", $this->php(...self::EXTENSION, ...$calls));
-        $given = explode("\n", $this->php(...self::POLYFILL, ...$calls));
+        $expected = explode("\n", Process::php('-n', '-dextension=' . Process::module(), ...$calls));
+        $given = explode("\n", Process::php('-n', ...self::POLYFILL, ...$calls));
         $this->assertCount(5001, $expected);
         foreach ($expected as $number => $line) {
             [$answer, $times] = json_decode($line, true) ?? [null, []];
@@ -31,7 +30,7 @@ final class PolyfillTest extends TestCase
 
     public function testTheMetricsAreTheSame(): void
     {
-        $metrics = $this->php(...self::EXTENSION, ...['-r', 'echo ephpm_kv_metrics();']);
+        $metrics = Process::php('-n', '-dextension=' . Process::module(), '-r', 'echo ephpm_kv_metrics();');
         $metrics = preg_replace('/^(ephpm_kv_memory_total_bytes) [1-9]\d*$/m', '$1 0', $metrics);
         $this->assertStringEqualsFile(__DIR__ . '/../src/Polyfill/metrics.txt', $metrics, 'the file is what the extension prints');
     }
@@ -39,10 +38,5 @@ final class PolyfillTest extends TestCase
     public function testItSaysThatItCountsAlone(): void
     {
         $this->assertStringContainsString('this process counts alone', Host::here()->info()['reason']);
-    }
-
-    private function php(string ...$arguments): string
-    {
-        return (string)shell_exec(implode(' ', array_map(escapeshellarg(...), [PHP_BINARY, '-n', ...$arguments])));
     }
 }

@@ -12,3 +12,4 @@ foreach ($packages as $package) {
     require_once "$package/autoload.php";
 }
 require __DIR__ . '/contracts.php';
+require __DIR__ . '/Process.php';

@@ -228,9 +228,13 @@ final class Store
     private function fits(int $more, string $key, Kind $kind): bool
     {
         foreach ([null, ...$kind->evicts()] as $victims) {
+            if ($this->used + $more <= $this->memory) {
+                return true;
+            }
             foreach ($this->entries as $other => $entry) {
-                if ($this->used + $more <= $this->memory) {
-                    return true;
+                // It frees 2% more than it needs, or each write to a full store would walk all entries.
+                if ($this->used + $more <= 0.98 * $this->memory) {
+                    break;
                 }
                 if ((string)$other !== $key && ($victims === null ? self::ended($entry) : $entry[4] === $victims)) {
                     $this->remove((string)$other);
