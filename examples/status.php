@@ -175,6 +175,42 @@ function graph(string $title, array $history, string $field, float $span, ?int $
         . "preserveAspectRatio=\"none\" role=\"img\" aria-label=\"$title over time\"><path d=\"$path\"/></svg><small>$scale</small></figure>";
 }
 
+/** Whether evictions of this kind lose something that the application cannot compute again. */
+function is_precious(string $kind): bool
+{
+    return in_array($kind, ['sessions', 'limits', 'integers'], true);
+}
+
+/**
+ * Full memory is normal. This finds what is not.
+ *
+ * @param array<string, mixed> $info of ephpm_kv_info(); it has no kinds before release 0.3.0
+ * @return list<string> each names a kind and what to set
+ */
+function memory_troubles(array $info): array
+{
+    $advice = static fn(string $kind): string => 'Raise ephpm_kv.memory' . match ($kind) {
+        'sessions', 'new_sessions' => ', or lower session.gc_maxlifetime',
+        'counters', 'integers', 'locks', 'counters and locks' => ", or give $kind shorter TTLs",
+        'limits' => ', or shorten the windows',
+        default => '',
+    };
+    [$kinds, $troubles] = [$info['memory'] ?? [], []];
+    foreach ($kinds as $kind => ['evictions' => $evictions, 'refusals' => $refusals]) {
+        $events = array_filter([
+            'writes refused' => $refusals,
+            'keys evicted' => is_precious($kind) ? $evictions : 0,
+        ]);
+        $counts = array_map(static fn(string $event): string => number_format($events[$event]) . " $event", array_keys($events));
+        $counts && $troubles[] = "$kind: " . implode(', ', $counts) . ". {$advice($kind)}.";
+    }
+    $share = (int)(100 * (($kinds['counters']['bytes'] ?? 0) + ($kinds['locks']['bytes'] ?? 0)) / max(1, $info['memory_total']));
+    if ($share >= 80) {
+        $troubles[] = "counters and locks: $share% of the memory, and new ones are refused at 90%. {$advice('counters and locks')}.";
+    }
+    return $troubles;
+}
+
 /** A page of keys, without their values, and a link to the next page. */
 function search(string $query, string $cursor): string
 {
@@ -230,6 +266,8 @@ $samples = $works ? samples(ephpm_kv_metrics()) : [];
 $hosts = $works ? ephpm_kv_hosts() : [];
 $parameter = static fn(string $name): ?string => is_string($_GET[$name] ?? null) ? $_GET[$name] : null;
 $clustered = $info['clustered'] ?? false;
+$kinds = $info['memory'] ?? [];
+$memoryTroubles = $works ? memory_troubles($info) : [];
 $mood = match (true) {
     $info['state'] === 'ready' && $info['reason'] === '', $info['state'] === 'alone' && !$clustered => 'good',
     in_array($info['state'], ['ready', 'joining', 'leaving'], true) => 'fair',
@@ -284,6 +322,9 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 <h1>ephpm_kv <?= e($info['version'] ?? '') ?> on <?= e(($info['node_id'] ?? '') ?: php_uname('n')) ?></h1>
 <p><span class="state <?= $mood ?>"><?= e($info['state']) ?></span><?= e($why) ?></p>
 <?php if ($works): ?>
+<?php foreach ($memoryTroubles as $text): ?>
+<p class="bad">Memory trouble with <?= e($text) ?></p>
+<?php endforeach ?>
 
 <?php $span = max(60, ...array_map(static fn(array $host): float => $host['history'][0]['age'] ?? 0, $hosts)) ?>
 <h2>Hosts <small>in the last <?= duration($span) ?></small></h2>
@@ -323,11 +364,23 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
     $rest = $info['memory_used'] - array_sum(array_column($usage, 'bytes'));
 ?>
 <h2>Memory</h2>
+<?php // Before release 0.3.0, full memory evicts sessions and locks. ?>
 <p><meter value="<?= $info['memory_used'] ?>" max="<?= max(1, $info['memory_total']) ?>"
-  high="<?= 0.85 * $info['memory_total'] ?>" optimum="0"></meter>
+  <?= $kinds && !$memoryTroubles ? '' : 'high="' . 0.8 * $info['memory_total'] . '" optimum="0"' ?>></meter>
 <?= e(bytes($info['memory_used'])) ?> of <?= e(bytes($info['memory_total'])) ?> in use,
 <?= number($info['entries']) ?> entries</p>
-<?php if ($rest > $info['memory_total'] / 10): ?>
+<?php if ($kinds): ?>
+<p>Full memory is normal: a cache takes all that is free, and gives way to other keys.
+<?= $memoryTroubles ? '<span class="bad">The top of this page names the trouble.</span>' : 'There is no trouble.' ?></p>
+<?= listing(array_map(static fn(string $kind, array $it): array => [
+    'Kind' => e(strtr($kind, '_', ' ')),
+    'Memory' => e(bytes($it['bytes'])),
+    'Entries' => number($it['entries']),
+    'Evicted' => number($it['evictions'], is_precious($kind)),
+    'Refused' => number($it['refusals'], true),
+], array_keys($kinds), $kinds), '') ?>
+<h3>Largest prefixes</h3>
+<?php elseif ($rest > $info['memory_total'] / 10): ?>
 <p>About <?= e(bytes($rest)) ?> of it is deleted or expired keys that are not freed yet.</p>
 <?php endif ?>
 <?= listing(array_map(static fn(array $it): array => [
@@ -392,7 +445,7 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
         'Unresolved increments' => number($samples['ephpm_kv_unresolved'] ?? 0, true),
         'Shares merged' => number($samples['ephpm_kv_shares_merged_total'] ?? 0),
         'Writes refused because memory is full' => number($samples['ephpm_kv_memory_full_total'] ?? 0, true),
-        'Values evicted' => number($samples['ephpm_kv_evictions_total'] ?? 0),
+        ...$kinds ? [] : ['Values evicted' => number($samples['ephpm_kv_evictions_total'] ?? 0)],
         'Locks taken over from dead processes' => number($samples['ephpm_kv_lock_recoveries_total'] ?? 0),
     ]);
 ?>
