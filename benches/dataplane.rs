@@ -67,7 +67,7 @@ async fn rate(link: &Arc<Link>, combined: usize) -> Result<f64> {
 /// One key per client; waits for all answers before it asks again.
 async fn increment(link: Arc<Link>, client: usize, combined: usize, until: Instant) -> Result<usize> {
     let key = KeyBuf::from_parts(Bytes::from(format!("bench:{client:018}")), 0).context("a key")?;
-    let request = Request::Call(Call { key, op: Op::Incr { deltas: vec![1; combined], ttl_ms: None } });
+    let request = Request::Call(Call { key, op: Op::Incr { deltas: vec![1; combined], ttl_ms: None, kind: None } });
     let mut done = 0;
     while Instant::now() < until {
         let asked: Vec<_> = (0..AT_ONCE / combined).map(|_| link.call(&request)).collect();

@@ -9,6 +9,7 @@ use std::ptr;
 use ext_php_rs::ffi::{HashTable, IS_ARRAY, IS_DOUBLE, IS_LONG, IS_STRING, zend_string};
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
+use kv_store::kind::Kind;
 use kv_store::ratelimit::{LIMIT_MAX, Policy, Rule};
 use kv_store::record::{KEY_LEN_MAX, Key};
 
@@ -81,6 +82,38 @@ impl<'a> Args<'a> {
         // SAFETY: the value is a float.
         let float = || self.exact(index, IS_DOUBLE).map(|value| unsafe { value.value.dval });
         self.int(index).map(Number::Int).or_else(|| float().map(Number::Float))
+    }
+
+    /// Splits off `?string $kind = null`, the last parameter, at `index`. Returns the arguments before it, and the kind.
+    #[inline(always)]
+    pub fn with_kind(&self, index: usize) -> Parsed<(Self, Option<Kind>)> {
+        if self.count <= index {
+            return Ok((*self, None));
+        }
+        Ok((Self { count: index, ..*self }, self.kind(index)?))
+    }
+
+    #[cold]
+    fn kind(&self, index: usize) -> Parsed<Option<Kind>> {
+        let name = match self.bytes(index) {
+            Some(name) if self.count == index + 1 => name,
+            _ => {
+                let spec = [c"zz|S!", c"zzz|S!", c"zzzz|S!"][index - 2];
+                let (mut skipped, mut name) = (ptr::null_mut::<Zval>(), ptr::null_mut::<zend_string>());
+                let mut targets = [(&raw mut skipped).cast::<std::ffi::c_void>(); 5];
+                targets[index] = (&raw mut name).cast();
+                let [a, b, c, d, e] = targets;
+                // SAFETY: "z" takes the address of a zval pointer, "S!" that of a string pointer (NULL for null).
+                self.done(unsafe { ffi::zend_parse_parameters(self.given(), spec.as_ptr(), a, b, c, d, e) })?;
+                if name.is_null() {
+                    return Ok(None);
+                }
+                // SAFETY: parsed, hence a string that the frame keeps alive.
+                unsafe { bytes_of(name) }
+            }
+        };
+        let wrong = ArgError(c"must be \"cache\", \"limit\", \"lock\" or null");
+        Kind::asked_as(name).map(Some).ok_or_else(|| value_error(index as u32 + 1, wrong))
     }
 
     /// No arguments.

@@ -9,6 +9,7 @@ use ext_php_rs::ffi::HashTable;
 use ext_php_rs::types::{ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::record::Key;
 use kv_store::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use kv_store::store::{Op, Ttl, Value};
@@ -47,6 +48,7 @@ const RULES: Parameter = Parameter(c"rules", ARRAY, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
 const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
 const COST: Parameter = Parameter(c"cost", INT, Some(c"1"));
+const KIND: Parameter = Parameter(c"kind", STRING | NULL, Some(c"null"));
 const POLICY: Parameter = Parameter(c"policy", STRING, Some(c"\"fixed\""));
 
 macro_rules! table {
@@ -57,8 +59,8 @@ macro_rules! table {
 
 /// Every function, as `php/stubs/ephpm_kv.stub.php` declares it.
 pub static FUNCTIONS: &[Function] = table! {
-    c"ephpm_kv_incr", incr, [KEY, BY_ONE], INT | FALSE;
-    c"ephpm_kv_incr_ttl", incr_ttl, [KEY, BY, TTL], INT | FALSE;
+    c"ephpm_kv_incr", incr, [KEY, BY_ONE, KIND], INT | FALSE;
+    c"ephpm_kv_incr_ttl", incr_ttl, [KEY, BY, TTL, KIND], INT | FALSE;
     c"ephpm_kv_del", del, [KEY], INT;
     c"ephpm_kv_expire", expire, [KEY, TTL], BOOL;
     c"ephpm_kv_decr", decr, [KEY, BY_ONE], INT | FALSE;
@@ -68,10 +70,10 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_get", get, [KEY], STRING | NULL;
     c"ephpm_kv_get_fresh", get_fresh, [KEY], STRING | NULL;
     c"ephpm_kv_wait", wait, [KEY, LAST_VERSION, TIMEOUT_MS], ARRAY | FALSE;
-    c"ephpm_kv_set", set, [KEY, VALUE, TTL_NONE], BOOL;
-    c"ephpm_kv_setnx", setnx, [KEY, VALUE, TTL_NONE], BOOL;
+    c"ephpm_kv_set", set, [KEY, VALUE, TTL_NONE, KIND], BOOL;
+    c"ephpm_kv_setnx", setnx, [KEY, VALUE, TTL_NONE, KIND], BOOL;
     c"ephpm_kv_append", append, [KEY, VALUE], INT | FALSE;
-    c"ephpm_kv_cas", cas, [KEY, EXPECTED, NEW, TTL_NONE], BOOL;
+    c"ephpm_kv_cas", cas, [KEY, EXPECTED, NEW, TTL_NONE, KIND], BOOL;
     c"ephpm_kv_lock_token", lock_token, [], STRING;
     c"ephpm_kv_exists", exists, [KEY], BOOL;
     c"ephpm_kv_ttl", ttl, [KEY], INT;
@@ -125,10 +127,11 @@ macro_rules! functions {
 pub(super) use functions;
 
 functions! {
-    /// `ephpm_kv_incr(string $key, int $by = 1): int|false`
+    /// `ephpm_kv_incr(string $key, int $by = 1, ?string $kind = null): int|false`
     fn incr(args, result) {
+        let (args, kind) = args.with_kind(2)?;
         let (key, by) = args.key_and_optional_int()?;
-        count(result, key, by, None);
+        count_as(kind, result, key, by, None);
     }
 
     /// `ephpm_kv_decr(string $key, int $by = 1): int|false`
@@ -146,10 +149,11 @@ functions! {
         count(result, key, by, None);
     }
 
-    /// `ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl): int|false`
+    /// `ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl, ?string $kind = null): int|false`
     fn incr_ttl(args, result) {
+        let (args, kind) = args.with_kind(3)?;
         let (key, by, ttl_ms) = args.key_int_and_ttl()?;
-        count(result, key, by, Some(ttl_ms));
+        count_as(kind, result, key, by, Some(ttl_ms));
     }
 
     /// `ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void`
@@ -205,19 +209,21 @@ functions! {
         }
     }
 
-    /// `ephpm_kv_set(string $key, string $value, int|float $ttl = 0): bool`
+    /// `ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool`
     fn set(args, result) {
+        let (args, kind) = args.with_kind(3)?;
         let (key, value, ttl_ms) = args.key_value_and_ttl()?;
-        match host().set(in_namespace(key), value, ttl_ms) {
+        match host().set_as(kind, in_namespace(key), value, ttl_ms) {
             Ok(()) => result.set_bool(true),
             Err(refusal) => refuse(result, key, refusal),
         }
     }
 
-    /// `ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0): bool`
+    /// `ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool`
     fn setnx(args, result) {
+        let (args, kind) = args.with_kind(3)?;
         let (key, value, ttl_ms) = args.key_value_and_ttl()?;
-        decide(result, key, host().set_nx(in_namespace(key), value, ttl_ms));
+        decide(result, key, host().set_nx(kind, in_namespace(key), value, ttl_ms));
     }
 
     /// `ephpm_kv_append(string $key, string $value): int|false`
@@ -229,10 +235,11 @@ functions! {
         }
     }
 
-    /// `ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0): bool`
+    /// `ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0, ?string $kind = null): bool`
     fn cas(args, result) {
+        let (args, kind) = args.with_kind(4)?;
         let (key, expected, new, ttl_ms) = args.key_two_values_and_ttl()?;
-        decide(result, key, host().cas(in_namespace(key), expected, new, ttl_ms));
+        decide(result, key, host().cas_as(kind, in_namespace(key), expected, new, ttl_ms));
     }
 
     /// `ephpm_kv_del(string $key): int`
@@ -348,6 +355,15 @@ functions! {
             let _ = array.push(text);
         }
         result.set_hashtable(array);
+    }
+}
+
+#[inline(always)]
+fn count_as(kind: Option<Kind>, result: &mut Zval, key: &[u8], by: i64, ttl_ms: Option<u64>) {
+    let Some(kind) = kind else { return count(result, key, by, ttl_ms) };
+    match host().incr_as(kind, in_namespace(key), by, ttl_ms) {
+        Ok(value) => result.set_long(value),
+        Err(refusal) => refuse(result, key, refusal),
     }
 }
 

@@ -6,6 +6,8 @@ use ext_php_rs::error::Result;
 use ext_php_rs::ffi::{php_info_print_table_end, php_info_print_table_row, php_info_print_table_start};
 use ext_php_rs::types::ZendHashTable;
 use ext_php_rs::zend::ModuleEntry;
+use kv_store::kind::Kind;
+use kv_store::metrics::KindUsage;
 
 use super::ffi;
 use super::text::StackText;
@@ -32,12 +34,25 @@ pub fn as_array(info: &Info) -> Result<ZBox<ZendHashTable>> {
     array.insert("entries", signed(info.entries))?;
     array.insert("memory_used", signed(info.memory_used))?;
     array.insert("memory_total", signed(info.memory_total))?;
+    let mut memory = ZendHashTable::with_capacity(Kind::SHOWN.len() as u32);
+    for (kind, usage) in Kind::SHOWN.iter().zip(info.memory) {
+        memory.insert(kind.label(), usage_array(usage)?)?;
+    }
+    array.insert("memory", memory.into_zval(false)?)?;
     array.insert("layout", i64::from(info.layout))?;
     array.insert("protocol", i64::from(info.protocol))?;
     array.insert("origin", info.origin.as_str())?;
     array.insert("snapshot", info.snapshot.as_str())?;
     array.insert("snapshot_time", signed(info.snapshot_time))?;
     array.insert("snapshot_error", info.snapshot_error.as_str())?;
+    Ok(array)
+}
+
+fn usage_array(KindUsage { bytes, entries, evictions, refusals }: KindUsage) -> Result<ZBox<ZendHashTable>> {
+    let mut array = ZendHashTable::with_capacity(4);
+    for (name, count) in [("bytes", bytes), ("entries", entries), ("evictions", evictions), ("refusals", refusals)] {
+        array.insert(name, signed(count))?;
+    }
     Ok(array)
 }
 

@@ -15,6 +15,7 @@ mod ini;
 mod ini_entries;
 mod inspect;
 mod limit;
+mod memory_log;
 mod multi;
 mod request_limits;
 mod session;
@@ -129,6 +130,7 @@ unsafe extern "C" fn request_shutdown(_type: c_int, _module_number: c_int) -> c_
         request_limits::end();
         host().request_end();
         session::request_end();
+        memory_log::report();
     })
 }
 

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::args::in_namespace;
 use super::ffi::bytes_of;
 use super::text::StackText;
-use super::{ffi, host, ini, log, ttl};
+use super::{ffi, host, ini, ttl};
 use crate::bridge::Host;
 
 /// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL.
@@ -101,17 +101,10 @@ pub fn register() {
     }
 }
 
-/// Resets the per-request state and logs session evictions.
+/// Resets the per-request state.
 pub fn request_end() {
     HAD_DATA.set(false);
     NEW_ID.set(None);
-    if let Some([once, used]) = host().evicted_sessions() {
-        let remedy = "raise ephpm_kv.memory, or lower session.gc_maxlifetime";
-        log(
-            libc::LOG_WARNING,
-            format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"),
-        );
-    }
 }
 
 /// Names the user of the open session. `None`: this handler has no session open.

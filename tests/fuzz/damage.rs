@@ -115,7 +115,8 @@ fn work(store: &Store, round: u64) -> Seen {
     let node: [&dyn Fn(); 8] = [
         &|| {
             let request = RequestId { stream: 9, id: round + 1 };
-            let _ = store.call(key(b"key 0"), &Op::Incr { deltas: vec![1, 2], ttl_ms: None }, OWNER, request);
+            let _ =
+                store.call(key(b"key 0"), &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None }, OWNER, request);
             let _ = store.resolve(9, round + 9);
             store.merge_applied(11, &[1, 3, round + 70]);
             store.applied_lately(64);
@@ -132,6 +133,7 @@ fn work(store: &Store, round: u64) -> Seen {
                 ttl_ms: None,
                 diverged: None,
                 body: Body::Counter((3..9).map(share).collect()),
+                kind: None,
             };
             store.apply_copy(&KeyState { key: KeyBuf::new(key(b"shared")), state }, true);
         },

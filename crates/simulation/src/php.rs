@@ -171,7 +171,7 @@ impl Thread {
 
     /// Whether the call has gone into the increment buffer.
     fn buffer(&mut self, record: usize, machine: &Machine, workload: &Workload) -> bool {
-        let Record { key, op: Op::Incr { deltas, ttl_ms }, .. } = &workload.records[record] else { return false };
+        let Record { key, op: Op::Incr { deltas, ttl_ms, .. }, .. } = &workload.records[record] else { return false };
         let KeyUse { key, usage, .. } = &workload.keys[*key];
         let is_async = workload.buffers && matches!(usage, Use::Count | Use::Long) && self.random.chance(50);
         is_async && machine.store.buffer(key.as_key(), deltas[0], *ttl_ms)
@@ -312,7 +312,7 @@ impl Workload {
         let key = random.below(self.keys.len());
         let incr = |random: &mut Random, ttl_ms| {
             let delta = if random.chance(80) { 1 } else { random.between(2, 9) as i64 };
-            Op::Incr { deltas: vec![delta], ttl_ms }
+            Op::Incr { deltas: vec![delta], ttl_ms, kind: None }
         };
         let ttl = |random: &mut Random| *random.pick(&[None, None, Some(300), Some(900), Some(2_500), Some(60_000)]);
         if now < self.from[key] {
@@ -324,7 +324,11 @@ impl Workload {
             Use::Timed(ttl_ms) => incr(random, Some(ttl_ms)),
             Use::Mixed => match random.below(10) {
                 0 => Op::Del,
-                1 => Op::Set { value: Bytes::from(random.between(0, 1_000).to_string()), ttl_ms: ttl(random) },
+                1 => Op::Set {
+                    value: Bytes::from(random.between(0, 1_000).to_string()),
+                    ttl_ms: ttl(random),
+                    kind: None,
+                },
                 2 => Op::Expire { ttl_ms: ttl(random) },
                 _ => {
                     let ttl_ms = ttl(random);
@@ -337,12 +341,12 @@ impl Workload {
                 _ => {
                     let len = *random.pick(&[1, 20, 300]);
                     let text = format!("{}-{}", self.records.len(), "v".repeat(len));
-                    Op::Set { value: Bytes::from(text), ttl_ms: ttl(random) }
+                    Op::Set { value: Bytes::from(text), ttl_ms: ttl(random), kind: None }
                 }
             },
             Use::Once => {
                 let value = Bytes::from(format!("{}-once", self.records.len()));
-                Op::SetNx { value, ttl_ms: None }
+                Op::SetNx { value, ttl_ms: None, kind: None }
             }
             Use::Text if self.records.iter().filter(|record| record.key == key).count() >= WORDS_MAX => return None,
             Use::Text => Op::Append { value: Bytes::from(format!("{},", self.records.len())) },

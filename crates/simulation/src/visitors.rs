@@ -265,12 +265,14 @@ impl SessionHost for Thread {
     }
 
     async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
-        self.change(key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms) }).await.map(drop)
+        self.change(key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None })
+            .await
+            .map(drop)
     }
 
     async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {
         let [expected, new] = [from, to].map(|value| value.map(Bytes::copy_from_slice));
-        self.change(key, Op::Cas { expected, new, ttl_ms: Some(ttl_ms) }).await
+        self.change(key, Op::Cas { expected, new, ttl_ms: Some(ttl_ms), kind: None }).await
     }
 
     async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {

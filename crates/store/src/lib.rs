@@ -5,6 +5,7 @@
 pub mod clock;
 pub mod config;
 pub mod error;
+pub mod kind;
 pub mod log_throttle;
 pub mod metrics;
 pub mod placement;

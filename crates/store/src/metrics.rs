@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::kind::Kind;
 use crate::ratelimit::Policy;
 use crate::reason::Reason;
 
@@ -122,6 +123,19 @@ pub struct Metrics {
     pub degraded_windows: AtomicU64,
 }
 
+/// What one [`Kind`] of entry takes, and what a full memory has cost it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KindUsage {
+    /// Bytes of its entries, with their values and shares.
+    pub bytes: u64,
+    /// Its entries, expired ones not yet swept included.
+    pub entries: u64,
+    /// Entries that were evicted.
+    pub evictions: u64,
+    /// Writes that found no room.
+    pub refusals: u64,
+}
+
 /// Values that are sampled when the metrics are rendered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gauges {
@@ -129,6 +143,10 @@ pub struct Gauges {
     pub entries: u64,
     /// Bytes of the segment in use.
     pub memory_bytes: u64,
+    /// Bytes of the segment that entries can take.
+    pub memory_total_bytes: u64,
+    /// By [`Kind::SHOWN`].
+    pub kinds: [KindUsage; Kind::SHOWN.len()],
     /// Live members in the view.
     pub members: u64,
     /// Shares that no owner has acknowledged.
@@ -335,6 +353,29 @@ impl Metrics {
         for (name, kind, value, help) in plain {
             header(&mut out, name, kind, help);
             let _ = writeln!(out, "{name} {value}");
+        }
+        header(&mut out, "ephpm_kv_memory_total_bytes", "gauge", "Bytes of the host segment that keys can take.");
+        let _ = writeln!(out, "ephpm_kv_memory_total_bytes {}", gauges.memory_total_bytes);
+        let by_kind = |count: fn(KindUsage) -> u64| gauges.kinds.map(count);
+        for (name, kind, values, help) in [
+            ("ephpm_kv_kind_bytes", "gauge", by_kind(|it| it.bytes), "Bytes in use, by kind of key."),
+            (
+                "ephpm_kv_kind_evictions_total",
+                "counter",
+                by_kind(|it| it.evictions),
+                "Keys evicted to make room, by kind.",
+            ),
+            (
+                "ephpm_kv_kind_refusals_total",
+                "counter",
+                by_kind(|it| it.refusals),
+                "Writes refused for want of memory, by kind.",
+            ),
+        ] {
+            header(&mut out, name, kind, help);
+            for (kind, value) in Kind::SHOWN.iter().zip(values) {
+                let _ = writeln!(out, "{name}{{kind=\"{}\"}} {value}", kind.label());
+            }
         }
         out
     }

@@ -15,11 +15,12 @@ pub enum Reason {
     Settings,
     NoNode,
     Moving,
+    MemoryFull,
 }
 
 impl Reason {
     /// Every reason, in the order of its numbers.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Refused,
         Self::Silent,
         Self::NotJoined,
@@ -29,6 +30,7 @@ impl Reason {
         Self::Settings,
         Self::NoNode,
         Self::Moving,
+        Self::MemoryFull,
     ];
 
     /// Its label in the metric.
@@ -43,6 +45,7 @@ impl Reason {
             "settings",
             "no_node",
             "moving",
+            "memory_full",
         ][self as usize]
     }
 
@@ -58,6 +61,7 @@ impl Reason {
             Self::Settings => "has unusable or different settings",
             Self::NoNode => "has no node that answers",
             Self::Moving => "is waiting for the key's slot or value to move",
+            Self::MemoryFull => "has evicted limits, because its memory is full (ephpm_kv.memory)",
         }
     }
 }

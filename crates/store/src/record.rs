@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::kind::Kind;
 use crate::ratelimit::{Hit, Rule};
 
 /// Longest key in bytes, namespace not counted.
@@ -22,6 +23,9 @@ pub const SESSION_PREFIX: &[u8] = b"session:{";
 
 /// The part after the session id, in the key that names the session's user.
 pub const SESSION_USER_END: &[u8] = b"}:user";
+
+/// The first byte of a value that names a session's user. Without it, a number would be stored as a counter.
+pub const SESSION_USER_NAMED: &[u8] = b"=";
 
 /// A borrowed key: any 1 to [`KEY_LEN_MAX`] bytes in a namespace (empty for none).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -148,6 +152,17 @@ pub enum Body {
     Tombstone(Vec<Share>),
 }
 
+impl Body {
+    /// The kind of a state that names none.
+    pub fn usual_kind(&self) -> Kind {
+        match self {
+            Self::Counter(_) => Kind::Counter,
+            Self::Bytes(_) | Self::Placeholder { .. } => Kind::Cache,
+            Self::Tombstone(_) => Kind::Tombstone,
+        }
+    }
+}
+
 /// The state of a key without its name, as hosts exchange it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
@@ -163,6 +178,8 @@ pub struct State {
     pub ttl_ms: Option<u64>,
     /// Set if this is a diverged write.
     pub diverged: Option<Diverged>,
+    /// Its kind. `None`: the [usual](Body::usual_kind) one, or the sender's release knows no kinds.
+    pub kind: Option<Kind>,
     /// The content.
     pub body: Body,
 }

@@ -210,7 +210,7 @@ fn kill_worker(store: &Store, ledger: &Ledger, seed: u64, ids: &AtomicU64) -> ! 
                 let stream = seed | 1;
                 let request = RequestId { stream, id: ids.fetch_add(1, Ordering::SeqCst) + 1 };
                 ledger.intended.0[slot].fetch_add(3, Ordering::SeqCst);
-                let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None };
+                let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None };
                 match store.call(key(name.as_bytes()), op, OWNER, request) {
                     Ok((kv_store::store::Outcome::Values(_), _)) => ledger.done.0[slot].fetch_add(3, Ordering::SeqCst),
                     _ => ledger.intended.0[slot].fetch_sub(3, Ordering::SeqCst),

@@ -6,6 +6,7 @@ use kv_net::wire::message::{Call, Reply};
 use kv_node::caller::apply_degraded;
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::record::KeyBuf;
 use kv_store::store::{Op, Outcome, Store, Ttl};
 use parking_lot::Mutex;
@@ -23,6 +24,8 @@ struct Writes {
     replaced: Option<Op>,
     /// The sum of the increments since.
     added: Option<i64>,
+    /// The kind that they have named.
+    kind: Option<Kind>,
     /// The script has set a new expiry.
     has_expiry: bool,
     /// When the key ends, in coarse monotonic milliseconds.
@@ -53,16 +56,16 @@ impl Backlog {
     /// Repeats the writes in the host's current segment.
     pub(crate) fn repeat(&self, host: &Host) {
         let keys = self.0.lock().take().and_then(OfProcess::into_inner).unwrap_or_default();
-        for (key, Writes { replaced, added, has_expiry, expires_at }) in keys {
+        for (key, Writes { replaced, added, kind, has_expiry, expires_at }) in keys {
             let ttl_ms = expires_at.map(|at| at.saturating_sub(Clock::System.now_ms()));
             let steps = if ttl_ms == Some(0) {
                 [(replaced.is_some() || has_expiry).then_some(Op::Del), None, None]
             } else {
-                let replaced =
-                    replaced.map(|op| if let Op::Set { value, .. } = op { Op::Set { value, ttl_ms } } else { op });
+                let replaced = replaced
+                    .map(|op| if let Op::Set { value, kind, .. } = op { Op::Set { value, ttl_ms, kind } } else { op });
                 [
                     replaced,
-                    added.map(|sum| Op::Incr { deltas: vec![sum], ttl_ms }),
+                    added.map(|sum| Op::Incr { deltas: vec![sum], ttl_ms, kind }),
                     has_expiry.then_some(Op::Expire { ttl_ms }),
                 ]
             };
@@ -79,7 +82,8 @@ impl Writes {
                 Self { replaced: (self.replaced.is_some() || self.has_expiry).then_some(Op::Del), ..Self::default() };
         }
         match (&call.op, outcome) {
-            (Op::Incr { deltas, .. }, Outcome::Values(values)) => {
+            (Op::Incr { deltas, kind, .. }, Outcome::Values(values)) => {
+                self.kind = self.kind.or(*kind);
                 for (delta, _) in deltas.iter().zip(values).filter(|(_, value)| value.is_ok()) {
                     self.added = Some(self.added.unwrap_or(0).saturating_add(*delta));
                 }

@@ -2,11 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_node::caller::{Route, role_of_hit};
+use kv_node::caller::{Route, Why, role_of_hit};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use kv_store::reason::Reason;
 use kv_store::record::{Key, Limited};
 use kv_store::store::{Ask, Op, Outcome};
 
@@ -23,21 +24,22 @@ impl Host {
     /// Decides a hit by a rate limit and counts it, if it is allowed.
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
         let access = self.access()?;
-        let decision = access.limit(key, rule, hit)?;
-        if hit.counts {
-            access.count_decision(key, rule, &decision);
-        }
+        let decision = access.decide(key, rule, hit)?;
+        access.flag_inexact(rule, &decision);
         Ok(decision)
     }
 
-    /// The same for a request whose script has not begun. Also returns whether it was degraded; the script does not see
-    /// that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
+    /// The same for a request whose script has not begun. Also returns whether it was decided without the owner; the
+    /// script does not see that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
     pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
-        let mut decision = self.limit(key, rule, Hit { cost: 1, counts: true });
+        let access = self.access()?;
+        let mut decision = access.decide(key, rule, Hit { cost: 1, counts: true });
         let degraded = self.degraded();
+        // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
+        decision.iter().for_each(|decision| _ = access.flag_inexact(rule, decision));
         if let (Ok(last @ Decision { allowed: true, remaining: 0, .. }), Policy::Sliding) = (&mut decision, rule.policy)
         {
-            last.retry_ms = self.limit(key, rule, Hit { cost: 1, counts: false }).map_or(0, |next| next.retry_ms);
+            last.retry_ms = access.limit(key, rule, Hit { cost: 1, counts: false }).map_or(0, |next| next.retry_ms);
         }
         thread_stats::set_degraded(false);
         Ok((decision?, degraded))
@@ -49,7 +51,7 @@ impl Host {
     pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
         let access = self.access()?;
         let slot = |call: &Limited| placement::slot(call.key.as_key().name);
-        let decisions = match calls.first() {
+        let (decisions, mut degraded) = match calls.first() {
             None => return Ok((Vec::new(), false)),
             Some(first) if calls.iter().all(|call| slot(call) == slot(first)) => {
                 let decisions = access.limit_slot(calls)?;
@@ -66,10 +68,13 @@ impl Host {
                 (decisions, degraded)
             }
         };
-        for (call, decision) in calls.iter().zip(&decisions.0).filter(|(call, _)| call.hit.counts) {
-            access.count_decision(call.key.as_key(), &call.rule, decision);
+        for (call, decision) in calls.iter().zip(&decisions) {
+            if call.hit.counts {
+                access.count_decision(call.key.as_key(), &call.rule, decision);
+            }
+            degraded |= access.flag_inexact(&call.rule, decision);
         }
-        Ok(decisions)
+        Ok((decisions, degraded))
     }
 
     /// Resets the limit of a key. Returns whether it had a count.
@@ -83,6 +88,26 @@ impl Host {
 }
 
 impl SegmentAccess {
+    /// Decides a hit, and counts the decision in the metrics.
+    #[inline]
+    fn decide(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
+        let decision = self.limit(key, rule, hit)?;
+        if hit.counts {
+            self.count_decision(key, rule, &decision);
+        }
+        Ok(decision)
+    }
+
+    /// Flags an allowed hit as degraded if an eviction may have taken earlier hits of its window. Returns whether it did.
+    #[inline]
+    fn flag_inexact(&self, rule: &Rule, decision: &Decision) -> bool {
+        let is_inexact = self.store.has_evicted_limit_within(rule.window_ms) && decision.allowed;
+        if is_inexact && !thread_stats::set_degraded(true) {
+            thread_stats::record_why(&self.segment, Why { reason: Reason::MemoryFull, member: None });
+        }
+        is_inexact
+    }
+
     fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
         self.segment.metrics().decide(rule.policy, decision.allowed);
         if !decision.allowed {

@@ -12,6 +12,7 @@ use kv_node::caller::{
 };
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
+use kv_store::kind::Kind;
 use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement;
 use kv_store::reason::Reason;
@@ -54,6 +55,13 @@ impl Host {
         self.access()?.incr(key, by, ttl_ms, false)
     }
 
+    /// Like [`Self::incr`]. A counter that is created gets `kind`.
+    #[inline(never)]
+    pub fn incr_as(&self, kind: Kind, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
+        let access = self.access()?;
+        access.incr_on(access.route(key), Some(kind), key, by, ttl_ms)
+    }
+
     /// Like [`Self::incr`], but does not wait for another host. A refusal there goes to the node's log.
     #[inline(always)]
     pub fn incr_async(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<(), Refusal> {
@@ -62,18 +70,23 @@ impl Host {
 
     /// Replaces the value.
     pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        self.set_as(None, key, value, ttl_ms)
+    }
+
+    /// Like [`Self::set`], with the kind that the script has named.
+    pub fn set_as(&self, kind: Option<Kind>, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
         let access = self.access()?;
         if value.len() > access.config.value_max as usize {
             return Err(Refusal::ValueTooLarge);
         }
-        let inline = |store: &Store, role| store.set(key, value, ttl_ms, role);
-        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms };
+        let inline = |store: &Store, role| store.set_as(kind, key, value, ttl_ms, role);
+        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind };
         access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
-    pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        Ok(self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms }).into_bool()?
+    pub fn set_nx(&self, kind: Option<Kind>, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        Ok(self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind }).into_bool()?
             || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?)
     }
 
@@ -86,8 +99,20 @@ impl Host {
         new: Option<&[u8]>,
         ttl_ms: Option<u64>,
     ) -> Result<bool, Refusal> {
+        self.cas_as(None, key, expected, new, ttl_ms)
+    }
+
+    /// Like [`Self::cas`], with the kind that the script has named.
+    pub fn cas_as(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+    ) -> Result<bool, Refusal> {
         let (expected, new) = (expected.map(Bytes::copy_from_slice), new.map(Bytes::copy_from_slice));
-        self.call(key, Op::Cas { expected, new, ttl_ms }).into_bool()
+        self.call(key, Op::Cas { expected, new, ttl_ms, kind }).into_bool()
     }
 
     /// Deletes the key; whether it was there.
@@ -237,7 +262,7 @@ impl SegmentAccess {
                 self.record(Some(key), OpKind::Incr, true);
                 return Ok(0);
             }
-            return self.incr_on(route, key, by, ttl_ms);
+            return self.incr_on(route, None, key, by, ttl_ms);
         };
         let value = match self.store.try_incr(key, by, role) {
             Some(counted) => self.counted(Ok(counted)),
@@ -262,13 +287,20 @@ impl SegmentAccess {
     }
 
     #[inline(never)]
-    fn incr_on(&self, route: Route, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
+    fn incr_on(
+        &self,
+        route: Route,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        by: i64,
+        ttl_ms: Option<u64>,
+    ) -> Result<i64, Refusal> {
         let Route::Here(role, holds_lease) = route else {
-            let reply = self.ask(key, Op::Incr { deltas: vec![by], ttl_ms });
+            let reply = self.ask(key, Op::Incr { deltas: vec![by], ttl_ms, kind });
             remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
             return reply.outcome.into_int();
         };
-        let done = self.store.incr(key, by, ttl_ms, role);
+        let done = self.store.incr_as(kind, key, by, ttl_ms, role);
         self.record(Some(key), OpKind::Incr, holds_lease && self.still_holds_lease(key, role));
         self.counted(done)
     }

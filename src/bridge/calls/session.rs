@@ -55,11 +55,6 @@ impl Host {
         });
     }
 
-    /// See [`Store::evicted_sessions`].
-    pub fn evicted_sessions(&self) -> Option<[u64; 2]> {
-        self.current().ok()?.store.evicted_sessions()
-    }
-
     /// A new value for a lock that ends with this process. Where the kernel does not name the process it is only unique.
     pub fn lock_token(&self) -> String {
         Holder::token(self.access().map_or(0, |access| access.segment.origin()))

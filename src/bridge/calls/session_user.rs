@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use kv_node::inspect::{Action, Found, Selection};
 use kv_store::error::Refusal;
-use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END};
+use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END, SESSION_USER_NAMED};
 use kv_store::store::{Ttl, Value};
 
 use super::thread_stats;
@@ -17,8 +17,6 @@ use crate::bridge::operator::walk::{Scope, query};
 
 /// Longest name of a user, in bytes.
 pub const USER_LEN_MAX: usize = 256;
-/// The first byte of a value that names a user. Without it, a number would be stored as a counter.
-const NAMED: &[u8] = b"=";
 /// The value for a session that was ended.
 const ENDED: &[u8] = b"ended";
 /// The key lasts this much longer than its session, in milliseconds. So most requests need not extend it.
@@ -32,7 +30,7 @@ impl Host {
     /// Names the user of a session. If the session was ended, that takes `revives`. Returns whether it has the name.
     pub fn set_session_user(&self, id: Key<'_>, user: &[u8], ttl_ms: u64, revives: bool) -> Result<bool, Refusal> {
         with_key(id, |key| {
-            let named = [NAMED, user].concat();
+            let named = [SESSION_USER_NAMED, user].concat();
             match self.user_value(key) {
                 Some(value) if value == ENDED && !revives => Ok(false),
                 // A write could overtake an end that this host has not received yet.
@@ -81,7 +79,9 @@ impl Host {
     /// Counts the sessions of a namespace.
     pub fn sessions(&self, namespace: &[u8]) -> Result<SessionCounts, Refusal> {
         let mut users = BTreeMap::new();
-        for user in self.session_users(namespace)?.iter().filter_map(|found| found.value.strip_prefix(NAMED)) {
+        for user in
+            self.session_users(namespace)?.iter().filter_map(|found| found.value.strip_prefix(SESSION_USER_NAMED))
+        {
             *users.entry(user.to_vec()).or_default() += 1;
         }
         Ok((
@@ -93,7 +93,7 @@ impl Host {
     /// Ends all sessions of a user, and returns their number.
     pub fn end_sessions(&self, namespace: &[u8], user: &[u8]) -> Result<u64, Refusal> {
         let mut found = self.session_users(namespace)?;
-        found.retain(|found| found.value.strip_prefix(NAMED) == Some(user));
+        found.retain(|found| found.value.strip_prefix(SESSION_USER_NAMED) == Some(user));
         let ended = self.for_each(&found, |found| {
             let key = Key { namespace, name: &found.name };
             let left_ms = if let Ttl::Ms(left_ms) = self.ttl(key)? { left_ms } else { 0 };

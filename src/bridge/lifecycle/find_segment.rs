@@ -36,7 +36,7 @@ static KEPT: Mutex<Option<Arc<Segment>>> = Mutex::new(None);
 pub(crate) enum SegmentSource {
     /// Made here, and empty.
     Fresh,
-    /// Made here, with the entries of this process's previous segment, which had another size.
+    /// Made here, with the entries of this process's previous segment, which had another size or layout 7.
     Resized,
     /// This process had it before a reload. The settings may have changed since.
     Former,
@@ -52,7 +52,9 @@ pub(crate) fn find(
     warn: &mut dyn FnMut(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let (segment, source) = match former(config, sapi, warn) {
-        Some(segment) if segment.size() == Segment::size_of(config.memory) => (segment, SegmentSource::Former),
+        Some(segment) if segment.size() == Segment::size_of(config.memory) && !segment.has_layout_7() => {
+            (segment, SegmentSource::Former)
+        }
         Some(segment) => resize(&segment, config, sapi, warn)?,
         None => match attach_to_node(config, sapi) {
             AttachResult::Attached(segment) => (segment, SegmentSource::Node),
@@ -82,7 +84,7 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
         (None, Some(text)) => {
             let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why));
             let again = inherited.as_ref().ok().and_then(|descriptors| descriptors.duplicate().ok());
-            match inherited.and_then(Segment::join) {
+            match inherited.and_then(Segment::inherit) {
                 Ok(segment) => segment,
                 Err(error) => {
                     again.inspect(|descriptors| abandon(descriptors, config));

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_node::inspect;
+use kv_store::kind::Kind;
 use kv_store::reason::Reason;
 use kv_store::record::Body;
 use kv_store::segment::Segment;
@@ -146,7 +147,7 @@ impl Host {
             for copy in copies {
                 let key = copy.key.as_key();
                 if let Body::Bytes(value) = &copy.state.body
-                    && self.set_nx(key, value, copy.state.ttl_ms).is_ok()
+                    && self.set_nx(Some(copy.state.kind.unwrap_or(Kind::Cache)), key, value, copy.state.ttl_ms).is_ok()
                 {
                     let _ = from.del(key, WriteRole::Degraded);
                 }

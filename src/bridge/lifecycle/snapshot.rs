@@ -109,16 +109,17 @@ pub(crate) fn move_entries(
     let node_mutex = old.node_mutex().lock_timeout(100);
     std::thread::sleep(LAST_CALLS);
 
-    let store = Store::try_open(
-        old.clone(),
-        Clock::System,
-        StoreOptions { clustered: old.table().has_had_node(), ..new.options() },
-    )?;
-    if node_mutex.is_ok() {
-        let _ = guard(|| store.empty_buffer());
-    }
     let memory = File::from(rustix::fs::memfd_create("ephpm_kv snapshot", rustix::fs::MemfdFlags::CLOEXEC)?);
-    let written = snapshot::write(&store, config, true, &memory, &mut || Ok(()));
+    let written = if old.has_layout_7() {
+        snapshot::write_layout_7(old, config, &memory)
+    } else {
+        let options = StoreOptions { clustered: old.table().has_had_node(), ..new.options() };
+        let store = Store::try_open(old.clone(), Clock::System, options)?;
+        if node_mutex.is_ok() {
+            let _ = guard(|| store.empty_buffer());
+        }
+        snapshot::write(&store, config, true, &memory, &mut || Ok(()))
+    };
     old.annex().advance_to(Usage::Closed);
     written?;
     old.table().users().for_each(|user| new.segment().table().add_user(user));

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_store::metrics::Gauges;
+use kv_store::kind::Kind;
+use kv_store::metrics::{Gauges, KindUsage};
 use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::segment::table::{NodeState, Owner, SLOTS};
@@ -44,6 +45,8 @@ pub struct Info {
     pub memory_used: u64,
     /// Bytes of the segment.
     pub memory_total: u64,
+    /// By [`Kind::SHOWN`].
+    pub memory: [KindUsage; Kind::SHOWN.len()],
     /// Live entries.
     pub entries: u64,
     /// Layout number of the segment.
@@ -61,6 +64,11 @@ pub struct Info {
 }
 
 impl Host {
+    /// See [`kv_store::store::Store::memory_report`].
+    pub fn memory_report(&self) -> Option<[KindUsage; Kind::SHOWN.len()]> {
+        self.current().ok()?.store.memory_report()
+    }
+
     /// Node id of the key's owner; empty while there is none.
     pub fn owner(&self, key: Key<'_>) -> String {
         let Ok(access) = self.current() else { return String::new() };
@@ -136,6 +144,7 @@ impl Host {
             epoch: table.epoch.load(Ordering::Acquire),
             memory_used: stats.bytes_used,
             memory_total: stats.bytes_total,
+            memory: access.store.usage_by_kind(),
             entries: stats.entries,
             layout: kv_store::segment::LAYOUT,
             protocol: kv_net::wire::hello::protocol(),
@@ -159,6 +168,8 @@ impl Host {
             snapshot_failures: snapshot.failures.load(Ordering::Relaxed),
             entries: stats.entries,
             memory_bytes: stats.bytes_used,
+            memory_total_bytes: stats.bytes_total,
+            kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),
             shares_pending: table.shares_pending.load(Ordering::Relaxed),
             unresolved: table
@@ -182,6 +193,7 @@ impl Info {
             epoch: 0,
             memory_used: 0,
             memory_total: 0,
+            memory: Default::default(),
             entries: 0,
             layout: kv_store::segment::LAYOUT,
             protocol: kv_net::wire::hello::protocol(),

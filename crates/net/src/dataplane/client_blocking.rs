@@ -28,6 +28,7 @@ use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
+use crate::wire::protocol_1::request_for;
 use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
 
 /// No connection was made; nothing was sent.
@@ -78,6 +79,8 @@ const BLOCKS_AT_MOST: Duration = Duration::from_millis(30);
 pub struct Blocking {
     socket: OwnedFd,
     stream: u64,
+    /// The protocol that the other side speaks.
+    version: u16,
     id_last: u64,
     frame_max: usize,
     lost: bool,
@@ -159,7 +162,7 @@ impl Blocking {
             let reason = format!("{} is at {}", answer.node_id, remote.address);
             return Err(HelloRefused { code: RefusalCode::OtherNode, reason }.into());
         }
-        hello.judge(&answer)?;
+        blocking.version = hello.judge(&answer)?;
         Ok((blocking, answer))
     }
 
@@ -168,6 +171,7 @@ impl Blocking {
         Ok(Self {
             socket,
             stream: stream_of_process(),
+            version: crate::wire::hello::PROTOCOL,
             id_last: 0,
             frame_max,
             lost: false,
@@ -258,7 +262,7 @@ impl Blocking {
         let mut next = first;
         for request in requests {
             let start = self.write.len();
-            encode_request(next, request, &mut self.write);
+            encode_request(next, &request_for(self.version, request), &mut self.write);
             if self.write.len() - start - 4 > self.frame_max {
                 return Err(NotApplied(Cause::TooLarge));
             }

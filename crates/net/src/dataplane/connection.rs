@@ -17,6 +17,7 @@ use super::age::{ClockSender, DelayEstimator, aged};
 use super::io::{Broken, Stream, poll_read, poll_write, write_all};
 use super::{Answer, Handler, Limits, Peer};
 use crate::wire::message::{Request, Response};
+use crate::wire::protocol_1::response_for;
 use crate::wire::{WireError, decode_frame, decode_request, encode_response};
 
 /// Timeout of each step of closing: writing the last responses, and draining the peer's input.
@@ -54,6 +55,8 @@ pub(super) struct Connection<S> {
     clock_sender: ClockSender,
     /// Whether to send clock frames. Processes on the Unix socket do not understand them.
     sends_clock: bool,
+    /// The protocol that the peer speaks.
+    version: u16,
     /// A timer that runs while writes make no progress.
     stalled: Option<Pin<Box<Sleep>>>,
     limits: Limits,
@@ -73,6 +76,7 @@ impl<S: Stream> Connection<S> {
             ages,
             clock_sender,
             sends_clock: false,
+            version: 0,
             stalled: None,
             limits,
             frames_received: Arc::default(),
@@ -96,7 +100,7 @@ impl<S: Stream> Connection<S> {
 
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
     pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler) -> End {
-        self.sends_clock = !peer.local;
+        (self.sends_clock, self.version) = (!peer.local, peer.version);
         poll_fn(|cx| self.poll(peer, handler, cx)).await
     }
 
@@ -180,7 +184,7 @@ impl<S: Stream> Connection<S> {
             self.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         let start = self.write.len();
-        encode_response(id, response, &mut self.write);
+        encode_response(id, &response_for(self.version, response), &mut self.write);
         let len = self.write.len() - start - 4;
         if len > self.limits.frame_max {
             self.write.truncate(start);

@@ -25,6 +25,7 @@ use super::{Limits, Peer, random, stream_of_node};
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
+use crate::wire::protocol_1::request_for;
 use crate::wire::{decode_frame, decode_response, encode_request};
 
 /// Timeout for connecting, and again for the handshake.
@@ -211,7 +212,7 @@ impl Link {
     pub fn call(&self, request: &Request) -> CallResult<InFlight> {
         let limits = &self.shared.limits;
         let mut state = self.shared.state.lock();
-        let Some(stream) = state.peer.as_ref().map(|peer| peer.stream) else {
+        let Some((stream, version)) = state.peer.as_ref().map(|peer| (peer.stream, peer.version)) else {
             return Err(NotApplied(Cause::Disconnected));
         };
         if state.pending.len() >= limits.pending_max || state.out.len() >= limits.write_buffer_max {
@@ -221,7 +222,7 @@ impl Link {
         let LinkState { out, clock_sender, .. } = &mut *state;
         clock_sender.stamp(Clock::System.since_boot_ms(), out);
         let start = out.len();
-        encode_request(id, request, out);
+        encode_request(id, &request_for(version, request), out);
         if out.len() - start - 4 > limits.frame_max {
             state.out.truncate(start);
             return Err(NotApplied(Cause::TooLarge));

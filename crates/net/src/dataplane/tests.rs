@@ -66,7 +66,7 @@ fn get(name: &str) -> Request {
 }
 
 fn incr(delta: i64) -> Request {
-    call("hits", Op::Incr { deltas: vec![delta], ttl_ms: None })
+    call("hits", Op::Incr { deltas: vec![delta], ttl_ms: None, kind: None })
 }
 
 fn value(value: i64) -> Response {
@@ -148,6 +148,7 @@ impl Handler for Counter {
                     ttl_ms: None,
                     diverged: None,
                     body,
+                    kind: None,
                 };
                 let key = KeyBuf::from_parts(Bytes::from_static(b"k"), 0).unwrap();
                 Answer::Now(Response::Page { copies: vec![KeyState { key, state }], next: None })

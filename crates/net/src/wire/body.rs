@@ -2,6 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Share, State};
 
 use super::WireError;
@@ -76,6 +77,14 @@ impl Reader {
         if self.flag()? { read(self).map(Some) } else { Ok(None) }
     }
 
+    /// Reads what [`put_ttl_and_kind`] writes.
+    pub(super) fn ttl_and_kind(&mut self) -> Result<(Option<u64>, Option<Kind>), WireError> {
+        let flags = self.u8()?;
+        let kind = (flags >> 1).checked_sub(1).map(|code| Kind::from_code(code).ok_or_else(|| self.invalid("kind")));
+        let kind = kind.transpose()?;
+        Ok(((flags & 1 != 0).then(|| self.u64()).transpose()?, kind))
+    }
+
     pub(super) fn take(&mut self, len: usize) -> Result<Bytes, WireError> {
         if len > self.left.len() {
             return Err(self.truncated());
@@ -134,11 +143,14 @@ impl Reader {
     }
 
     pub(super) fn state(&mut self) -> Result<State, WireError> {
+        let (term, stamp, incarnation, (ttl_ms, kind)) =
+            (self.u64()?, self.u64()?, self.incarnation()?, self.ttl_and_kind()?);
         Ok(State {
-            term: self.u64()?,
-            stamp: self.u64()?,
-            incarnation: self.incarnation()?,
-            ttl_ms: self.option(Self::u64)?,
+            term,
+            stamp,
+            incarnation,
+            ttl_ms,
+            kind,
             diverged: self.option(|r| Ok(Diverged { at: r.u64()?, amount: r.i64()?, sets: r.flag()? }))?,
             body: match self.u8()? {
                 COUNTER => Body::Counter(self.list(SHARE_LEN, Self::share)?),
@@ -219,11 +231,17 @@ pub(super) fn put_ttl(out: &mut BytesMut, ttl_ms: Option<u64>) {
     put_option(out, ttl_ms, |out, ttl_ms| out.put_u64_le(ttl_ms));
 }
 
+/// Writes an optional TTL. The byte that says whether there is one has the kind plus one in its upper bits.
+pub(super) fn put_ttl_and_kind(out: &mut BytesMut, ttl_ms: Option<u64>, kind: Option<Kind>) {
+    out.put_u8(u8::from(ttl_ms.is_some()) | kind.map_or(0, |kind| kind as u8 + 1) << 1);
+    ttl_ms.inspect(|ttl_ms| out.put_u64_le(*ttl_ms));
+}
+
 pub(super) fn put_state(out: &mut BytesMut, state: &State) {
     out.put_u64_le(state.term);
     out.put_u64_le(state.stamp);
     put_incarnation(out, &state.incarnation);
-    put_ttl(out, state.ttl_ms);
+    put_ttl_and_kind(out, state.ttl_ms, state.kind);
     put_option(out, state.diverged, |out, diverged| {
         out.put_u64_le(diverged.at);
         out.put_i64_le(diverged.amount);

@@ -6,14 +6,15 @@
 use bytes::{BufMut, BytesMut};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::kind::Kind;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{KeyBuf, KeyState, Limited, RequestId, WriteId};
-use kv_store::store::{Op, Outcome};
+use kv_store::store::{Op, Outcome, Shortage};
 
 use super::WireError;
 use super::body::{
     COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_incarnation, put_key, put_list, put_option, put_state,
-    put_text, put_ttl,
+    put_text, put_ttl, put_ttl_and_kind,
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
@@ -189,28 +190,28 @@ pub fn decode_unanswered(mut bytes: BytesMut) -> Option<Unanswered> {
 
 fn encode_call(id: u64, Call { key, op }: &Call, out: &mut BytesMut) {
     match op {
-        Op::Incr { deltas, ttl_ms } => encode_frame(kind::INCR, id, out, |out| {
+        Op::Incr { deltas, ttl_ms, kind } => encode_frame(kind::INCR, id, out, |out| {
             put_key(out, key);
-            put_ttl(out, *ttl_ms);
+            put_ttl_and_kind(out, *ttl_ms, *kind);
             put_list(out, deltas, |out, delta| out.put_i64_le(*delta));
         }),
-        Op::Set { value, ttl_ms } => encode_frame(kind::SET, id, out, |out| {
+        Op::Set { value, ttl_ms, kind } => encode_frame(kind::SET, id, out, |out| {
             put_key(out, key);
-            put_ttl(out, *ttl_ms);
+            put_ttl_and_kind(out, *ttl_ms, *kind);
             put_blob(out, value);
         }),
-        Op::SetNx { value, ttl_ms } => encode_frame(kind::SET_NX, id, out, |out| {
+        Op::SetNx { value, ttl_ms, kind } => encode_frame(kind::SET_NX, id, out, |out| {
             put_key(out, key);
-            put_ttl(out, *ttl_ms);
+            put_ttl_and_kind(out, *ttl_ms, *kind);
             put_blob(out, value);
         }),
         Op::Append { value } => encode_frame(kind::APPEND, id, out, |out| {
             put_key(out, key);
             put_blob(out, value);
         }),
-        Op::Cas { expected, new, ttl_ms } => encode_frame(kind::CAS, id, out, |out| {
+        Op::Cas { expected, new, ttl_ms, kind } => encode_frame(kind::CAS, id, out, |out| {
             put_key(out, key);
-            put_ttl(out, *ttl_ms);
+            put_ttl_and_kind(out, *ttl_ms, *kind);
             put_option(out, expected.as_deref(), put_blob);
             put_option(out, new.as_deref(), put_blob);
         }),
@@ -247,25 +248,25 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
     let request = match kind {
         kind::PING => Request::Ping,
         kind::INCR => call(r.key()?, {
-            let ttl_ms = r.option(Reader::u64)?;
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
             let deltas = r.list(8, Reader::i64)?;
             if deltas.is_empty() {
                 return Err(r.invalid("list of deltas"));
             }
-            Op::Incr { deltas, ttl_ms }
+            Op::Incr { deltas, ttl_ms, kind }
         }),
         kind::SET => call(r.key()?, {
-            let ttl_ms = r.option(Reader::u64)?;
-            Op::Set { value: r.blob()?, ttl_ms }
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
+            Op::Set { value: r.blob()?, ttl_ms, kind }
         }),
         kind::SET_NX => call(r.key()?, {
-            let ttl_ms = r.option(Reader::u64)?;
-            Op::SetNx { value: r.blob()?, ttl_ms }
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
+            Op::SetNx { value: r.blob()?, ttl_ms, kind }
         }),
         kind::APPEND => call(r.key()?, Op::Append { value: r.blob()? }),
         kind::CAS => call(r.key()?, {
-            let ttl_ms = r.option(Reader::u64)?;
-            Op::Cas { expected: r.option(Reader::blob)?, new: r.option(Reader::blob)?, ttl_ms }
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
+            Op::Cas { expected: r.option(Reader::blob)?, new: r.option(Reader::blob)?, ttl_ms, kind }
         }),
         kind::LIMIT => call(r.key()?, {
             let (rule, hit) = limit(r)?;
@@ -333,10 +334,14 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
             out.put_u64_le(*term);
         }),
         Response::Voided => encode_frame(kind::VOIDED, id, out, |_| ()),
-        Response::Acked { position, full, vouches } => encode_frame(kind::ACKED, id, out, |out| {
+        Response::Acked { position, full, vouches, shortage } => encode_frame(kind::ACKED, id, out, |out| {
             out.put_u64_le(*position);
             put_list(out, full, |out, place| out.put_u32_le(*place));
             out.put_u8((*vouches).into());
+            if let Some(Shortage { kind, bytes }) = shortage {
+                out.put_u8(*kind as u8);
+                out.put_u32_le(*bytes);
+            }
         }),
         Response::Page { copies, next } => encode_frame(kind::PAGE, id, out, |out| {
             put_list(out, copies, put_copy);
@@ -386,7 +391,12 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         }
         kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.u64()? },
         kind::VOIDED => Response::Voided,
-        kind::ACKED => Response::Acked { position: r.u64()?, full: r.list(4, Reader::u32)?, vouches: r.flag()? },
+        kind::ACKED => Response::Acked {
+            position: r.u64()?,
+            full: r.list(4, Reader::u32)?,
+            vouches: r.flag()?,
+            shortage: shortage(r)?,
+        },
         kind::PAGE => Response::Page { copies: r.list(COPY_LEN_MIN, Reader::copy)?, next: r.option(Reader::u64)? },
         kind::CLAIMED => Response::Claimed { term: r.u64()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
         kind::ANNOUNCED => Response::Announced { contested: slots(r)? },
@@ -446,6 +456,14 @@ fn undo(r: &mut Reader) -> Result<Request, WireError> {
         }
         _ => Err(r.invalid("call to undo")),
     }
+}
+
+/// Reads the end of an acknowledgement, which protocol 1 lacks.
+fn shortage(r: &mut Reader) -> Result<Option<Shortage>, WireError> {
+    if r.left() == 0 {
+        return Ok(None);
+    }
+    Ok(Some(Shortage { kind: Kind::from_code(r.u8()?).ok_or_else(|| r.invalid("kind"))?, bytes: r.u32()? }))
 }
 
 fn slot_digest(r: &mut Reader) -> Result<(u16, u64), WireError> {

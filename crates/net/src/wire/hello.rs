@@ -13,7 +13,7 @@ use super::body::{Reader, put_option, put_text};
 use super::frame::{Frame, encode_frame};
 
 /// The protocol this release speaks.
-pub const PROTOCOL: u16 = 1;
+pub const PROTOCOL: u16 = 2;
 
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = PROTOCOL - 1;

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kv_store::error::CallResult;
 use kv_store::record::{KeyBuf, KeyState, RequestId, State, WriteId};
-use kv_store::store::{Op, Outcome};
+use kv_store::store::{Op, Outcome, Shortage};
 
 /// One operation on one key, ordered by the key's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,6 +234,8 @@ pub enum Response {
         full: Vec<u32>,
         /// The receiver has the sender in its view and knows no later owner of the batch's keys.
         vouches: bool,
+        /// The receiver's memory is full, so the sender should evict as much as it has added.
+        shortage: Option<Shortage>,
     },
     /// To Sync and Fetch.
     Page {

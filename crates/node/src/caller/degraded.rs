@@ -82,9 +82,9 @@ mod tests {
         // Another host's share makes the read take the shard's lock.
         let incarnation = Incarnation { stamp: 1, origin: 7 };
         let body = Body::Counter(vec![Share { origin: 7, incarnation, sequence: 1, amount: 5 }]);
-        let state = State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body };
+        let state = State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind: None };
         store.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
-        let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None } };
+        let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None, kind: None } };
         let estimated = |store: &Store| estimate(store, &call).outcome;
         assert_eq!(estimated(&store), Outcome::Values(vec![Ok(8), Ok(12)]));
         let _held = store.hold(key);

@@ -2,14 +2,16 @@
 
 use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::record::KeyBuf;
 use kv_store::store::{Op, Outcome};
 
-/// The key, TTL and sign that increments must share to be combined.
+/// The key, TTL, kind and sign that increments must share to be combined.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
     key: KeyBuf,
     ttl_ms: Option<u64>,
+    kind: Option<Kind>,
     negative: bool,
 }
 
@@ -17,8 +19,8 @@ impl Group {
     /// The group of a call of one delta; `None` for everything else.
     pub fn of(call: &Call) -> Option<Self> {
         match &call.op {
-            Op::Incr { deltas, ttl_ms } if deltas.len() == 1 => {
-                Some(Self { key: call.key.clone(), ttl_ms: *ttl_ms, negative: deltas[0] < 0 })
+            Op::Incr { deltas, ttl_ms, kind } if deltas.len() == 1 => {
+                Some(Self { key: call.key.clone(), ttl_ms: *ttl_ms, kind: *kind, negative: deltas[0] < 0 })
             }
             _ => None,
         }
@@ -26,7 +28,7 @@ impl Group {
 
     /// One call for these deltas of the group.
     pub fn call(&self, deltas: Vec<i64>) -> Call {
-        Call { key: self.key.clone(), op: Op::Incr { deltas, ttl_ms: self.ttl_ms } }
+        Call { key: self.key.clone(), op: Op::Incr { deltas, ttl_ms: self.ttl_ms, kind: self.kind } }
     }
 }
 

@@ -54,7 +54,7 @@ impl Why {
         let (label, words, state) = (self.reason.label(), self.reason.words(), segment.table().reason.get());
         match self.member {
             Some(index) => format!("{label}: {} {words}", segment.table().member(index).node_id.get()),
-            None if state.is_empty() => format!("{label}: this host {words}"),
+            None if state.is_empty() || self.reason == Reason::MemoryFull => format!("{label}: this host {words}"),
             None => format!("{label}: {state}"),
         }
     }

@@ -5,6 +5,9 @@
 //! (no slots, no pulls from it) and asks whether they stayed connected. If one did, the host drops its copies. If none
 //! did, as after a whole cluster was suspended, no delete was missed and all keep their copies.
 //!
+//! A full memory shortens that time: a member that has evicted tombstones says so, and a host that was away during these
+//! deletes is isolated at once.
+//!
 //! *Companions* are members that stayed with the isolated host or newly joined it. It asks only the other members, the
 //! *strangers*.
 
@@ -26,6 +29,9 @@ use super::gossip_numbers::ISOLATED;
 /// How long a member may take to say whether it was away.
 const ASK_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// A host without a quorum for less than this many milliseconds is still in the others' view, and gets their batches.
+const AWAY_MIN_MS: u64 = 1_000;
+
 /// Tracks the absence of this host and of other members.
 pub(super) struct Isolation {
     grace_short_ms: u64,
@@ -44,6 +50,8 @@ pub(super) struct Isolation {
     quarantined: bool,
     /// The shares that [`drop_copies`] kept still await [`confirm`].
     confirming: bool,
+    /// The host has dropped its copies, and has heard no quorum since. So it has none that a delete has missed.
+    is_pulling_again: bool,
 }
 
 impl Isolation {
@@ -61,6 +69,7 @@ impl Isolation {
             epoch: 0,
             quarantined: false,
             confirming: false,
+            is_pulling_again: false,
         }
     }
 
@@ -71,6 +80,13 @@ impl Isolation {
         }
         let quiet_ms = now_ms.saturating_sub(self.member_away_ms);
         if quiet_ms < self.grace_short_ms { self.grace_long_ms } else { self.grace_short_ms }
+    }
+
+    /// Marks the host as isolated if it is away. Call it if a member has evicted tombstones since.
+    pub(super) fn note_missed_deletes(&mut self, table: &Table, since_boot_ms: u64) {
+        if !self.is_pulling_again && is_away(table, AWAY_MIN_MS, since_boot_ms) && table.set_isolated(true) {
+            self.companions.clear();
+        }
     }
 
     /// Marks the host as isolated if it was away too long. Returns the strangers, which it must ask before it exchanges
@@ -117,6 +133,7 @@ impl Isolation {
     /// Records that this host hears a quorum, unless it is isolated.
     pub(super) fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         if !table.is_isolated() {
+            self.is_pulling_again = false;
             table.connected_ms.store(since_boot_ms, Ordering::Release);
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
@@ -238,7 +255,7 @@ async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mu
 
     forget_copies(node, &Inherited::default()).await;
     isolation.companions.clear();
-    (isolation.quarantined, isolation.confirming) = (false, true);
+    (isolation.quarantined, isolation.confirming, isolation.is_pulling_again) = (false, true, true);
     table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
     table.set_isolated(false);
     gossip.set_number(ISOLATED, 0).await;

@@ -130,9 +130,17 @@ impl Recorder {
         let time =
             before.saturating_add(elapsed_ms).max(if founds { clock.wall_ms() << FOUNDING_SHIFT } else { theirs });
         position.cluster_time.store(time, Relaxed);
-        position.tombstones_ms.store(self.grace_ms - 3 * self.precision_ms, Relaxed);
-        position.leased_at.store(node.segment.hlc(clock), Relaxed);
+        let now = node.segment.hlc(clock);
+        // A full memory may have evicted later tombstones than the sweep would.
+        let unbroken_ms = now.saturating_sub(node.store.forgotten_delete()) >> 16;
+        position.tombstones_ms.store(self.tombstones_max_ms().min(unbroken_ms), Relaxed);
+        position.leased_at.store(now, Relaxed);
         time - before > self.precision_ms
+    }
+
+    /// The span of tombstones that this host vouches for if it has evicted none.
+    fn tombstones_max_ms(&self) -> u64 {
+        self.grace_ms - 3 * self.precision_ms
     }
 
     /// Records the hosts that may go on after this one. Returns whether they have changed.
@@ -168,7 +176,12 @@ impl Recorder {
         {
             time = last;
         }
-        let values = [position.wake() as u64, runs.into(), position.tombstones_ms.load(Relaxed), time];
+        let mut tombstones_ms = position.tombstones_ms.load(Relaxed);
+        if self.is_current && tombstones_ms < self.tombstones_max_ms() {
+            // The published time may be a step behind. Whole steps also keep the number from changing in each round.
+            tombstones_ms = (tombstones_ms / self.precision_ms.max(1)).saturating_sub(1) * self.precision_ms;
+        }
+        let values = [position.wake() as u64, runs.into(), tombstones_ms, time];
         for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
             if published.replace(value) != Some(value) {
                 gossip.set_number(name, value).await;

@@ -11,6 +11,7 @@ use kv_store::config::Config;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
+use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -19,7 +20,9 @@ use tokio::time::MissedTickBehavior;
 
 use super::Node;
 use super::diagnosis::{Diagnosis, Fault};
-use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, is_outvoted, read_numbers};
+use super::gossip_numbers::{
+    PublishedNumbers, has_forgotten_since, is_in_minority, is_isolated, is_outvoted, read_numbers,
+};
 use super::isolation::{self, Isolation, grace_short_ms};
 use super::position::{Recorder, reports};
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
@@ -36,8 +39,8 @@ const SILENCE_TO_PING: Duration = Duration::from_millis(250);
 /// Time between two probes of dead members, in milliseconds.
 const PROBE_LOST_MS: u64 = 1_000;
 
-/// Minimum number of entries that one step of the sweeper visits.
-const SWEEP_STEP_MIN: usize = 512;
+/// The entries that the sweeper visits before it lets other tasks run.
+const SWEEP_STEP: usize = 512;
 
 /// Steps of the sweeper a second.
 const SWEEPS_PER_SECOND: u64 = 10;
@@ -178,11 +181,9 @@ async fn housekeep(node: Arc<Node>) {
         round += 1;
         node.router.undo_refused();
         inspect::sample_if_due(&node.store);
-        let entries = node.store.stats().entries;
-        // Twice the average, so that a round ends within the interval while entries come and go.
-        node.store.sweep(SWEEP_STEP_MIN.max((2 * entries / steps) as usize));
+        sweep(&node, steps).await;
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
-            rescan(&node);
+            resend_pending(&node);
             node.store.rescan_buffer();
             node.segment.calls().forget_dead();
             node.ownership.fetch_missing_values();
@@ -190,16 +191,26 @@ async fn housekeep(node: Arc<Node>) {
     }
 }
 
-/// Finds changes that a killed process did not mark, and shares that await hinted handoff. An isolated host skips its
-/// own slots: their shares stay unacknowledged, and every scan would resend them.
-fn rescan(node: &Node) {
-    let table = node.segment.table();
-    if !table.is_isolated() {
-        node.store.rescan_dirty();
-    } else {
-        let mine = |slot| table.owns(slot);
-        node.store.rescan(&|key| !mine(placement::slot(key.name)));
+/// Sweeps one of `steps` parts of the store, and lets other tasks run in between.
+async fn sweep(node: &Node, steps: u64) {
+    let stats = node.store.stats();
+    // Twice the average, so that a round ends within the interval while entries come and go.
+    let entries = 2 * (stats.entries.saturating_add(stats.tombstones) / steps) as usize;
+    for part in 0..entries / SWEEP_STEP + 1 {
+        if part != 0 {
+            tokio::task::yield_now().await;
+        }
+        if node.store.sweep(SWEEP_STEP).round_ended {
+            return;
+        }
     }
+}
+
+/// Sends the shares again that await hinted handoff. An isolated host skips its own slots: their shares stay
+/// unacknowledged, and it would resend them each time.
+fn resend_pending(node: &Node) {
+    let table = node.segment.table();
+    node.store.resend_pending(&|key| !table.is_isolated() || !table.owns(placement::slot(key.name)));
 }
 
 /// Pings members whose circuit breaker is open, because a timely reply closes it. Also pings members that have not
@@ -285,6 +296,12 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_any_peer_behind();
         table.tombstone_grace_ms.store(isolation.grace_ms(anyone_away, now), Ordering::Relaxed);
         let since_boot_ms = node.store.clock().since_boot_ms();
+        let position = node.position();
+        if position.wake() == WakeState::Awake
+            && has_forgotten_since(&gossip_state, &view, position.leased_at.load(Ordering::Relaxed))
+        {
+            isolation.note_missed_deletes(table, since_boot_ms);
+        }
         let strangers = isolation.check(table, &view, since_boot_ms);
         if !*node.leaving.borrow() && (!strangers.is_empty() || isolation.is_quarantined()) {
             isolation::rejoin(&node, gossip.as_ref(), &mut isolation, strangers).await;

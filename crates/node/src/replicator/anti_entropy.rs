@@ -11,8 +11,8 @@
 //!   while this host was absent or paused.
 //! - The owner's own share of a former incarnation follows the owner's state. If the owner lacks it, it has ended.
 //!
-//! A digest is the sum of a hash of each live entry (key, value, term, stamp, incarnation). Pages without entries cost
-//! nothing to scan.
+//! A digest is the sum of a hash of each live entry (key, value, term, stamp, incarnation). Free memory costs nothing to
+//! scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,8 +44,8 @@ const COMPARE_EVERY_MS: u64 = 10_000;
 const FAST_EVERY: Duration = Duration::from_secs(1);
 const FAST_FOR: Duration = Duration::from_secs(6);
 
-/// Pages of the store that one step scans.
-const PAGES_PER_STEP: usize = 4;
+/// About so many entries does one step scan.
+const ENTRIES_PER_STEP: usize = 512;
 
 /// The shortest pause between two steps. Above it, a pause is the step's duration times a factor. A scan thus uses
 /// about 1% of a processor, or 10% in fast mode.
@@ -190,7 +190,7 @@ impl Replicator {
         let mut digests = Digests::new(small_max, remembered);
         loop {
             let begun = Instant::now();
-            if self.store.digest(&mut digests, PAGES_PER_STEP) {
+            if self.store.digest(&mut digests, ENTRIES_PER_STEP) {
                 return digests;
             }
             let factor = if self.fast_mode.is_active() { PAUSE_FACTOR_FAST } else { PAUSE_FACTOR };

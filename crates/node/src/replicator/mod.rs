@@ -26,7 +26,7 @@ use kv_net::wire::message::{Batch, Request, Response, SlotRange, Wants};
 use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
 use kv_store::record::{Body, KeyState};
-use kv_store::store::{Applied, Drained, Joined, Store};
+use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
 pub use pages::Keeps;
 use parking_lot::Mutex;
 pub use receivers::BATCH_BYTES_MAX;
@@ -109,6 +109,8 @@ struct ReplicatorState {
     senders: BTreeMap<String, Sender>,
     /// Large values of which this host is no longer a replica.
     unneeded: pages::Unneeded,
+    /// What this host has yet to evict for peers whose memory is full.
+    owed: Option<Shortage>,
     full_log: LogThrottle,
     no_room_log: LogThrottle,
 }
@@ -185,6 +187,7 @@ impl Replicator {
             receivers: BTreeMap::new(),
             senders: BTreeMap::new(),
             unneeded: pages::Unneeded::default(),
+            owed: None,
             full_log: LogThrottle::default(),
             no_room_log: LogThrottle::default(),
         };
@@ -239,8 +242,15 @@ impl Replicator {
     /// Sends some of the changes. Returns the changed entries that this host does not own (for hinted handoff), and
     /// whether more changes remain.
     pub fn tick(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
+        self.evict_for_peers();
         let step = self.step();
         (step.foreign, !step.ended || step.resumed || step.settled)
+    }
+
+    fn evict_for_peers(&self) {
+        let Some(owed) = self.inner.lock().owed.take().filter(|_| self.holds_lease()) else { return };
+        let bytes = self.store.relieve(owed);
+        self.inner.lock().owed = (bytes != 0).then_some(Shortage { bytes, ..owed });
     }
 
     /// Whether a tick has found changes since the last call.
@@ -318,7 +328,7 @@ impl Replicator {
             for ids in &batch.applied {
                 self.store.merge_applied(ids.stream, &ids.ids);
             }
-            return Response::Acked { position: batch.position, full: Vec::new(), vouches: false };
+            return Response::Acked { position: batch.position, full: Vec::new(), vouches: false, shortage: None };
         }
         let (mut full, mut no_room) = (Vec::new(), false);
         for (place, copy) in (0..).zip(&batch.copies) {
@@ -332,7 +342,8 @@ impl Replicator {
         for ids in &batch.applied {
             self.store.merge_applied(ids.stream, &ids.ids);
         }
-        let vouches = self.vouches_for(peer, &batch);
+        let added = batch.copies.iter().filter(|copy| !copy.state.is_tombstone()).map(weight).sum();
+        let (vouches, shortage) = (self.vouches_for(peer, &batch), self.store.shortage_after(added));
         let mut inner = self.inner.lock();
         let known = inner.senders.get(&peer.node_id).is_some_and(|sender| sender.generation == peer.generation);
         if !known {
@@ -347,7 +358,7 @@ impl Replicator {
         if gap {
             self.begin_pull(&peer.node_id, sender);
         }
-        Response::Acked { position: batch.position, full, vouches }
+        Response::Acked { position: batch.position, full, vouches, shortage }
     }
 
     /// Whether a later batch of the same generation has already arrived on another connection. That batch showed a gap
@@ -377,7 +388,6 @@ impl Replicator {
         if self.store.apply_copy(copy, sender_owns) != Applied::Full {
             return Stored::Whole;
         }
-        self.store.segment().metrics().memory_full.fetch_add(1, Ordering::Relaxed);
         let is_value = matches!(copy.state.body, Body::Bytes(_));
         if is_value && self.store.apply_copy(&receivers::as_placeholder(copy), sender_owns) != Applied::Full {
             return Stored::AsPlaceholder;

@@ -9,7 +9,7 @@ use kv_net::cluster::Phase;
 use kv_net::wire::message::{Response, SlotRange, Wants};
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState};
-use kv_store::store::{Held, Stats};
+use kv_store::store::Held;
 use tokio::time::Instant;
 
 use super::receivers::BATCH_BYTES_MAX;
@@ -118,8 +118,7 @@ impl Replicator {
     /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must
     /// still open sessions. These spare copies stop when memory is half full, so that they do not displace values.
     pub(super) fn spare_copy_max(&self, key: Key<'_>) -> u32 {
-        let has_room = |stats: Stats| stats.bytes_used < stats.bytes_total / 2;
-        if key.is_session() && has_room(self.store.stats()) { SPARE_SESSION_MAX } else { 0 }
+        if key.is_session() && self.store.is_half_empty() { SPARE_SESSION_MAX } else { 0 }
     }
 
     /// How much this host keeps of another owner's value of `len` bytes (`None`: a counter).

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_net::wire::message::{AppliedIds, Batch, Request, Response};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState};
+use kv_store::store::Shortage;
 use tokio::time::Instant;
 
 use super::schedule::Waiting;
@@ -213,10 +214,11 @@ impl Replicator {
         tokio::spawn(async move {
             let answer = in_flight.reply.await;
             let (mut acked, mut vouched) = (false, false);
-            if let Ok(Ok(Response::Acked { full, vouches, .. })) = answer {
+            if let Ok(Ok(Response::Acked { full, vouches, shortage, .. })) = answer {
                 if vouches {
                     replicator.peers.note_answer(&node_id, sent);
                 }
+                replicator.owe(shortage);
                 replicator.refused(&node_id, &full, &large);
                 // If only the bytes of a large value did not fit, the receiver has the placeholder.
                 (acked, vouched) = (true, vouches && full.iter().all(|place| large.contains_key(place)));
@@ -232,6 +234,12 @@ impl Replicator {
             drop(inner);
             replicator.acked.notify_waiters();
         });
+    }
+
+    /// Notes a peer's request to evict. Several peers may ask for the same batch, and one eviction serves them all.
+    fn owe(&self, shortage: Option<Shortage>) {
+        let mut inner = self.inner.lock();
+        inner.owed = inner.owed.into_iter().chain(shortage).max_by_key(|shortage| shortage.bytes);
     }
 
     /// Handles the copies for which `node_id` had no memory. The `large` ones are sent again, to the next member.

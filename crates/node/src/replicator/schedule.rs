@@ -134,7 +134,15 @@ mod tests {
 
     fn copy(name: &'static str, stamp: u64, ttl_ms: Option<u64>) -> KeyState {
         let incarnation = Incarnation { stamp: 1, origin: 1 };
-        let state = State { term: 1, stamp, incarnation, ttl_ms, diverged: None, body: Body::Bytes(b"v"[..].into()) };
+        let state = State {
+            term: 1,
+            stamp,
+            incarnation,
+            ttl_ms,
+            diverged: None,
+            body: Body::Bytes(b"v"[..].into()),
+            kind: None,
+        };
         KeyState { key: KeyBuf::from_parts(name.as_bytes().into(), 0).expect("a key"), state }
     }
 

@@ -66,9 +66,7 @@ impl Router {
             self.follow(buffered, sent.map_or(Waits::Retry, Waits::Inherited));
         }
         self.store.rescan_buffer();
-        if !self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire)) {
-            tracing::info!("no unused memory for the increment buffer: ephpm_kv_incr_async() waits for owners");
-        }
+        self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire));
     }
 
     /// Sends the amounts that are due, and publishes those whose result is overdue. Returns whether any is on its way.

@@ -94,7 +94,9 @@ impl Router {
 
     /// The lock that `call` asks for, with its TTL.
     fn requested_lock(&self, call: &Call) -> Option<(WatchedLock, Option<u64>)> {
-        let (Op::SetNx { value, ttl_ms } | Op::Cas { new: Some(value), ttl_ms, .. }) = &call.op else { return None };
+        let (Op::SetNx { value, ttl_ms, .. } | Op::Cas { new: Some(value), ttl_ms, .. }) = &call.op else {
+            return None;
+        };
         Some((self.own_lock(&call.key, value)?, *ttl_ms))
     }
 
@@ -232,7 +234,7 @@ impl Router {
 
     /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
     async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
-        let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None };
+        let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None, kind: None };
         let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.call_timeout).await;
         if reply.degraded {
             self.locks.orphan(lock);

@@ -67,6 +67,7 @@ impl Router {
     /// This host's state of the key, with its bytes if the operation needs them.
     pub(super) fn local_state(&self, call: &Call) -> Option<State> {
         let whole_max = if call.op.needs_bytes() { u32::MAX } else { 0 };
+        self.store.count_read(call.key.as_key());
         self.store.state_up_to(call.key.as_key(), whole_max)
     }
 

@@ -157,7 +157,7 @@ impl Router {
 
     /// Counts an increment that the owner did not apply in this host's share, unless its TTL has passed.
     fn count_late(&self, call: &Call, since: Since) {
-        let Op::Incr { deltas, ttl_ms } = &call.op else { return };
+        let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
         if self.gave_up.load(Ordering::Relaxed) {
             return;
         }
@@ -165,7 +165,7 @@ impl Router {
             return self.lose(call, Lost::IncarnationEnded);
         }
         for delta in deltas {
-            if self.store.incr_late(call.key.as_key(), *delta, *ttl_ms, since.told).is_err() {
+            if self.store.incr_late(*kind, call.key.as_key(), *delta, *ttl_ms, since.told).is_err() {
                 self.store.segment().metrics().lose(Lost::MemoryFull, delta.unsigned_abs());
             }
         }

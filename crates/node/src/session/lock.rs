@@ -164,7 +164,7 @@ impl Lock {
     }
 
     fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
-        let op = Op::Cas { expected: Some(value), new: None, ttl_ms: None };
+        let op = Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None };
         leave_for_node(host.store().segment(), &Request::Call(Call { key: self.key.clone(), op }));
     }
 }

@@ -56,7 +56,7 @@ impl Scene {
     }
 
     fn set(&mut self, rank: usize, value: &'static [u8]) {
-        self.call(rank, Op::Set { value: Bytes::from_static(value), ttl_ms: None });
+        self.call(rank, Op::Set { value: Bytes::from_static(value), ttl_ms: None, kind: None });
     }
 
     fn append(&mut self, word: &'static [u8]) {
@@ -108,7 +108,7 @@ fn a_confirmed_value_outranks_a_counter_that_a_smaller_side_begins() {
         scene.cut(|from, to| (from < 3) != (to < 3));
         scene.run.pass(4_000);
         scene.append(b"confirmed,");
-        let op = Op::Incr { deltas: vec![1], ttl_ms: None };
+        let op = Op::Incr { deltas: vec![1], ttl_ms: None, kind: None };
         if is_share {
             scene.store(rank).execute(scene.run.workload.keys[0].key.as_key(), &op, WriteRole::Degraded);
         } else {
@@ -253,7 +253,7 @@ fn a_value_stays_if_its_owner_hands_it_over_without_the_bytes() {
     for (rank, body) in [(0, Body::Placeholder { len: LARGE.len() as u32 }), (4, Body::Bytes(LARGE.into()))] {
         let machine = scene.run.hosts[scene.order[rank]].machine.as_ref().expect("a running machine");
         let (term, incarnation) = (machine.segment.table().term(slot), Incarnation { stamp: 1, origin: 7 });
-        let state = State { term, stamp: 1, incarnation, ttl_ms: None, diverged: None, body };
+        let state = State { term, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind: None };
         machine.store.apply_copy(&KeyState { key: key.clone(), state }, true);
     }
     scene.run.play(Fault::Leave(scene.order[0]));
@@ -325,7 +325,7 @@ fn count_at_a_member(run: &Run) -> Option<i64> {
 fn an_increment_that_a_paused_node_reads_during_its_leave_is_counted() {
     let mut run = with_a_client();
     run.play(Fault::StopNode { place: 4, until: run.now + 400 });
-    run.call(4, 0, Op::Incr { deltas: vec![7], ttl_ms: None });
+    run.call(4, 0, Op::Incr { deltas: vec![7], ttl_ms: None, kind: None });
     run.play(Fault::Leave(4));
     run.pass(3_000);
     assert_eq!(count_at_a_member(&run), Some(7));
@@ -337,7 +337,7 @@ fn an_increment_that_times_out_during_a_leave_is_counted() {
     for is_direct in [true, false] {
         let mut run = with_a_client();
         let call = |run: &mut Run, by: i64| {
-            run.call(4, 0, Op::Incr { deltas: vec![by], ttl_ms: None });
+            run.call(4, 0, Op::Incr { deltas: vec![by], ttl_ms: None, kind: None });
             run.hosts[4].process.as_mut().expect("a node").inbox[0].2 = is_direct;
         };
         // This opens the direct connection.
@@ -527,7 +527,7 @@ fn an_owner_that_starts_empty_does_not_deny_an_increment_of_its_old_segment() {
         let (owner, caller) = (scene.order[0], scene.order[4]);
         let is_direct = seed % 2 == 0;
         let call = |run: &mut Run| {
-            run.call(caller, 0, Op::Incr { deltas: vec![1], ttl_ms: None });
+            run.call(caller, 0, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None });
             run.hosts[caller].process.as_mut().expect("a node").inbox[0].2 = is_direct;
             run.pass(100);
         };

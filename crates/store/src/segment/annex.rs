@@ -1,5 +1,5 @@
-//! Words in the padding behind the header of layout 7. A release that does not know them leaves them zero, and zero is
-//! valid for each. So both releases can share one segment.
+//! Words in the padding behind the header. Release 0.1.0 leaves them zero, and zero is valid for each. They keep the
+//! positions of layout 7, because a reload reads them in the segment of an earlier release.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -22,11 +22,9 @@ pub struct Annex {
     pub lockless_since_ms: AtomicU64,
     /// When a session lock last found no owner.
     pub lockless_at_ms: AtomicU64,
-    /// Sessions that a second request has opened. A killed process can leave it one off.
-    pub used_sessions: AtomicU64,
-    /// Sessions that were evicted since the last warning: those opened once, and those used again.
-    pub evicted_sessions: [AtomicU64; 2],
-    /// When the next warning about them may be logged.
+    /// Layout 7 has counts of sessions here.
+    _unused: [AtomicU64; 3],
+    /// When the next warning about a full memory may be logged.
     pub next_warning_ms: AtomicU64,
     /// The config hash that a standalone node must have; 0: the host is in a cluster.
     pub standalone_hash: AtomicU64,
@@ -85,17 +83,15 @@ impl SlotBits {
     }
 }
 
-/// The state of the increment buffer. Its cells lie in pages of the store.
+/// The state of the increment buffer. Its cells lie in the store's area.
 #[repr(C)]
 pub struct BufferStatus {
-    /// The generation of the node that sends from it. A node of release 0.1.0 does not.
+    /// The generation of the node that sends from it.
     pub open_for: AtomicU64,
     /// The id of the last request that added an amount on this host.
     pub last_id: AtomicU64,
     /// The sum of the amounts whose result is overdue.
     pub unresolved: AtomicU64,
-    /// Its first page plus one; 0: the segment has no buffer.
-    pub page: AtomicU32,
     /// 0 until its first use. Then whether a cell was opened since the node last read them all.
     pub activity: AtomicU32,
 }

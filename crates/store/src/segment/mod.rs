@@ -37,9 +37,12 @@ use crate::metrics::Metrics;
 /// Says that a mapping is a host segment.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
 
-/// Number of the layout; a segment of another layout is not taken over. Raised with every change of a field's position
-/// or meaning.
-pub const LAYOUT: u32 = 7;
+/// Number of the layout; a process shares only a segment of its own layout. Raised with every change of a field's
+/// position or meaning.
+pub const LAYOUT: u32 = 8;
+
+/// The layout of releases 0.1.0 and 0.2.0. It has today's header and annex, so a reload can move its entries.
+const LAYOUT_7: u64 = 7 | (size_of::<Header>() as u64) << 32;
 
 /// Smallest segment in bytes.
 pub const MEMORY_MIN: u64 = 2 << 20;
@@ -125,6 +128,20 @@ impl Segment {
     /// Maps a segment that another process made. Errors: it cannot be trusted (see [`Descriptors::trusted_size`]), is
     /// no segment, or has another layout.
     pub fn join(descriptors: Descriptors) -> Result<Arc<Self>, SetupError> {
+        Self::join_any(descriptors, &[layout()])
+    }
+
+    /// Like [`Self::join`], but also maps a segment of layout 7. No store can be opened on that one.
+    pub fn inherit(descriptors: Descriptors) -> Result<Arc<Self>, SetupError> {
+        Self::join_any(descriptors, &[layout(), LAYOUT_7])
+    }
+
+    /// Whether release 0.1.0 or 0.2.0 has made this segment.
+    pub fn has_layout_7(&self) -> bool {
+        self.header().layout == LAYOUT_7
+    }
+
+    fn join_any(descriptors: Descriptors, layouts: &[u64]) -> Result<Arc<Self>, SetupError> {
         let refuse = |why: String| SetupError::new("host segment of another process", why);
         let size = descriptors.trusted_size().map_err(refuse)?;
         if !(MEMORY_MIN..=MEMORY_MAX).contains(&size) || size % 0x1_0000 != 0 {
@@ -135,7 +152,7 @@ impl Segment {
         if header.magic != MAGIC {
             return Err(refuse("not a segment".to_string()));
         }
-        if header.layout != layout() {
+        if !layouts.contains(&header.layout) {
             return Err(refuse(format!(
                 "layout {} there, {} here: it belongs to another release of the module",
                 header.layout as u32,

@@ -4,10 +4,12 @@ use std::io::{self, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::format::{Decoder, Encoder, Header, LoadError, append};
+use crate::clock::Clock;
 use crate::config::Config;
 use crate::error::Refusal;
+use crate::segment::Segment;
 use crate::segment::position::{NEVER_JOINED, WakeState};
-use crate::store::{Source, Store};
+use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
 
 /// A block ends with the entry that reaches this size, in bytes.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -36,28 +38,55 @@ pub fn write(
     out: impl Write,
     pause: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut encoder, mut block) = (Encoder::new(out)?, Vec::new());
     let since_ms = store.clock().now_ms();
-    append(&mut block, &header_of(store, config, orderly));
-    encoder.block(&std::mem::take(&mut block))?;
+    let header = header_of(store.segment(), store.clock(), store.is_shared(), config, orderly);
+    write_entries(&header, out, pause, |at, each| store.export(at, since_ms, each))
+}
+
+/// Writes a snapshot of a segment of layout 7, whose server has stopped using it. Errors: as for [`write()`].
+pub fn write_layout_7(segment: &Segment, config: &Config, out: impl Write) -> io::Result<()> {
+    let (clock, is_shared) = (Clock::System, segment.table().has_had_node());
+    let (since_ms, header) = (clock.now_ms(), header_of(segment, &clock, is_shared, config, true));
+    write_entries(&header, out, &mut || Ok(()), |shard, each| {
+        export_layout_7(segment, shard, (since_ms, if is_shared { segment.hlc(&clock) } else { 1 }), each)?;
+        Ok(Some(shard + 1).filter(|next| *next < SHARDS))
+    })
+}
+
+/// `export` passes the entries at a cursor to its callback, and returns the next cursor. The first is 0.
+fn write_entries(
+    header: &Header,
+    out: impl Write,
+    pause: &mut dyn FnMut() -> io::Result<()>,
+    mut export: impl FnMut(usize, &mut dyn FnMut(&SavedEntry<'_>)) -> Result<Option<usize>, Refusal>,
+) -> io::Result<()> {
+    let (mut encoder, mut block, mut entries, mut ranks) = (Encoder::new(out)?, Vec::new(), Vec::new(), Vec::new());
+    append(&mut block, header);
+    encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     while let Some(at) = cursor {
-        match store.export(at, since_ms, &mut |entry| append(&mut block, entry)) {
+        let mut add = |entry: &SavedEntry<'_>| {
+            append(&mut entries, entry);
+            ranks.push(entry.rank);
+        };
+        match export(at, &mut add) {
             Ok(next) => (cursor, attempts) = (next, 0),
             Err(Refusal::Busy) if attempts < BUSY_ATTEMPTS => attempts += 1,
             Err(refusal) => return Err(io::Error::other(refusal)),
         }
-        if block.len() >= BLOCK_BYTES || cursor.is_none() && !block.is_empty() {
-            encoder.block(&block)?;
+        if entries.len() >= BLOCK_BYTES || cursor.is_none() && !entries.is_empty() {
             block.clear();
+            append(&mut block, &SavedEntry::ranks(&ranks));
+            block.append(&mut entries);
+            ranks.clear();
+            encoder.block(&block)?;
             pause()?;
         }
     }
     encoder.block(&[])
 }
 
-fn header_of(store: &Store, config: &Config, orderly: bool) -> Header {
-    let (segment, clock) = (store.segment(), store.clock());
+fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config, orderly: bool) -> Header {
     let position = &segment.annex().position;
     let is_awake = position.wake() == WakeState::Awake;
     Header {
@@ -67,7 +96,7 @@ fn header_of(store: &Store, config: &Config, orderly: bool) -> Header {
         stamp: segment.hlc(clock),
         origin: segment.origin(),
         hash_seed: segment.hash_seed(),
-        clustered: store.is_shared(),
+        clustered,
         // A host that has not rejoined since a crash still lacks its last writes.
         orderly: orderly && (is_awake || position.orderly.load(Relaxed) != 0),
         cluster_time: position.cluster_time.load(Relaxed),

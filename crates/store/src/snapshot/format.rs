@@ -3,6 +3,7 @@
 //! A file has the magic, the format (32 bits) and blocks. A block has its length (32 bits), a checksum (64 bits) and
 //! that many bytes; integers are little endian. The checksum is XXH3, seeded with that of the block before. The first
 //! block is the [`Header`], the last is empty, and the others hold entries. Header and entries use the postcard format.
+//! A block of entries may begin with their ranks for eviction, in an entry that release 0.2.0 skips.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -115,12 +116,17 @@ impl<R: Read> Decoder<R> {
             if self.bytes.is_empty() {
                 return if self.fill(1).is_ok() { Err(LoadError::Damaged(self.position)) } else { Ok(()) };
             }
-            let mut left = &self.bytes[..];
+            let (mut left, mut ranks) = (&self.bytes[..], [].iter());
             while !left.is_empty() {
                 let decoded =
                     postcard::take_from_bytes::<SavedEntry<'_>>(left).ok().filter(|(entry, _)| entry.is_valid());
-                let Some((entry, rest)) = decoded else { return Err(LoadError::Damaged(self.position)) };
-                each(&entry);
+                let Some((mut entry, rest)) = decoded else { return Err(LoadError::Damaged(self.position)) };
+                if let Some(next) = entry.as_ranks() {
+                    ranks = next.iter();
+                } else {
+                    entry.rank = ranks.next().copied().unwrap_or(0);
+                    each(&entry);
+                }
                 left = rest;
             }
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
-pub use content::{Loaded, load, write};
+pub use content::{Loaded, load, write, write_layout_7};
 pub use file::{SnapshotFile, default_path};
 pub use format::{Encoder, LoadError};
 

@@ -5,7 +5,7 @@
 //! transaction (`shard`), so a process may be killed at any instruction.
 //!
 //! A counter is the sum of its *shares*, one per (origin, incarnation). The *own share*, this segment's share of the
-//! current incarnation, lies in the entry. The others lie in a chain of pieces (`slab`). An entry is *pending* while it
+//! current incarnation, lies in the entry. The others lie in a chain of pieces (`chain`). An entry is *pending* while it
 //! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
 
 mod copies;
@@ -13,15 +13,18 @@ mod memory;
 mod ops;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::AtomicU32;
 
 pub use copies::compaction::COMPACTION_KEPT_S;
 pub use copies::digest::Digests;
+pub(crate) use copies::layout_7::export_layout_7;
 pub use copies::merge::counter_value;
 pub use copies::placeholders::Held;
 pub use copies::reset::Inherited;
 pub use copies::saved::{SavedEntry, Source};
-use memory::layout::{Area, SHARDS};
+use memory::layout::Area;
+pub(crate) use memory::layout::SHARDS;
+pub use memory::room::Shortage;
 pub use ops::buffer::{Buffered, SentAs};
 pub use ops::denied::Ask;
 #[cfg(feature = "testing")]
@@ -154,7 +157,7 @@ pub struct Drained {
     pub applied: Vec<(u64, u64)>,
     /// The call finished a pass. A pass covers all entries that changed before it began.
     pub ended: bool,
-    /// The call continued an earlier pass. Changes in pages that were already visited wait for the next pass.
+    /// The call continued an earlier pass. Changes in buckets that were already visited wait for the next pass.
     pub resumed: bool,
     /// The pass skipped a shard that a paused process holds.
     pub missed: bool,
@@ -187,8 +190,8 @@ pub struct Stats {
 /// Why an attempt under the lock ended without a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fail {
-    /// No room for an object of this class; a retry makes sense with this many pages in the pool.
-    Need { class: usize, pages: usize },
+    /// No room.
+    Need(memory::room::Need),
     /// Refused.
     Refused(Refusal),
     /// The request id was used before.
@@ -205,8 +208,6 @@ pub(crate) struct StoreCore {
     replaced: Mutex<copies::replaced::Replaced>,
     /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
     streams_seen: [AtomicU32; 64],
-    /// By shard: until when this process does not search for expired entries, in coarse monotonic milliseconds.
-    no_search_until_ms: [AtomicU64; SHARDS],
 }
 
 /// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call` passes
@@ -236,7 +237,6 @@ impl Store {
             drain: Mutex::new(copies::drain::DrainPass::default()),
             replaced: Mutex::default(),
             streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
-            no_search_until_ms: std::array::from_fn(|_| AtomicU64::new(0)),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -245,6 +245,12 @@ impl Store {
     #[cfg(feature = "testing")]
     pub fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
         self.inner.lock(memory::layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
+    }
+
+    /// Holds the lock of one of the eight heaps, as a paused process may.
+    #[cfg(feature = "testing")]
+    pub fn hold_heap(&self, index: usize) -> impl Sized {
+        self.inner.area.global().heaps[index].lock.mutex.try_lock().expect("the heap is unlocked")
     }
 
     /// The segment.

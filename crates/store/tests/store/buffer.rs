@@ -14,7 +14,7 @@ const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
 fn open() -> Host {
     let host = Host::new(1_000);
     host.store.segment().table().generation.store(7, Ordering::Release);
-    assert!(host.store.open_buffer(7));
+    host.store.open_buffer(7);
     host
 }
 
@@ -61,7 +61,7 @@ fn a_half_full_buffer_finds_a_cell_for_nearly_every_key() {
     let options = kv_store::store::StoreOptions { clustered: true, value_max: 1 << 20 };
     let store = kv_store::store::Store::open(segment, kv_store::clock::Clock::System, options);
     store.segment().table().generation.store(7, Ordering::Release);
-    assert!(store.open_buffer(7));
+    store.open_buffer(7);
     let fits = |number: &u32| store.buffer(Key { namespace: b"", name: &number.to_le_bytes() }, 1, None);
     assert!((0..1_200).filter(fits).count() >= 1_197, "of 2,048 cells");
 }

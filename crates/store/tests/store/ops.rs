@@ -257,7 +257,12 @@ fn byte_values_make_room_for_counters_and_for_each_other() {
 }
 
 fn incr_by(store: &Store, name: &[u8], deltas: &[i64], stream: u64, id: u64) -> CallResult<(Outcome, Option<State>)> {
-    store.call(key(name), &Op::Incr { deltas: deltas.to_vec(), ttl_ms: None }, OWNER, RequestId { stream, id })
+    store.call(
+        key(name),
+        &Op::Incr { deltas: deltas.to_vec(), ttl_ms: None, kind: None },
+        OWNER,
+        RequestId { stream, id },
+    )
 }
 
 #[test]

@@ -415,6 +415,7 @@ fn a_copy_dropped_for_room_says_so() {
         diverged: None,
         ttl_ms: None,
         body: Body::Placeholder { len: 1 << 20 },
+        kind: None,
     };
     let mut stored = 0_u64;
     while table.copies_dropped() == 0 {
@@ -549,7 +550,15 @@ fn a_late_share_does_a_placeholder_no_harm() {
     b.take(&a.placeholder());
     let incarnation = Incarnation { stamp: 5, origin: 77 };
     let share = Share { origin: 77, incarnation, sequence: 9, amount: 3 };
-    let late = State { term: 0, stamp: 0, incarnation, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
+    let late = State {
+        term: 0,
+        stamp: 0,
+        incarnation,
+        ttl_ms: None,
+        diverged: None,
+        body: Body::Counter(vec![share]),
+        kind: None,
+    };
     assert_eq!(b.take(&KeyState { key: KeyBuf::new(KEY), state: late }), Applied::Stale);
     assert_eq!(b.read(KEY), Read::Placeholder(5_000));
 }

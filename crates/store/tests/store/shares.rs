@@ -793,19 +793,19 @@ fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
     let before = now(&b);
-    b.store.incr_late(KEY, 1, None, before).unwrap();
+    b.store.incr_late(None, KEY, 1, None, before).unwrap();
     assert_eq!(b.value(), Some(11));
     hand_off(&b, &a, 1);
     a.store.del(KEY, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.incr_late(KEY, 3, None, before).unwrap();
+    b.store.incr_late(None, KEY, 3, None, before).unwrap();
     assert_eq!((b.value(), b.lost()), (None, 3));
     // What was asked for after the delete begins anew, and a delete without an owner ends as well.
-    b.store.incr_late(KEY, 2, None, now(&b)).unwrap();
+    b.store.incr_late(None, KEY, 2, None, now(&b)).unwrap();
     assert_eq!(b.value(), Some(2));
     let before = now(&b);
     b.store.del(KEY, WriteRole::Degraded).unwrap();
-    b.store.incr_late(KEY, 1, None, before).unwrap();
+    b.store.incr_late(None, KEY, 1, None, before).unwrap();
     assert_eq!(b.value(), None);
 }
 

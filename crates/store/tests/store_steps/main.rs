@@ -103,8 +103,15 @@ fn own_everything(world: &World) {
 fn foreign(world: &World, amount: i64) -> KeyState {
     let incarnation = world.store.state(KEY).map_or(Incarnation { stamp: 7, origin: 77 }, |state| state.incarnation);
     let share = Share { origin: 77, incarnation, sequence: world.round, amount };
-    let state =
-        State { term: 0, stamp: 0, incarnation, ttl_ms: None, diverged: None, body: Body::Counter(vec![share]) };
+    let state = State {
+        term: 0,
+        stamp: 0,
+        incarnation,
+        ttl_ms: None,
+        diverged: None,
+        body: Body::Counter(vec![share]),
+        kind: None,
+    };
     KeyState { key: KeyBuf::new(KEY), state }
 }
 
@@ -307,7 +314,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
             act: |world| {
-                let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None };
+                let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None };
                 assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Err(NotApplied(Cause::Rejected)));
             },
             happened: |world| {

@@ -45,7 +45,15 @@ fn arb_state() -> impl Strategy<Value = State> {
     ];
     let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged { at, amount, sets }));
     (any::<u64>(), any::<u64>(), arb_incarnation(), any::<Option<u64>>(), diverged, body).prop_map(
-        |(term, stamp, incarnation, ttl_ms, diverged, body)| State { term, stamp, incarnation, ttl_ms, diverged, body },
+        |(term, stamp, incarnation, ttl_ms, diverged, body)| State {
+            term,
+            stamp,
+            incarnation,
+            ttl_ms,
+            diverged,
+            body,
+            kind: None,
+        },
     )
 }
 
@@ -81,12 +89,16 @@ fn arb_slots() -> impl Strategy<Value = Vec<SlotRange>> {
 
 fn arb_op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        (vec(any::<i64>(), 1..6), any::<Option<u64>>()).prop_map(|(deltas, ttl_ms)| Op::Incr { deltas, ttl_ms }),
-        (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::Set { value, ttl_ms }),
-        (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::SetNx { value, ttl_ms }),
+        (vec(any::<i64>(), 1..6), any::<Option<u64>>()).prop_map(|(deltas, ttl_ms)| Op::Incr {
+            deltas,
+            ttl_ms,
+            kind: None
+        }),
+        (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::Set { value, ttl_ms, kind: None }),
+        (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::SetNx { value, ttl_ms, kind: None }),
         arb_bytes(60).prop_map(|value| Op::Append { value }),
         (option::of(arb_bytes(60)), option::of(arb_bytes(60)), any::<Option<u64>>())
-            .prop_map(|(expected, new, ttl_ms)| Op::Cas { expected, new, ttl_ms }),
+            .prop_map(|(expected, new, ttl_ms)| Op::Cas { expected, new, ttl_ms, kind: None }),
         arb_limit().prop_map(|(rule, hit)| Op::Limit { rule, hit }),
         vec((arb_key(), arb_limit()).prop_map(|(key, (rule, hit))| Limited { key, rule, hit }), 0..4)
             .prop_map(Op::LimitAll),
@@ -161,7 +173,8 @@ fn arb_response() -> impl Strategy<Value = Response> {
         (any::<u64>(), vec(any::<u32>(), 0..4), any::<bool>()).prop_map(|(position, full, vouches)| Response::Acked {
             position,
             full,
-            vouches
+            vouches,
+            shortage: None
         }),
         (arb_copies(), any::<Option<u64>>()).prop_map(|(copies, next)| Response::Page { copies, next }),
         (any::<u64>(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
@@ -305,7 +318,7 @@ fn key(name: &'static [u8]) -> KeyBuf {
 fn golden_bytes() {
     let mut out = BytesMut::new();
     let deltas = vec![1, -2];
-    encode_request(7, &call(key(b"hits"), Op::Incr { deltas, ttl_ms: Some(60_000) }), &mut out);
+    encode_request(7, &call(key(b"hits"), Op::Incr { deltas, ttl_ms: Some(60_000), kind: None }), &mut out);
     assert_eq!(
         hex(&out),
         concat!(
@@ -334,6 +347,7 @@ fn golden_bytes() {
             sequence: 6,
             amount: -1,
         }]),
+        kind: None,
     };
     out.clear();
     let reply = Reply { outcome: Outcome::Values(vec![Ok(-1)]), state: Some(state), degraded: false };
@@ -377,12 +391,19 @@ fn byte_counts_are_pinned() {
     };
     assert_eq!(HEADER_LEN, 13);
     assert_eq!(request_len(Request::Ping), 0);
-    assert_eq!(request_len(call(key(b"k"), Op::Incr { deltas: vec![1], ttl_ms: None })), 3 + 1 + 1 + 4 + 8);
+    assert_eq!(request_len(call(key(b"k"), Op::Incr { deltas: vec![1], ttl_ms: None, kind: None })), 3 + 1 + 1 + 4 + 8);
     assert_eq!(request_len(call(key(b"k"), Op::Get { bytes: true })), 3 + 1 + 1);
     let everything = vec![SlotRange { first: 0, count: 16_384 }];
     assert_eq!(request_len(Request::Claim { slots: everything, synced_to: 1 }), 8 + 4 + 4);
-    let state =
-        |body| State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged: None, body };
+    let state = |body| State {
+        term: 0,
+        stamp: 0,
+        incarnation: Incarnation::default(),
+        ttl_ms: None,
+        diverged: None,
+        body,
+        kind: None,
+    };
     let copy = KeyState { key: key(b"k"), state: state(Body::Bytes(Bytes::new())) };
     assert_eq!(request_len(Request::Handoff(vec![copy.clone()])), 4 + COPY_LEN_MIN);
     let placeholder = KeyState { key: key(b"k"), state: state(Body::Placeholder { len: 1 << 20 }) };
@@ -392,7 +413,10 @@ fn byte_counts_are_pinned() {
     let batch =
         Batch { position: 1, after: 0, copies: vec![copy], applied: vec![AppliedIds { stream: 1, ids: vec![1, 2] }] };
     assert_eq!(request_len(Request::Replicate(batch)), 8 + 8 + 4 + COPY_LEN_MIN + 4 + 12 + 16);
-    assert_eq!(response_len(Response::Acked { position: 1, full: vec![3], vouches: true }), 8 + 4 + 4 + 1);
+    assert_eq!(
+        response_len(Response::Acked { position: 1, full: vec![3], vouches: true, shortage: None }),
+        8 + 4 + 4 + 1
+    );
     assert_eq!(response_len(Response::Results { results: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
     assert_eq!(response_len(Response::Shares(vec![HandoffResult::Full])), 4 + 1);
 }
@@ -401,7 +425,8 @@ fn byte_counts_are_pinned() {
 fn a_handoff_has_the_kind_that_release_0_1_expects() {
     for (diverged, kind) in [(None, kind::SHARE), (Some(Diverged { at: 1, amount: 0, sets: true }), kind::REPLAY)] {
         let body = Body::Counter(Vec::new());
-        let state = State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged, body };
+        let state =
+            State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged, body, kind: None };
         let mut bytes = BytesMut::new();
         encode_request(1, &Request::Handoff(vec![KeyState { key: key(b"k"), state }]), &mut bytes);
         assert_eq!(one_frame(&bytes).kind, kind);
@@ -440,7 +465,7 @@ fn a_count_beyond_the_remaining_bytes_is_refused() {
 #[test]
 fn meaningless_fields_are_refused() {
     let mut out = BytesMut::new();
-    encode_request(1, &call(key(b"k"), Op::Incr { deltas: vec![], ttl_ms: None }), &mut out);
+    encode_request(1, &call(key(b"k"), Op::Incr { deltas: vec![], ttl_ms: None, kind: None }), &mut out);
     assert!(matches!(decode_request(one_frame(&out)), Err(WireError::Invalid { what: "list of deltas", .. })));
     let bad = |kind, body: &'static [u8]| decode_request(Frame { kind, id: 1, body: Bytes::from_static(body) });
     // An empty key, a namespace longer than the key, a range of no slots, one that wraps around, a flag of 2.
@@ -465,7 +490,7 @@ fn meaningless_fields_are_refused() {
 fn keys_and_values_are_not_copied() {
     let mut out = BytesMut::new();
     let value = Bytes::from(vec![7; 1_000]);
-    encode_request(1, &call(key(b"k"), Op::Set { value, ttl_ms: None }), &mut out);
+    encode_request(1, &call(key(b"k"), Op::Set { value, ttl_ms: None, kind: None }), &mut out);
     let range = out.as_ptr_range();
     let frame = decode_frame(&mut out, 1 << 20).unwrap().unwrap();
     let Ok((1, Request::Call(Call { op: Op::Set { value, .. }, .. }))) = decode_request(frame) else {

@@ -16,7 +16,7 @@
 //! - `sequence`: the share's sequence with bit 62 set.
 
 use crate::record::{COMPACTED, Incarnation, Key, Share};
-use crate::store::memory::item::{Content, Item, Kind, is_end_marker};
+use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store};
@@ -171,7 +171,7 @@ impl Locked<'_> {
         let mut item = before.clone();
         let (me, now) = (self.inner.origin(), self.inner.hlc());
         let live = item.is_live(self.inner.clock.now_ms());
-        if !live || item.kind != Kind::Counter || item.diverged.is_some() || item.term > term {
+        if !live || item.form != Form::Counter || item.diverged.is_some() || item.term > term {
             self.unpin();
             return Ok(false);
         }

@@ -8,17 +8,16 @@
 //! it should have ended changes the digest.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::drain::Stuck;
 use crate::placement;
 use crate::record::{Body, Key, KeyBuf, KeyState, Share, State};
 use crate::segment::table::SLOTS;
 use crate::store::Store;
-use crate::store::memory::item::{Kind, is_end_marker};
-use crate::store::memory::layout::{Meta, shard_of, unpair};
+use crate::store::memory::buckets::{Found, Stuck};
+use crate::store::memory::item::{Form, is_end_marker};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 
 /// Most counters with shares of unknown segments that a pass lists.
@@ -26,7 +25,7 @@ pub const SHARED_MAX: usize = 4_096;
 
 /// A pass over all entries, in steps.
 pub struct Digests {
-    page: usize,
+    group: usize,
     small_max: u32,
     sums: Vec<u64>,
     remembered: BTreeSet<u64>,
@@ -37,7 +36,7 @@ pub struct Digests {
 impl Digests {
     /// A new pass that hashes values of up to `small_max` bytes. `remembered` has the origins of known members.
     pub fn new(small_max: u32, remembered: BTreeSet<u64>) -> Self {
-        Self { page: 0, small_max, sums: vec![0; SLOTS], remembered, shared: Vec::new(), missed: false }
+        Self { group: 0, small_max, sums: vec![0; SLOTS], remembered, shared: Vec::new(), missed: false }
     }
 
     /// The digest of a slot, once the pass has ended.
@@ -82,15 +81,15 @@ impl Locked<'_> {
             let (namespace, name) = key.split_at(namespace_len);
             pass.shared.push((KeyBuf::new(Key { namespace, name }), origins));
         }
-        let value = match item.kind {
-            Kind::Counter => item.total(self.inner.origin()) as u64,
-            Kind::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
-            Kind::Bytes(len) | Kind::Placeholder(len) => u64::from(len),
-            Kind::Tombstone => return None,
+        let value = match item.form {
+            Form::Counter => item.total(self.inner.origin()) as u64,
+            Form::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
+            Form::Bytes(len) | Form::Placeholder(len) => u64::from(len),
+            Form::Tombstone => return None,
         };
         let words = [
             namespace_len as u64,
-            u64::from(item.kind == Kind::Counter),
+            u64::from(item.form == Form::Counter),
             value,
             u64::from(item.expires_at != 0),
             item.term,
@@ -104,33 +103,27 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Hashes the next `pages` pages of entries. `true`: the pass has ended.
-    pub fn digest(&self, pass: &mut Digests, pages: usize) -> bool {
-        let (area, now_ms) = (&self.inner.area, self.inner.clock.now_ms());
-        let (mut stuck, mut key, mut left) = (Stuck::default(), Vec::new(), pages);
-        while pass.page < area.page_count && left > 0 {
-            let page = pass.page;
-            pass.page += 1;
-            let Some(shard) = area.page_state(page).entries_of() else { continue };
-            left -= 1;
-            let Some(locked) = stuck.lock(&self.inner, shard) else {
+    /// Hashes about the next `entries` entries. `true`: the pass has ended.
+    pub fn digest(&self, pass: &mut Digests, entries: usize) -> bool {
+        let (now_ms, mut stuck, mut key, mut seen) = (self.inner.clock.now_ms(), Stuck::default(), Vec::new(), 0);
+        for group in self.inner.area.groups_from(pass.group) {
+            if seen >= entries {
+                return false;
+            }
+            pass.group = group + 1;
+            let Some(locked) = stuck.lock(&self.inner, group) else {
                 pass.missed = true;
                 continue;
             };
-            let state = area.page_state(page);
-            for index in 0..state.carved as usize {
-                let reference = area.reference(page, state.class as usize, index);
-                let (_, meta) = unpair(area.pair(reference).load(Ordering::Acquire));
-                if !meta.has(Meta::LIVE) {
-                    continue;
-                }
+            for Found { reference, .. } in locked.group(group) {
+                seen += 1;
                 if let Some((slot, hash)) = locked.digest(reference, pass, now_ms, &mut key) {
                     let sum = &mut pass.sums[slot as usize];
                     *sum = sum.wrapping_add(hash);
                 }
             }
         }
-        pass.page >= area.page_count
+        true
     }
 
     /// Whether the local copy has the term, stamp and incarnation of `copy` but other content. A merge cannot repair

@@ -1,26 +1,25 @@
 //! Tracks changed entries and returns their states for replication and hinted handoff.
 //!
-//! The DIRTY flag in an entry's meta is authoritative; it is set in the same swap as the value. A two-level bitmap
-//! hints at the pages to visit. If a process is killed between the swap and the hint, or between draining and sending,
-//! the hint is missing. [`Store::rescan_dirty`] restores it for dirty and pending entries.
+//! The DIRTY and PENDING flags in an entry's meta are authoritative; they are set in the same swap as the value. Two sets
+//! of buckets hint at the entries to visit. If a killed process leaves a hint missing, the sweep restores it.
 
 use std::sync::atomic::Ordering;
 
 use crate::record::{Key, KeyBuf, KeyState};
-use crate::store::memory::item::{Kind, is_end_marker};
-use crate::store::memory::layout::{ENTRY_CLASSES, Meta, shard_of, unpair};
-use crate::store::memory::shard::Locked;
+use crate::store::memory::buckets::{Buckets, Found, Stuck, cursor_at, resume};
+use crate::store::memory::item::{Form, is_end_marker};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::{Drain, Drained, Store, StoreCore};
 
-/// A pass over the hinted pages. It collects the applied request ids at its start and returns them at its end, when it
+/// A pass over the hinted groups. It collects the applied request ids at its start and returns them at its end, when it
 /// has returned every entry that these requests changed.
 #[derive(Default)]
 pub(crate) struct DrainPass {
     running: bool,
-    /// A page was skipped, so the request ids wait for the end of another pass.
+    /// A group was skipped, so the request ids wait for the end of another pass.
     missed: bool,
-    /// Next page.
-    page: usize,
+    /// Next group.
+    group: usize,
     /// Shards that a paused process holds, and until when they are skipped (coarse monotonic milliseconds).
     stuck: Stuck,
     stuck_until_ms: u64,
@@ -34,108 +33,51 @@ const STUCK_MS: u64 = 1_000;
 /// them.
 const APPLIED_MAX: usize = 100_000;
 
-/// Shards whose lock timed out during one walk over the pages. The walk waits once per shard, not once per page.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Stuck(u64);
-
-impl Stuck {
-    /// Locks `shard`, unless it was stuck before.
-    pub fn lock<'s>(&mut self, inner: &'s StoreCore, shard: usize) -> Option<Locked<'s>> {
-        if self.0 >> shard & 1 != 0 {
-            return None;
-        }
-        let locked = inner.lock(shard).ok();
-        self.0 |= u64::from(locked.is_none()) << shard;
-        locked
-    }
-}
-
 impl StoreCore {
-    /// Records that the page has a dirty entry.
-    pub(crate) fn hint(&self, page: usize) {
-        let word = page / 64;
-        let (hint, bit) = (self.area.hint(word), 1 << (page % 64));
-        if hint.load(Ordering::SeqCst) & bit == 0 {
-            hint.fetch_or(bit, Ordering::SeqCst);
+    /// Records that the bucket has an entry with the flags of `meta`, and wakes the node for a dirty one.
+    pub(crate) fn hint(&self, bucket: usize, meta: Meta) {
+        self.hint_quietly(bucket, meta);
+        if meta.has(Meta::DIRTY) {
+            self.area.segment().ring();
         }
-        // Check the summary even if the hint was set: a process may have been killed between the two writes.
-        let (summary, bit) = (self.area.summary(word / 64), 1 << (word % 64));
-        if summary.load(Ordering::SeqCst) & bit == 0 {
-            summary.fetch_or(bit, Ordering::SeqCst);
-        }
-        self.area.segment().ring();
     }
 
-    /// The first hinted page from `page` on.
-    fn next_hinted(&self, page: usize) -> Option<usize> {
-        let mut word = page / 64;
-        let mut mask = u64::MAX << (page % 64);
-        while word < self.area.hint_words {
-            let summary = self.area.summary(word / 64);
-            let marked = summary.load(Ordering::SeqCst) & (u64::MAX << (word % 64));
-            if marked == 0 {
-                word = (word / 64 + 1) * 64;
-                mask = u64::MAX;
-                continue;
+    /// Like [`Self::hint`], but lets the node rest.
+    #[inline(never)]
+    pub(crate) fn hint_quietly(&self, bucket: usize, meta: Meta) {
+        for (flag, buckets) in [(Meta::DIRTY, Buckets::Dirty), (Meta::PENDING, Buckets::Pending)] {
+            if meta.has(flag) {
+                self.area.buckets(buckets).insert(bucket);
             }
-            let next = word / 64 * 64 + marked.trailing_zeros() as usize;
-            if next != word {
-                mask = u64::MAX;
-            }
-            word = next;
-            let bits = self.area.hint(word).load(Ordering::SeqCst);
-            if bits & mask != 0 {
-                return Some(word * 64 + (bits & mask).trailing_zeros() as usize);
-            }
-            if bits == 0 {
-                // Clear the summary bit, then read the word again. A writer that hints later sets the summary bit
-                // itself.
-                summary.fetch_and(!(1 << (word % 64)), Ordering::SeqCst);
-                if self.area.hint(word).load(Ordering::SeqCst) != 0 {
-                    summary.fetch_or(1 << (word % 64), Ordering::SeqCst);
-                    continue;
-                }
-            }
-            word += 1;
-            mask = u64::MAX;
         }
-        None
     }
 
-    /// Appends the page's dirty entries to `out`, up to a length of `max`. Returns whether all of them fit. `None`: a
+    /// Appends the group's dirty entries to `out`, up to a length of `max`. Returns whether all of them fit. `None`: a
     /// paused process holds the shard.
-    fn drain_page(&self, page: usize, max: usize, out: &mut Vec<Drain>, stuck: &mut Stuck) -> Option<bool> {
-        let (hint, bit) = (self.area.hint(page / 64), 1 << (page % 64));
-        let state = self.area.page_state(page);
-        let Some(shard) = state.entries_of() else {
-            hint.fetch_and(!bit, Ordering::SeqCst);
-            return Some(true);
-        };
-        let mut locked = stuck.lock(self, shard)?;
-        hint.fetch_and(!bit, Ordering::SeqCst);
-        let state = self.area.page_state(page);
-        let class = state.class as usize;
-        let now_ms = self.clock.now_ms();
-        for index in 0..state.carved as usize {
-            let reference = self.area.reference(page, class, index);
-            let (_, meta) = unpair(self.area.pair(reference).load(Ordering::SeqCst));
+    fn drain_group(&self, group: usize, max: usize, out: &mut Vec<Drain>, stuck: &mut Stuck) -> Option<bool> {
+        let mut locked = stuck.lock(self, group)?;
+        let (bits, now_ms) = (self.area.buckets(Buckets::Dirty).take(group), self.clock.now_ms());
+        let mut is_complete = true;
+        for Found { reference, bucket } in locked.entries_in(group, bits) {
+            let entry = self.area.checked_entry(reference);
+            let meta = Meta(entry.words[1].load(Ordering::SeqCst));
             if !meta.has(Meta::DIRTY) {
                 continue;
             }
             if out.len() >= max {
-                drop(locked);
-                self.hint(page);
-                return Some(false);
+                self.hint(bucket, meta);
+                is_complete = false;
+                continue;
             }
             // Peers learn of an expired entry only by its tombstone, if it leaves one. A pending entry is left to
             // hinted handoff.
-            if meta.expired(|| now_ms) && !meta.has(Meta::PENDING) && locked.needs_tombstone(reference, meta) {
+            if entry.shape().expired(|| now_ms) && !meta.has(Meta::PENDING) && locked.needs_tombstone(reference) {
                 let _ = locked.leave_tombstone(reference);
             }
             let (value, meta, _) =
                 locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::DIRTY))));
             let mut item = locked.load(reference);
-            if item.kind == Kind::Counter {
+            if item.form == Form::Counter {
                 // Use the value from the swap that cleared the flag.
                 item.own = value;
             }
@@ -143,7 +85,7 @@ impl StoreCore {
                 out.push(Drain { copy, pending: meta.has(Meta::PENDING) });
             }
         }
-        Some(true)
+        Some(is_complete)
     }
 }
 
@@ -155,10 +97,10 @@ impl Store {
         let mut pass = self.inner.drain.lock();
         let before = out.copies.len();
         let max = before + max;
-        // A resumed pass leaves changes in pages that it has already visited to the next pass.
+        // A resumed pass leaves changes in groups that it has already visited to the next pass.
         let resumed = pass.running;
         if !pass.running {
-            (pass.running, pass.missed, pass.page) = (true, false, 0);
+            (pass.running, pass.missed, pass.group) = (true, false, 0);
             for list in &self.inner.applied {
                 pass.applied.append(&mut list.lock());
             }
@@ -169,24 +111,24 @@ impl Store {
             }
         }
         let mut complete = true;
-        while let Some(page) = self.inner.next_hinted(pass.page) {
+        while let Some(group) = self.inner.area.buckets(Buckets::Dirty).next_group(pass.group) {
             if out.copies.len() >= max {
                 complete = false;
                 break;
             }
             let mut stuck = pass.stuck;
-            let drained = self.inner.drain_page(page, max, &mut out.copies, &mut stuck);
-            if stuck.0 != pass.stuck.0 {
+            let drained = self.inner.drain_group(group, max, &mut out.copies, &mut stuck);
+            if stuck != pass.stuck {
                 (pass.stuck, pass.stuck_until_ms) = (stuck, self.inner.clock.now_ms() + STUCK_MS);
             }
             match drained {
-                Some(true) => pass.page = page + 1,
+                Some(true) => pass.group = group + 1,
                 Some(false) => {
                     complete = false;
                     break;
                 }
                 // A paused process must not delay the changes in other shards.
-                None => (pass.page, pass.missed) = (page + 1, true),
+                None => (pass.group, pass.missed) = (group + 1, true),
             }
         }
         (out.ended, out.resumed, out.missed) = (complete, resumed, pass.missed);
@@ -228,7 +170,7 @@ impl Store {
             };
             let (_, before, _) = locked.change_pair(reference, |value, meta| Some((value, after(meta))));
             self.inner.count_pending(before.has(Meta::PENDING), after(before).has(Meta::PENDING));
-            self.inner.hint(self.inner.area.page_of(reference));
+            self.inner.hint(self.inner.area.bucket_of(hash), after(before));
         }
         !locked.load(reference).has_expired(self.inner.clock.now_ms())
     }
@@ -236,35 +178,30 @@ impl Store {
     /// Visits every entry and restores the hints of dirty ones. Marks pending entries as dirty, so that they are sent
     /// again, and returns their number.
     pub fn rescan_dirty(&self) -> usize {
-        self.rescan(&|_| true)
+        let (area, mut stuck) = (&self.inner.area, Stuck::default());
+        for group in area.groups_from(0) {
+            let Some(locked) = stuck.lock(&self.inner, group) else { continue };
+            for Found { reference, bucket } in locked.group(group) {
+                self.inner.hint(bucket, area.checked_entry(reference).meta());
+            }
+        }
+        self.resend_pending(&|_| true)
     }
 
-    /// Like [`Self::rescan_dirty`], but marks a pending entry only if `again` accepts its key.
-    pub fn rescan(&self, again: &dyn Fn(Key<'_>) -> bool) -> usize {
-        let area = &self.inner.area;
+    /// Marks the pending entries as dirty whose keys `again` accepts. Returns the number of all pending entries.
+    pub fn resend_pending(&self, again: &dyn Fn(Key<'_>) -> bool) -> usize {
+        let (area, buckets) = (&self.inner.area, self.inner.area.buckets(Buckets::Pending));
         let (mut pending, mut stuck, mut bytes) = (0, Stuck::default(), Vec::new());
-        for page in 0..area.page_count {
-            let Some(shard) = area.page_state(page).entries_of() else { continue };
-            let Some(locked) = stuck.lock(&self.inner, shard) else { continue };
-            let state = area.page_state(page);
-            let mut hint = false;
-            for index in 0..state.carved as usize {
-                let reference = area.reference(page, state.class as usize, index);
-                let (_, meta) = unpair(area.pair(reference).load(Ordering::Acquire));
-                if meta.has(Meta::PENDING) {
-                    pending += 1;
-                    let namespace_len = area.read_key(reference, &mut bytes);
-                    let (namespace, name) = bytes.split_at(namespace_len);
-                    if !again(Key { namespace, name }) {
-                        continue;
-                    }
-                    hint = true;
-                    locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 | Meta::DIRTY))));
+        for group in std::iter::successors(buckets.next_group(0), |group| buckets.next_group(group + 1)) {
+            let Some(locked) = stuck.lock(&self.inner, group) else { continue };
+            for Found { reference, bucket } in locked.entries_in(group, buckets.take(group)) {
+                if area.checked_entry(reference).words[1].load(Ordering::SeqCst) & Meta::PENDING == 0 {
+                    continue;
                 }
-                hint |= meta.has(Meta::DIRTY);
-            }
-            if hint {
-                self.inner.hint(page);
+                pending += 1;
+                let dirty = if again(locked.key_of(reference, &mut bytes).0) { Meta::DIRTY } else { 0 };
+                locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 | dirty))));
+                self.inner.hint(bucket, Meta(Meta::PENDING | dirty));
             }
         }
         area.global().pending.store(pending as u64, Ordering::Relaxed);
@@ -293,18 +230,19 @@ impl Store {
         max_bytes: usize,
         whole_max: &dyn Fn(Key<'_>) -> Option<u32>,
     ) -> (Vec<KeyState>, Option<u64>) {
-        const PAGES_PER_CALL: usize = 256;
-        let area = &self.inner.area;
-        let (mut copies, mut bytes, mut stuck) = (Vec::new(), 0, Stuck::default());
-        let (start, mut skip) = ((cursor >> 16) as usize, (cursor & 0xffff) as usize);
-        for page in start..area.page_count {
-            if page - start >= PAGES_PER_CALL {
-                return (copies, Some((page as u64) << 16));
+        const ENTRIES_PER_CALL: usize = 16_384;
+        let (mut copies, mut bytes, mut seen, mut stuck) = (Vec::new(), 0, 0, Stuck::default());
+        let (first, first_in) = resume(cursor);
+        for group in self.inner.area.groups_from(first) {
+            if seen >= ENTRIES_PER_CALL {
+                return (copies, Some(cursor_at(group, 0)));
             }
-            for (index, key) in self.keys_of(page, std::mem::take(&mut skip), &mut stuck) {
+            let keys = self.keys_of(group, first_in(group), &mut stuck);
+            seen += keys.len().max(1);
+            for (reference, key) in keys {
                 let Some(whole_max) = whole_max(key.as_key()) else { continue };
                 if bytes >= max_bytes {
-                    return (copies, Some((page as u64) << 16 | index as u64));
+                    return (copies, Some(cursor_at(group, reference)));
                 }
                 let state = self.state_up_to(key.as_key(), whole_max);
                 // A new owner would adopt a diverged placeholder, and the writer may have replaced its bytes by then.
@@ -318,27 +256,15 @@ impl Store {
         (copies, None)
     }
 
-    /// The keys in a page, from an index on, tombstones included.
-    pub(crate) fn keys_of(&self, page: usize, skip: usize, stuck: &mut Stuck) -> Vec<(usize, KeyBuf)> {
-        let area = &self.inner.area;
-        let Some(shard) = area.page_state(page).entries_of() else { return Vec::new() };
-        let Some(locked) = stuck.lock(&self.inner, shard) else { return Vec::new() };
-        let state = area.page_state(page);
-        let class = state.class as usize;
-        let free = locked.free_objects(page);
-        let mut keys = Vec::new();
-        for index in skip..state.carved as usize {
-            if free[index / 64] & 1 << (index % 64) != 0 {
-                continue;
-            }
+    /// The keys of a group with their references, from the reference `first` on, tombstones included.
+    pub(crate) fn keys_of(&self, group: usize, first: u32, stuck: &mut Stuck) -> Vec<(u32, KeyBuf)> {
+        let Some(locked) = stuck.lock(&self.inner, group) else { return Vec::new() };
+        let key_of = |reference| {
             let mut bytes = Vec::new();
-            let namespace_len = area.read_key(area.reference(page, class, index), &mut bytes);
-            if let Some(key) = KeyBuf::from_parts(bytes.into(), namespace_len) {
-                keys.push((index, key));
-            }
-        }
-        debug_assert!(class < ENTRY_CLASSES);
-        keys
+            let namespace_len = self.inner.area.read_key(reference, &mut bytes);
+            Some((reference, KeyBuf::from_parts(bytes.into(), namespace_len)?))
+        };
+        locked.group_from(group, first).into_iter().filter_map(key_of).collect()
     }
 }
 

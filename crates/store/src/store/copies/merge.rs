@@ -17,12 +17,13 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::kind::{Kind, Write};
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
-use crate::store::memory::item::{Content, Item, Kind, is_end_marker};
+use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
-use crate::store::memory::sweep::Room;
-use crate::store::ops::session::is_version;
+use crate::store::ops::session::{is_version, kind_after_use};
 use crate::store::{Applied, Fail, Joined, Store};
 
 /// Normal transit time can make two expiries of one state differ by this much.
@@ -62,7 +63,7 @@ fn under_end_marker(list: &[Share], incarnation: Incarnation) -> bool {
 fn ended(item: &Item, incarnation: Incarnation) -> bool {
     follows(item.incarnation, incarnation)
         || under_end_marker(&item.shares, incarnation)
-        || item.kind == Kind::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
+        || item.form == Form::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
 }
 
 /// Whether an owner began the incarnation of `earlier` and has ended it, because it wrote `later` in the same term. No
@@ -103,7 +104,7 @@ fn adopt_own(item: &mut Item, origin: u64) {
         }
     }
     // An owner considered this segment gone and compacted its share. Counting continues from that amount.
-    if let Some(amount) = item.compacted_amount(origin).filter(|_| !item.has(Meta::OWN) && item.kind == Kind::Counter) {
+    if let Some(amount) = item.compacted_amount(origin).filter(|_| !item.has(Meta::OWN) && item.form == Form::Counter) {
         item.own = amount;
         item.flags |= Meta::OWN;
     }
@@ -111,7 +112,7 @@ fn adopt_own(item: &mut Item, origin: u64) {
 
 /// Whether both states stand for the same bytes. Either may be a placeholder.
 fn same_bytes(local: &Item, state: &State) -> bool {
-    local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.kind.len() == Some(len))
+    local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.form.len() == Some(len))
 }
 
 enum Verdict<'a> {
@@ -122,13 +123,13 @@ enum Verdict<'a> {
 
 /// Merges two states of the same bytes: the newer one gives the expiry and stamp, and either gives the bytes.
 fn merge_same_bytes<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
-    let brings = matches!(local.kind, Kind::Placeholder(_)) && matches!(content, Content::Bytes(_));
+    let brings = matches!(local.form, Form::Placeholder(_)) && matches!(content, Content::Bytes(_));
     if !(newer || brings && local.is_live(now_ms)) {
         return Verdict::Stale;
     }
-    let (kind, flags) = (if brings { theirs.kind } else { local.kind }, theirs.flags | local.flags);
+    let (form, flags) = (if brings { theirs.form } else { local.form }, theirs.flags | local.flags);
     let head = if newer { &theirs } else { local };
-    let item = Item { kind, flags, shares: local.shares.clone(), ..head.clone() };
+    let item = Item { form, flags, shares: local.shares.clone(), ..head.clone() };
     Verdict::Write(item, if brings { content } else { Content::Keep }, 0)
 }
 
@@ -143,22 +144,43 @@ fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
 
 /// Converts a state to an item. The caller sets the expiry.
 fn read(state: &State) -> Item {
-    let kind = match &state.body {
-        Body::Counter(_) => Kind::Counter,
-        Body::Bytes(bytes) => Kind::Bytes(bytes.len() as u32),
-        Body::Tombstone(_) => Kind::Tombstone,
-        Body::Placeholder { len } => Kind::Placeholder(*len),
+    let form = match &state.body {
+        Body::Counter(_) => Form::Counter,
+        Body::Bytes(bytes) => Form::Bytes(bytes.len() as u32),
+        Body::Tombstone(_) => Form::Tombstone,
+        Body::Placeholder { len } => Form::Placeholder(*len),
     };
     // Every host that holds a diverged write replays it, because the host that made it may be gone.
     let flags = if state.diverged.is_some() { Meta::PENDING | Meta::DIRTY } else { 0 };
     let (shares, _) = shares_and_content(state);
     let (mut compactions, shares): (Vec<Share>, Vec<Share>) =
         shares.iter().copied().filter(|share| share.origin != 0).partition(Share::is_compaction);
-    if kind != Kind::Counter {
+    if form != Form::Counter {
         compactions.clear();
     }
     let State { term, stamp, incarnation, diverged, .. } = *state;
-    Item { kind, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, compactions }
+    let kind = match &state.body {
+        Body::Bytes(bytes) if state.kind.is_none() => Kind::of_write(Write::Set, None, bytes),
+        body => state.kind.unwrap_or(body.usual_kind()),
+    };
+    Item { form, kind, uses: 0, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, compactions }
+}
+
+/// Completes the kind and the uses of `item`, the merge of `state` and the live entry `local`.
+fn rank(item: &mut Item, local: &Item, state: &State) {
+    let is_same = item.incarnation == local.incarnation && item.incarnation == state.incarnation;
+    // A release that knows no kinds gives a session a new stamp with each request.
+    let is_used_again = state.kind.is_none() && state.stamp != local.stamp;
+    item.kind = match (local.kind, state.kind) {
+        _ if item.form == Form::Tombstone => return,
+        (Kind::Session, _) | (_, Some(Kind::Session)) => Kind::Session,
+        (Kind::NewSession, _) if is_used_again => kind_after_use(local),
+        _ if !is_same => item.kind,
+        // One of the hosts has incremented the integer.
+        (Kind::Integer, None) | (Kind::Counter, Some(Kind::Integer)) => Kind::Counter,
+        (kind, None) | (_, Some(kind)) => kind,
+    };
+    item.uses = local.uses.max(u8::from(item.kind == Kind::Limit));
 }
 
 /// The total of a counter's state; `None` for any other state.
@@ -171,9 +193,9 @@ impl Locked<'_> {
     /// The item for `state` on a host that has no entry for the key.
     fn item_of(&self, state: &State, now_ms: u64, sender_owns: bool) -> Item {
         let mut item = read(state);
-        item.expires_at = match item.kind {
-            Kind::Tombstone => self.inner.tombstone_expiry(now_ms),
-            Kind::Counter | Kind::Bytes(_) | Kind::Placeholder(_) => self.inner.expiry_after(now_ms, state.ttl_ms),
+        item.expires_at = match item.form {
+            Form::Tombstone => self.inner.tombstone_expiry(now_ms),
+            Form::Counter | Form::Bytes(_) | Form::Placeholder(_) => self.inner.expiry_after(now_ms, state.ttl_ms),
         };
         item.flags |= if sender_owns { 0 } else { Meta::DIRTY };
         item
@@ -218,7 +240,7 @@ impl Locked<'_> {
             && is_rival
             && !sender_owns
             && local.diverged.is_some_and(|write| write.sets)
-            && !matches!(local.kind, Kind::Placeholder(_))
+            && !matches!(local.form, Form::Placeholder(_))
         {
             return Verdict::Stale;
         }
@@ -235,7 +257,7 @@ impl Locked<'_> {
         }
         // The state is not newer. It can only contribute shares, and only to a counter.
         let is_counter = matches!(state.body, Body::Counter(_));
-        if !is_counter || local.kind != Kind::Counter || !same && ends_state(local, state) {
+        if !is_counter || local.form != Form::Counter || !same && ends_state(local, state) {
             return Verdict::Stale;
         }
         if expired && !same {
@@ -267,7 +289,7 @@ impl Locked<'_> {
     fn merge_with_base<'a>(&self, local: &Item, state: &'a State, theirs: &'a [Share]) -> Verdict<'a> {
         let mut item = local.clone();
         item.term = item.term.max(state.term);
-        let counters = matches!(state.body, Body::Counter(_)) && local.kind == Kind::Counter;
+        let counters = matches!(state.body, Body::Counter(_)) && local.form == Form::Counter;
         let joined = counters && local.incarnation == state.incarnation && self.join_into(&mut item, theirs);
         if item.term == local.term && !joined {
             return Verdict::Stale;
@@ -316,12 +338,12 @@ impl Locked<'_> {
         let pending = local.has(Meta::PENDING);
         let lost = if pending { local.own_amount(origin) } else { 0 };
         let dirty = local.flags & Meta::DIRTY;
-        if item.kind.len().is_some() {
+        if item.form.len().is_some() {
             // A byte value cannot take shares.
             return Verdict::Write(item, content, lost);
         }
         let inline = Share { origin, incarnation: local.incarnation, sequence: self.inner.hlc(), amount: local.own };
-        if item.kind == Kind::Tombstone {
+        if item.form == Form::Tombstone {
             let ends = |incarnation: Incarnation| {
                 incarnation == item.incarnation
                     || follows(item.incarnation, incarnation)
@@ -370,7 +392,7 @@ impl Locked<'_> {
             return Verdict::Write(item, content, 0);
         }
         let mut dropped = lost;
-        let counts = local.is_live(now_ms) && local.kind == Kind::Counter;
+        let counts = local.is_live(now_ms) && local.form == Form::Counter;
         let counted = local.has(Meta::OWN).then_some(inline);
         let superseded = is_superseded(local, &item);
         for share in local.shares.iter().copied().chain(counted) {
@@ -431,9 +453,12 @@ impl Locked<'_> {
                 self.unpin();
                 Ok(Applied::Stale)
             }
-            Verdict::Write(item, content, lost) => {
-                let content = if bare && item.kind == Kind::Tombstone { Content::Drop } else { content };
-                let local = found.zip(local.as_ref()).filter(|_| matches!(item.kind, Kind::Placeholder(_)));
+            Verdict::Write(mut item, content, lost) => {
+                if let Some(local) = local.as_ref().filter(|local| local.is_live(now_ms)) {
+                    rank(&mut item, local, state);
+                }
+                let content = if bare && item.form == Form::Tombstone { Content::Drop } else { content };
+                let local = found.zip(local.as_ref()).filter(|_| matches!(item.form, Form::Placeholder(_)));
                 let replaced = local.and_then(|(at, local)| self.replaced_by(at, local, &item, now_ms));
                 self.save(key, hash, found, &item, content, None)?;
                 if let Some((_, local)) = local {
@@ -448,7 +473,7 @@ impl Locked<'_> {
     /// Replies with a tombstone to a share of a counter that this owner has swept.
     fn end_swept(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
         let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
-        let state = State { term, stamp, ttl_ms: None, diverged: None, body, ..copy.state.clone() };
+        let state = State { term, stamp, ttl_ms: None, diverged: None, kind: None, body, ..copy.state.clone() };
         // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
         let tombstone = KeyState { key: copy.key.clone(), state };
         self.apply(&tombstone, hash, false, false)?;
@@ -472,7 +497,7 @@ impl Locked<'_> {
         // The reply reports an expired key as a tombstone. In a higher term it would outrank this owner's later writes.
         if item.diverged.take().is_none() {
             self.unpin();
-            (item.kind, item.expires_at, item.term, item.stamp) = (Kind::Tombstone, 0, term, self.inner.hlc());
+            (item.form, item.expires_at, item.term, item.stamp) = (Form::Tombstone, 0, term, self.inner.hlc());
             return Ok(self.state_of(reference, &item, now_ms));
         }
         // For an expired diverged write this host also stores the tombstone, because the base may live on elsewhere.
@@ -495,10 +520,10 @@ impl Locked<'_> {
         let expired = local.as_ref().is_some_and(|item| item.has_expired(now_ms));
         let over = local.as_ref().is_some_and(|item| {
             let same = item.incarnation == state.incarnation;
-            if same { expired || item.kind != Kind::Counter } else { ends_state(item, state) }
+            if same { expired || item.form != Form::Counter } else { ends_state(item, state) }
         });
-        let bytes = local.as_ref().is_some_and(|item| item.kind.len().is_some() && !expired);
-        // Counters are never evicted. So if this segment began the incarnation and has no entry, it has ended.
+        let bytes = local.as_ref().is_some_and(|item| item.form.len().is_some() && !expired);
+        // If this segment began the incarnation and has no entry, it has expired, or was deleted or evicted.
         let is_swept = local.is_none() && state.incarnation.origin == self.inner.origin();
         let has_ended = over || bytes || state.ttl_ms == Some(0);
         // A provisional owner has no term for a tombstone. The sender asks again.
@@ -515,14 +540,14 @@ impl Locked<'_> {
             return self.ending_state(key, hash, reference, item, term, now_ms).map(Joined::Ended);
         }
         let (live, before) = match local {
-            Some(item) if item.kind == Kind::Counter && !expired => (Some(item), None),
+            Some(item) if item.form == Form::Counter && !expired => (Some(item), None),
             other => (None, other),
         };
         let sent = theirs
             .iter()
             .filter(|share| share.incarnation == state.incarnation && !is_end_marker(share) && !share.is_compaction());
         let sent_at = sent.map(|share| share.sequence).max().unwrap_or(0);
-        if before.as_ref().is_some_and(|item| item.kind == Kind::Tombstone && sent_at < item.stamp) {
+        if before.as_ref().is_some_and(|item| item.form == Form::Tombstone && sent_at < item.stamp) {
             // The share was sent before the delete, and its host may have ended the incarnation since. If not, that
             // host sends the share again, and knows of the delete by then.
             self.unpin();
@@ -553,7 +578,9 @@ impl Locked<'_> {
                 let known = before.as_ref().map_or((0, 0), |item| (item.term, item.stamp));
                 let (term, stamp) = if is_provisional { known.max((state.term, state.stamp)) } else { (term, now) };
                 let mut item = Item {
-                    kind: Kind::Counter,
+                    form: Form::Counter,
+                    kind: state.kind.unwrap_or(Kind::Counter),
+                    uses: 0,
                     own: 0,
                     flags: 0,
                     diverged: None,
@@ -568,7 +595,8 @@ impl Locked<'_> {
                 item
             }
         };
-        let item = Item { flags: item.flags | Meta::DIRTY, ..item };
+        let kind = if item.kind == Kind::Integer { Kind::Counter } else { item.kind };
+        let item = Item { kind, flags: item.flags | Meta::DIRTY, ..item };
         let reference = self.save(key, hash, found, &item, Content::Shares, None)?;
         self.area.segment().metrics().shares_merged.fetch_add(1, Ordering::Relaxed);
         let merged = self.load(reference);
@@ -581,7 +609,7 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        if item.kind != Kind::Counter || !item.has(Meta::PENDING) {
+        if item.form != Form::Counter || !item.has(Meta::PENDING) {
             self.unpin();
             return Ok(());
         }
@@ -643,13 +671,8 @@ impl Store {
         let key = copy.key.as_key();
         let hash = self.inner.area.hash(key);
         self.forget_denied_at(key, hash);
-        let room = match &copy.state.body {
-            _ if !sender_owns => Room::Own,
-            Body::Bytes(_) => Room::Bytes,
-            _ => Room::Copies,
-        };
         let apply = |room, bare| self.attempt_for(hash, room, |locked| locked.apply(copy, hash, sender_owns, bare));
-        match apply(room, false) {
+        match apply(Room::Copy, false) {
             // A copy that outlives its delete would bring the key back at a takeover.
             Err(_) if copy.state.is_tombstone() => apply(Room::Free, true),
             applied => applied,
@@ -661,7 +684,7 @@ impl Store {
     pub fn merge_handoff(&self, copy: &KeyState, term: u64) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
-        self.attempt(hash, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
+        self.attempt_for(hash, Room::Copy, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
     }
 
     /// Merges the owner's reply to `sent`, the latest own share that was sent for this key. The share stops being
@@ -676,7 +699,7 @@ impl Store {
         };
         let hash = self.inner.area.hash(key);
         // On failure the share stays pending, and is sent and acknowledged again.
-        let _ = self.attempt(hash, |locked| locked.acknowledge(key, hash, sent, owner_shares));
+        let _ = self.attempt_for(hash, Room::Copy, |locked| locked.acknowledge(key, hash, sent, owner_shares));
     }
 
     /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. The own share needs no
@@ -689,7 +712,7 @@ impl Store {
     /// not lose to this entry.
     pub fn adopt_as_owner(&self, key: Key<'_>, term: u64, raise: bool) -> bool {
         let hash = self.inner.area.hash(key);
-        let settled = self.attempt(hash, |locked| {
+        let settled = self.attempt_for(hash, Room::Copy, |locked| {
             debug_assert_eq!(shard_of(hash), locked.index);
             let Some(reference) = locked.find(key, hash) else { return Ok(false) };
             locked.pin(reference);
@@ -708,7 +731,7 @@ impl Store {
             }
             // A byte value keeps its chain, including the obsolete record of the diverged write. Rewriting the chain
             // needs memory, which a host that is full of diverged values does not have.
-            let content = if converges && item.kind.len().is_none() { Content::Shares } else { Content::Keep };
+            let content = if converges && item.form.len().is_none() { Content::Shares } else { Content::Keep };
             locked.save(key, hash, Some(reference), &item, content, None)?;
             Ok(true)
         });

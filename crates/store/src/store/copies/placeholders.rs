@@ -1,16 +1,15 @@
 //! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
 
-use std::sync::atomic::Ordering;
-
-use super::drain::Stuck;
+use crate::kind::Write;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
-use crate::store::memory::item::{Content, Kind};
-use crate::store::memory::layout::{Meta, shard_of, unpair};
+use crate::store::memory::buckets::{Found, Stuck};
+use crate::store::memory::item::{Content, Form};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
 
-/// Pages that one call of [`Store::values`] looks at.
-const PAGES_PER_CALL: usize = 256;
+/// About so many entries does one call of [`Store::values`] look at.
+const ENTRIES_PER_CALL: usize = 16_384;
 
 /// A live byte value or placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +29,8 @@ impl Locked<'_> {
     /// safe: a late share cannot change a byte value.
     pub fn make_placeholder(&mut self, reference: u32, key: Key<'_>, hash: u64) -> Result<(), Fail> {
         let mut item = self.load(reference);
-        if let Kind::Bytes(len) = item.kind {
-            item.kind = Kind::Placeholder(len);
+        if let Form::Bytes(len) = item.form {
+            item.form = Form::Placeholder(len);
             item.shares.clear();
             self.save(key, hash, Some(reference), &item, Content::Drop, None)?;
         }
@@ -47,7 +46,7 @@ impl Store {
         let done = self.attempt(hash, |locked| {
             let Some(reference) = locked.find(key, hash) else { return Ok(false) };
             let item = locked.load(reference);
-            if item.incarnation != held.incarnation || item.kind.len() != Some(held.len) || item.diverged.is_some() {
+            if item.incarnation != held.incarnation || item.form.len() != Some(held.len) || item.diverged.is_some() {
                 return Ok(false);
             }
             locked.make_placeholder(reference, key, hash)?;
@@ -62,12 +61,12 @@ impl Store {
         let locked = self.inner.lock(shard_of(hash)).ok()?;
         let reference = locked.find(key, hash)?;
         let item = locked.load(reference);
-        let len = item.kind.len().filter(|_| item.is_live(self.inner.clock.now_ms()))?;
+        let len = item.form.len().filter(|_| item.is_live(self.inner.clock.now_ms()))?;
         Some(Held {
             key: KeyBuf::new(key),
             incarnation: item.incarnation,
             len,
-            whole: matches!(item.kind, Kind::Bytes(_)),
+            whole: matches!(item.form, Form::Bytes(_)),
         })
     }
 
@@ -79,7 +78,7 @@ impl Store {
         let done = self.attempt(change.hash, |locked| {
             let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
             let item = locked.load(reference);
-            if item.incarnation != held.incarnation || item.kind != Kind::Placeholder(held.len) {
+            if item.incarnation != held.incarnation || item.form != Form::Placeholder(held.len) {
                 return Ok(false);
             }
             match older.map(|older| &older.state.body) {
@@ -88,7 +87,7 @@ impl Store {
                     let expires_at = older.map_or(0, |older| locked.inner.expiry_after(now_ms, older.state.ttl_ms));
                     // Take the earlier expiry; 0 means none.
                     let expires_at = [expires_at, item.expires_at].into_iter().filter(|at| *at != 0).min().unwrap_or(0);
-                    locked.replace_at(&change, found, bytes, expires_at).map(|_| true)
+                    locked.replace_at(&change, Write::Update, found, bytes, expires_at).map(|_| true)
                 }
                 _ => Ok(locked.remove(&change)?.0),
             }
@@ -100,19 +99,19 @@ impl Store {
     /// value that exists throughout, unless a paused process holds its shard.
     pub fn values(&self, cursor: u64, over: u32) -> (Vec<Held>, Option<u64>) {
         let area = &self.inner.area;
-        let (mut values, mut stuck) = (Vec::new(), Stuck::default());
-        let start = cursor as usize;
-        let end = area.page_count.min(start.saturating_add(PAGES_PER_CALL));
-        for page in start..end {
-            let Some(shard) = area.page_state(page).entries_of() else { continue };
-            let Some(locked) = stuck.lock(&self.inner, shard) else { continue };
-            let state = area.page_state(page);
+        let (mut values, mut stuck, mut seen) = (Vec::new(), Stuck::default(), 0);
+        for group in area.groups_from(cursor as usize) {
+            if seen >= ENTRIES_PER_CALL {
+                return (values, Some(group as u64));
+            }
+            let Some(locked) = stuck.lock(&self.inner, group) else { continue };
             let now_ms = self.inner.clock.now_ms();
-            for index in 0..state.carved as usize {
-                let reference = area.reference(page, state.class as usize, index);
-                let (value, meta) = unpair(area.pair(reference).load(Ordering::Acquire));
+            for Found { reference, .. } in locked.group(group) {
+                seen += 1;
+                let entry = area.checked_entry(reference);
+                let (value, meta) = entry.halves();
                 let is_value = meta.has(Meta::LIVE) && !meta.has(Meta::COUNTER);
-                if !is_value || value as u32 <= over || meta.expired(|| now_ms) {
+                if !is_value || value as u32 <= over || entry.shape().expired(|| now_ms) {
                     continue;
                 }
                 let mut bytes = Vec::new();
@@ -122,8 +121,7 @@ impl Store {
                     values.push(Held { key, incarnation, len: value as u32, whole });
                 }
             }
-            drop(locked);
         }
-        (values, (end < area.page_count).then_some(end as u64))
+        (values, None)
     }
 }

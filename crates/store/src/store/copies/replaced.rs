@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
-use crate::store::memory::item::{Item, Kind};
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::{Store, StoreCore};
 
@@ -74,7 +74,7 @@ impl StoreCore {
 impl Locked<'_> {
     /// The state that `placeholder` replaces, if it has bytes that an owner wrote.
     pub fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item, now_ms: u64) -> Option<State> {
-        let replaces = matches!((local.kind, placeholder.kind), (Kind::Bytes(_), Kind::Placeholder(_)));
+        let replaces = matches!((local.form, placeholder.form), (Form::Bytes(_), Form::Placeholder(_)));
         let state = replaces.then(|| self.state_of(reference, local, now_ms))??;
         state.has_owners_bytes().then_some(State { diverged: None, ..state })
     }
@@ -82,12 +82,12 @@ impl Locked<'_> {
     /// Keeps `replaced` after `placeholder` has overwritten `local`. If `local` was a placeholder, too, the value that
     /// was kept for it stays: it is still the newest readable one.
     pub fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
-        let Kind::Placeholder(len) = placeholder.kind else { return };
+        let Form::Placeholder(len) = placeholder.form else { return };
         let (by, at_ms) = ((placeholder.incarnation, len), self.inner.clock.now_ms());
         let mut kept = self.inner.replaced.lock();
         if let Some(state) = replaced {
             kept.put(KeyBuf::new(key), Older { by, at_ms, wanted_ms: at_ms, state });
-        } else if let Kind::Placeholder(len) = local.kind
+        } else if let Form::Placeholder(len) = local.form
             && !kept.values.is_empty()
             && let Some(older) =
                 kept.values.get_mut(&KeyBuf::new(key)).filter(|older| older.by == (local.incarnation, len))

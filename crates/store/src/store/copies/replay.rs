@@ -1,8 +1,10 @@
 //! Replays diverged writes at the owner. The owner applies one only if the key was not written since the write's base.
 
+use crate::kind::Kind;
 use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, State};
-use crate::store::memory::item::{Content, Item, Kind, is_end_marker};
+use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::Meta;
+use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::change::Change;
 use crate::store::{Fail, Replayed, Store, WriteRole};
@@ -65,7 +67,7 @@ impl Locked<'_> {
     /// Joins the shares that arrive with a replayed expiry.
     fn join_before(&mut self, change: &Change<'_>, reference: u32, item: &Item, theirs: &[Share]) -> Result<(), Fail> {
         let mut joined = item.clone();
-        if joined.kind == Kind::Counter && self.join_into(&mut joined, theirs) {
+        if joined.form == Form::Counter && self.join_into(&mut joined, theirs) {
             joined.flags |= Meta::DIRTY;
             self.put_item(change, Some(reference), &joined, Content::Shares)?;
         }
@@ -89,7 +91,9 @@ impl Locked<'_> {
         let is_early = |share: &&Share| share.incarnation == state.incarnation && !is_end_marker(share);
         shares.extend(found.iter().flat_map(|(_, old)| &old.shares).filter(is_early));
         let mut item = Item {
-            kind: Kind::Counter,
+            form: Form::Counter,
+            kind: state.kind.unwrap_or(Kind::Counter),
+            uses: 0,
             own: state.diverged.map_or(0, |diverged| diverged.amount),
             flags: Meta::OWN | Meta::DIRTY,
             diverged: None,
@@ -112,7 +116,7 @@ impl Locked<'_> {
         let WriteRole::Owner { term } = change.role else { return None };
         // In a higher term the tombstone would outrank this owner's later writes.
         let (term, body) = (term.min(sent.term), Body::Tombstone(Vec::new()));
-        Some(State { term, stamp: self.inner.hlc(), ttl_ms: None, diverged: None, body, ..sent.clone() })
+        Some(State { term, stamp: self.inner.hlc(), ttl_ms: None, diverged: None, kind: None, body, ..sent.clone() })
     }
 
     /// Merges the owner's reply to the diverged write `sent`.
@@ -147,9 +151,10 @@ impl Store {
     /// As the owner in `term`, applies a diverged write if the key was not written since its base.
     pub fn replay(&self, copy: &KeyState, term: u64) -> Replayed {
         self.observe(&copy.state);
-        let change = self.change(copy.key.as_key(), WriteRole::Owner { term });
+        let change = Change { kind: copy.state.kind, ..self.change(copy.key.as_key(), WriteRole::Owner { term }) };
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
-        self.attempt(change.hash, |locked| locked.replay(&change, &copy.state, made)).unwrap_or(Replayed::Full)
+        self.attempt_for(change.hash, Room::Copy, |locked| locked.replay(&change, &copy.state, made))
+            .unwrap_or(Replayed::Full)
     }
 
     /// Replaces the diverged write `sent` with the state in the owner's reply. If the owner `applied` it and this host
@@ -158,6 +163,6 @@ impl Store {
         self.observe(&answer.state);
         let hash = self.change(answer.key.as_key(), WriteRole::Degraded).hash;
         // On failure the diverged write stays and is replayed again.
-        let _ = self.attempt(hash, |locked| locked.settle_replay(answer, hash, sent, applied));
+        let _ = self.attempt_for(hash, Room::Copy, |locked| locked.settle_replay(answer, hash, sent, applied));
     }
 }

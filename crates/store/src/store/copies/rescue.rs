@@ -2,7 +2,7 @@
 //! to their own placeholder when either state is diverged. `docs/design/store.md` has the decision table.
 
 use crate::record::{Body, Diverged, Key, State};
-use crate::store::memory::item::{Item, Kind};
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::ops::session;
 
@@ -13,7 +13,7 @@ impl Locked<'_> {
     pub fn rescue(&self, key: Key<'_>, at: u32, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
         // If neither state is diverged, `merge` completes the placeholder itself.
         let is_diverged = item.diverged.or(theirs.diverged).is_some();
-        if item.kind == Kind::Counter || !(is_diverged || key.is_session()) {
+        if item.form == Form::Counter || !(is_diverged || key.is_session()) {
             return None;
         }
         let now_ms = self.inner.clock.now_ms();
@@ -24,7 +24,7 @@ impl Locked<'_> {
         // Two hosts can give their writes the same time. In such a tie `merge` lets an owner's state replace the entry.
         let ties = order(theirs) == order(&ours) && key.is_session() && session::is_newer(&ours, theirs);
         let replaces = overrules || ties || !is_base && order(theirs) > order(&ours);
-        let local = (&ours, matches!(item.kind, Kind::Placeholder(_)));
+        let local = (&ours, matches!(item.form, Form::Placeholder(_)));
         let remote = (theirs, matches!(theirs.body, Body::Placeholder { .. }));
         let ((winner, winner_is_placeholder), (loser, loser_is_placeholder)) =
             if replaces { (remote, local) } else { (local, remote) };

@@ -1,14 +1,14 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
-use super::drain::Stuck;
 use crate::record::{Key, KeyBuf};
-use crate::store::memory::item::{Content, Item, Kind, is_end_marker};
+use crate::store::memory::buckets::Stuck;
+use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store};
 
-/// Pages per call.
-const PAGES_PER_CALL: usize = 16;
+/// About so many entries does one call look at.
+const ENTRIES_PER_CALL: usize = 2_048;
 
 /// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
 const UNCONFIRMED: u64 = 1;
@@ -44,7 +44,7 @@ impl Locked<'_> {
             self.unpin();
             return Ok(());
         }
-        if item.kind != Kind::Counter || !item.has(Meta::PENDING) {
+        if item.form != Form::Counter || !item.has(Meta::PENDING) {
             self.free_entry(reference);
             return Ok(());
         }
@@ -82,8 +82,8 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Drops entries, starting at page `from`. Diverged writes stay. A counter with an unacknowledged own share keeps
-    /// only that share. The work per call is bounded. Returns the next page; `None`: done.
+    /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter with an unacknowledged own share keeps
+    /// only that share. The work per call is bounded. Returns the next cursor; `None`: done.
     pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Option<usize> {
         self.walk(from, Walk::Forget(inherited))
     }
@@ -102,24 +102,23 @@ impl Store {
     }
 
     /// Drops own shares of incarnations that an owner knew but no owner has sent since, and counts them as lost. Call
-    /// it after [`Store::forget_copies`] and a pull from every owner. Returns the next page; `None`: done.
+    /// it after [`Store::forget_copies`] and a pull from every owner. Returns the next cursor; `None`: done.
     pub fn end_unconfirmed(&self, from: usize) -> Option<usize> {
         self.walk(from, Walk::Confirm)
     }
 
     fn walk(&self, from: usize, walk: Walk<'_>) -> Option<usize> {
-        let area = &self.inner.area;
-        let end = (from + PAGES_PER_CALL).min(area.page_count);
-        let mut stuck = Stuck::default();
-        for page in from..end {
-            if area.page_state(page).entries_of().is_none() {
-                continue;
+        let (mut stuck, mut seen) = (Stuck::default(), 0);
+        for group in self.inner.area.groups_from(from) {
+            if seen >= ENTRIES_PER_CALL {
+                return Some(group);
             }
-            for (_, key) in self.keys_of(page, 0, &mut stuck) {
+            for (_, key) in self.keys_of(group, 0, &mut stuck) {
                 self.walk_key(&key, walk);
+                seen += 1;
             }
         }
-        (end < area.page_count).then_some(end)
+        None
     }
 
     fn walk_key(&self, key: &KeyBuf, walk: Walk<'_>) {

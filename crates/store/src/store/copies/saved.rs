@@ -5,19 +5,23 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::error::Refusal;
+use crate::kind::{Kind, Write};
 use crate::placement;
 use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Share};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::Owner;
-use crate::store::memory::item::{Content, Item, Kind, SHARES_MAX};
-use crate::store::memory::layout::{Meta, SHARDS, Shape};
+use crate::store::memory::buckets::GROUP;
+use crate::store::memory::item::{Content, Form, Item, SHARES_MAX};
+use crate::store::memory::layout::{Meta, SHAPE, SHARDS, Shape};
+use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
-use crate::store::memory::sweep::Room;
 use crate::store::{Fail, Store, TOMBSTONE_GRACE_MS};
 
 /// An export releases the shard's lock after this much work. A bucket counts 1, an entry 8, and 64 bytes 1.
 const WORK_PER_LOCK: usize = 256;
+/// No bucket has so many entries.
+const CHAIN_MAX: usize = 256;
 /// No slot has changed its owner that often.
 const TERM_MAX: u64 = 1 << 62;
 
@@ -41,8 +45,15 @@ pub struct SavedEntry<'a> {
     diverged: Option<Diverged>,
     pending: bool,
     shortened: bool,
+    /// A session in use.
     used: bool,
+    /// The kind plus one (low 4 bits) and the uses; 0: unknown. A file has these bytes in [`SavedEntry::ranks`].
+    #[serde(skip)]
+    pub(crate) rank: u8,
 }
+
+/// The key of the entry that [`SavedEntry::ranks`] makes. No setting can name this namespace.
+const RANKS: Key<'static> = Key { namespace: &[1], name: b"ranks" };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum SavedBody<'a> {
@@ -69,7 +80,81 @@ pub struct Source {
     pub at_ms: i64,
 }
 
-impl SavedEntry<'_> {
+impl<'a> SavedEntry<'a> {
+    /// The entry to save for `item`; `None`: it has expired without a trace. Its TTL counts from `since_ms`, and its own
+    /// share gets `sequence`.
+    pub(crate) fn of(
+        key: Key<'a>,
+        mut item: Item,
+        bytes: &'a [u8],
+        shortened: bool,
+        (since_ms, sequence): (u64, u64),
+    ) -> Option<Self> {
+        if item.has_expired(since_ms) && !shortened {
+            return None;
+        }
+        item.shares.append(&mut item.compactions);
+        Some(Self {
+            namespace: key.namespace,
+            name: key.name,
+            body: match item.form {
+                Form::Counter => SavedBody::Counter,
+                Form::Bytes(_) => SavedBody::Bytes(if item.has_expired(since_ms) { &[] } else { bytes }),
+                Form::Placeholder(len) => SavedBody::Placeholder(len),
+                Form::Tombstone => SavedBody::Tombstone,
+            },
+            ttl_ms: (item.expires_at != 0 && item.form != Form::Tombstone)
+                .then(|| item.expires_at.saturating_sub(since_ms)),
+            term: item.term,
+            stamp: item.stamp,
+            incarnation: item.incarnation,
+            own: item.has(Meta::OWN).then_some((item.own, sequence)),
+            diverged: item.diverged,
+            pending: item.has(Meta::PENDING),
+            shortened,
+            used: item.kind == Kind::Session && key.is_session(),
+            rank: (item.kind as u8 + 1) | item.uses << 4,
+            shares: item.shares,
+        })
+    }
+
+    /// An entry whose value has the ranks of the entries that follow it. It has expired, so release 0.2.0 skips it and
+    /// still loads the file.
+    pub(crate) fn ranks(ranks: &'a [u8]) -> Self {
+        Self {
+            namespace: RANKS.namespace,
+            name: RANKS.name,
+            body: SavedBody::Bytes(ranks),
+            ttl_ms: Some(0),
+            term: 0,
+            stamp: 0,
+            incarnation: Incarnation::default(),
+            own: None,
+            shares: Vec::new(),
+            diverged: None,
+            pending: false,
+            shortened: false,
+            used: false,
+            rank: 0,
+        }
+    }
+
+    /// The ranks, if [`Self::ranks`] has made this entry.
+    pub(crate) fn as_ranks(&self) -> Option<&'a [u8]> {
+        if let SavedBody::Bytes(ranks) = self.body { Some(ranks).filter(|_| self.key() == RANKS) } else { None }
+    }
+
+    fn kind(&self) -> Kind {
+        let kind = Kind::from_code((self.rank & 0xf).wrapping_sub(1)).unwrap_or_else(|| match self.body {
+            SavedBody::Counter => Kind::Counter,
+            SavedBody::Tombstone => Kind::Tombstone,
+            _ if self.used => Kind::Session,
+            SavedBody::Bytes(bytes) => Kind::of_write(Write::Set, None, bytes),
+            SavedBody::Placeholder(_) => Kind::Cache,
+        });
+        if self.body == SavedBody::Tombstone { kind } else { kind.for_key(self.key()) }
+    }
+
     /// Whether a store can hold this entry.
     pub fn is_valid(&self) -> bool {
         (1..=KEY_LEN_MAX).contains(&self.name.len())
@@ -80,10 +165,9 @@ impl SavedEntry<'_> {
             && (self.own.is_none() || matches!(self.body, SavedBody::Counter | SavedBody::Tombstone))
     }
 
-    /// Whether a full store would evict this entry before others: a value, unless it is a session in use.
+    /// Whether a full store would evict this entry before others: a cached value, a new session, or an eviction.
     pub fn is_evictable(&self) -> bool {
-        let is_value = matches!(self.body, SavedBody::Bytes(_)) && self.diverged.is_none();
-        is_value && !self.used && !self.key().is_limit() && !self.key().is_session_user()
+        matches!(self.kind(), Kind::Cache | Kind::NewSession | Kind::Evicted) && self.diverged.is_none()
     }
 
     fn key(&self) -> Key<'_> {
@@ -100,44 +184,11 @@ impl SavedEntry<'_> {
 
 impl Locked<'_> {
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
-    fn export(
-        &self,
-        at: u32,
-        since_ms: u64,
-        sequence: u64,
-        key: &mut Vec<u8>,
-        each: &mut dyn FnMut(&SavedEntry<'_>),
-    ) -> usize {
-        let (mut item, shortened) = (self.load(at), self.has_flag(at, Shape::SHORTENED));
-        let expired = item.has_expired(since_ms);
-        if expired && !(shortened && self.inner.options.clustered) {
-            return 0;
-        }
-        let namespace_len = self.area.read_key(at, key);
-        let (namespace, name) = key.split_at(namespace_len);
-        let bytes = if expired { Vec::new() } else { self.load_bytes(at, &item) };
-        item.shares.append(&mut item.compactions);
-        each(&SavedEntry {
-            namespace,
-            name,
-            body: match item.kind {
-                Kind::Counter => SavedBody::Counter,
-                Kind::Bytes(_) => SavedBody::Bytes(&bytes),
-                Kind::Placeholder(len) => SavedBody::Placeholder(len),
-                Kind::Tombstone => SavedBody::Tombstone,
-            },
-            ttl_ms: (item.expires_at != 0 && item.kind != Kind::Tombstone)
-                .then(|| item.expires_at.saturating_sub(since_ms)),
-            term: item.term,
-            stamp: item.stamp,
-            incarnation: item.incarnation,
-            own: item.has(Meta::OWN).then_some((item.own, sequence)),
-            diverged: item.diverged,
-            pending: item.has(Meta::PENDING),
-            shortened,
-            used: self.has_flag(at, Shape::USED),
-            shares: item.shares,
-        });
+    fn export(&self, at: u32, times: (u64, u64), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
+        let (item, namespace_len) = (self.load(at), self.area.read_key(at, key));
+        let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
+        let ((namespace, name), bytes) = (key.split_at(namespace_len), self.load_bytes(at, &item));
+        SavedEntry::of(Key { namespace, name }, item, &bytes, shortened, times).inspect(|entry| each(entry));
         bytes.len()
     }
 }
@@ -159,11 +210,11 @@ impl Store {
             let locked = self.inner.lock(cursor / per_shard)?;
             // Without a cluster no other host has a sequence to compare with, and a small one saves space.
             let sequence = if self.is_shared() { self.inner.hlc() } else { 1 };
-            let is_empty = locked.shard.used.load(Ordering::Relaxed) == 0;
+            let is_empty = locked.shard.usage.iter().all(|[entries, _]| entries.load(Ordering::Relaxed) == 0);
             let (mut bucket, mut work, mut key) = (if is_empty { end } else { cursor }, 0, Vec::new());
             while bucket < end && work < WORK_PER_LOCK {
-                for (at, _) in locked.chain_of(locked.area.bucket_at(bucket)) {
-                    work += 8 + locked.export(at, since_ms, sequence, &mut key, each) / 64;
+                for at in locked.entries_of(bucket) {
+                    work += 8 + locked.export(at, (since_ms, sequence), &mut key, each) / 64;
                 }
                 (bucket, work) = (bucket + 1, work + 1);
             }
@@ -187,17 +238,13 @@ impl Store {
         if item.term != 0 && item.term > table.term(placement::slot(key.name)) {
             table.set_owner(placement::slot(key.name), Owner::Nobody, item.term);
         }
-        let (hash, is_live) = (self.inner.area.hash(key), item.kind != Kind::Tombstone);
+        let (hash, is_live) = (self.inner.area.hash(key), item.form != Form::Tombstone);
         let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
             if locked.find(key, hash).is_none() {
                 let at = locked.save(key, hash, None, &item, content, None)?;
-                let used = entry.used && matches!(item.kind, Kind::Bytes(_));
-                let cell = locked.area.word(at, 7);
-                let mut shape = Shape::decode(cell.load(Ordering::Relaxed));
-                shape.flags |=
-                    if used { Shape::USED } else { 0 } | if shortened && is_live { Shape::SHORTENED } else { 0 };
-                cell.store(shape.encode(), Ordering::Relaxed);
-                self.inner.count_used(false, used);
+                if shortened && is_live {
+                    locked.area.word(at, SHAPE).fetch_or(Shape::SHORTENED, Ordering::Relaxed);
+                }
             }
             Ok(())
         });
@@ -207,24 +254,36 @@ impl Store {
     /// The entry as this segment keeps it; `None`: it does not.
     fn item_of<'a>(&self, entry: &SavedEntry<'a>, source: &Source, shortened: bool) -> Option<(Item, Content<'a>)> {
         let (clustered, now_ms) = (self.inner.options.clustered, self.clock().now_ms());
-        let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Meta::EXPIRES_AT_MAX));
+        let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Shape::EXPIRES_AT_MAX));
         let expired = ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms);
         if expired && (!shortened || entry.diverged.is_some()) || entry.is_dead_lock(source) {
             return None;
         }
-        let (kind, content) = match if expired { SavedBody::Tombstone } else { entry.body } {
-            SavedBody::Counter => (Kind::Counter, Content::Shares),
-            SavedBody::Bytes(bytes) => (Kind::Bytes(bytes.len() as u32), Content::Bytes(bytes)),
+        let (form, content) = match if expired { SavedBody::Tombstone } else { entry.body } {
+            SavedBody::Counter => (Form::Counter, Content::Shares),
+            SavedBody::Bytes(bytes) => (Form::Bytes(bytes.len() as u32), Content::Bytes(bytes)),
             SavedBody::Placeholder(_) | SavedBody::Tombstone if !clustered => return None,
-            SavedBody::Placeholder(len) => (Kind::Placeholder(len), Content::Shares),
-            SavedBody::Tombstone => (Kind::Tombstone, Content::Shares),
+            SavedBody::Placeholder(len) => (Form::Placeholder(len), Content::Shares),
+            SavedBody::Tombstone => (Form::Tombstone, Content::Shares),
         };
         let (compactions, shares) = entry.shares.iter().partition(|share| share.is_compaction());
         let expires_at =
-            if kind == Kind::Tombstone { self.inner.tombstone_expiry(now_ms) } else { ends_ms.unwrap_or(0) };
+            if form == Form::Tombstone { self.inner.tombstone_expiry(now_ms) } else { ends_ms.unwrap_or(0) };
         let SavedEntry { term, stamp, incarnation, diverged, .. } = *entry;
-        let mut item =
-            Item { kind, own: 0, flags: 0, diverged, expires_at, incarnation, stamp, term, shares, compactions };
+        let mut item = Item {
+            form,
+            kind: entry.kind(),
+            uses: entry.rank >> 4,
+            own: 0,
+            flags: 0,
+            diverged,
+            expires_at,
+            incarnation,
+            stamp,
+            term,
+            shares,
+            compactions,
+        };
         match entry.own {
             // Other hosts may have this share, also with a later amount. It keeps its origin, so that they merge.
             Some((amount, sequence)) if clustered || source.clustered => {
@@ -235,7 +294,7 @@ impl Store {
         }
         if clustered && (entry.pending && !expired || diverged.is_some()) {
             // Hinted handoff sends a counter only if it has an own share. One of 0 takes the earlier share along.
-            item.flags |= Meta::PENDING | Meta::DIRTY | if kind == Kind::Counter { Meta::OWN } else { 0 };
+            item.flags |= Meta::PENDING | Meta::DIRTY | if form == Form::Counter { Meta::OWN } else { 0 };
         }
         Some((item, content))
     }
@@ -247,11 +306,11 @@ impl Store {
         Ok(guard(|| {
             // Transactions raise their shard's sequence lock. Lock-free increments change only the value.
             let mut sum = (0..SHARDS).map(|index| area.shard(index).seq.load(Ordering::Acquire)).fold(1, mix);
-            for page in (0..area.page_count).filter(|page| area.page_state(*page).entries_of().is_some()) {
-                let state = area.page_state(page);
-                let value =
-                    |index| area.checked_entry(area.reference(page, state.class as usize, index)).halves().0 as u64;
-                sum = (0..state.carved as usize).map(value).fold(sum, mix);
+            for bucket in area.groups_from(0).flat_map(|group| group * GROUP..(group + 1) * GROUP) {
+                // After a transaction the walk may go astray, but the next fingerprint differs anyway.
+                let entries =
+                    std::iter::successors(area.entry(area.first_of(bucket)), |entry| area.entry(entry.next()));
+                sum = entries.take(CHAIN_MAX).map(|entry| entry.halves().0 as u64).fold(sum, mix);
             }
             sum
         })?)

@@ -1,73 +1,66 @@
-//! Encodes and decodes the packed words of entries and pages.
+//! Encodes and decodes the packed words of an entry.
 
-use super::layout::ENTRY_CLASSES;
+use crate::kind::Kind;
 
-/// A page's decoded state word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PageState {
-    pub free: u16,
-    pub carved: u16,
-    pub used: u16,
-    pub class: u8,
-    pub shard: u8,
-}
-
-impl PageState {
-    pub fn decode(word: u64) -> Self {
-        Self {
-            free: word as u16,
-            carved: (word >> 16) as u16,
-            used: (word >> 32) as u16,
-            class: (word >> 48) as u8,
-            shard: (word >> 56) as u8,
-        }
-    }
-
-    pub fn encode(self) -> u64 {
-        u64::from(self.free)
-            | u64::from(self.carved) << 16
-            | u64::from(self.used) << 32
-            | u64::from(self.class) << 48
-            | u64::from(self.shard) << 56
-    }
-
-    /// The page's shard, if the page holds entries.
-    pub fn entries_of(self) -> Option<usize> {
-        (self.shard != 0 && (self.class as usize) < ENTRY_CLASSES).then(|| self.shard as usize - 1)
-    }
-}
-
-/// The meta word: expiry (40 bits, coarse monotonic ms, 0 for none), flags, revision (17 bits). Every transaction on
-/// the entry raises the revision, so that lock-free readers notice the change.
+/// Word 1 of an entry. From the lowest bit: 8 flags, 3 bits of uses, 4 of the kind, 17 of the key's hash, and 32 of the
+/// revision.
+///
+/// Each transaction takes the next revision of its shard, and both revision and hash depend on the segment's secret
+/// seed. So these 49 bits name one state of one entry. No later use of the same memory holds them, and the swap of a
+/// thread that was paused fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta(pub u64);
 
 impl Meta {
-    pub const EXPIRES_AT_MAX: u64 = (1 << 40) - 1;
-    pub const LIVE: u64 = 1 << 40;
+    pub const LIVE: u64 = 1;
     /// With LIVE: an integer. Without: bytes.
-    pub const COUNTER: u64 = 1 << 41;
+    pub const COUNTER: u64 = 1 << 1;
     /// The holder of the shard's lock is changing this counter. Other writers must take the lock.
-    pub const PINNED: u64 = 1 << 42;
+    pub const PINNED: u64 = 1 << 2;
     /// The counter has further shares, so the value alone is not its total.
-    pub const SHARES: u64 = 1 << 43;
+    pub const SHARES: u64 = 1 << 3;
     /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts.
     pub const PLACEHOLDER: u64 = Self::SHARES;
     /// Changed since it was last drained.
-    pub const DIRTY: u64 = 1 << 44;
+    pub const DIRTY: u64 = 1 << 4;
     /// The entry has an own share or a diverged write that no owner has acknowledged.
-    pub const PENDING: u64 = 1 << 45;
+    pub const PENDING: u64 = 1 << 5;
     /// The value is this segment's share of the incarnation, even if it is 0.
-    pub const OWN: u64 = 1 << 46;
-    const FLAGS: u64 = 0x7f << 40;
-    pub const REVISION: u32 = 47;
+    pub const OWN: u64 = 1 << 6;
+    /// The kind is [`Kind::Integer`]. An increment changes the kind, so it must take the lock.
+    pub const UNCOUNTED: u64 = 1 << 7;
+    /// The unit of the uses, which rank entries for eviction.
+    pub const USE: u64 = 1 << 8;
+    pub const USES_MAX: u8 = 7;
+    /// All bits of the uses.
+    pub const USES: u64 = Self::USES_MAX as u64 * Self::USE;
+    const KIND_SHIFT: u32 = 11;
+    const TAG_SHIFT: u32 = 15;
+
+    pub fn new(flags: u64, kind: Kind, uses: u8, hash: u64, revision: u32) -> Self {
+        let uncounted = if kind == Kind::Integer { Self::UNCOUNTED } else { 0 };
+        let identity = u64::from(revision) << 32 | Self::tag_of(hash) << Self::TAG_SHIFT;
+        Self(identity | (kind as u64) << Self::KIND_SHIFT | flags | uncounted).with_uses(uses)
+    }
+
+    const fn tag_of(hash: u64) -> u64 {
+        hash >> (32 + Self::TAG_SHIFT)
+    }
+
+    /// Whether the entry's key may have this hash.
+    #[inline(always)]
+    pub fn matches(self, hash: u64) -> bool {
+        u64::from(self.0 as u32 >> Self::TAG_SHIFT) == Self::tag_of(hash)
+    }
+
+    /// Whether no transaction lies between the two.
+    #[inline(always)]
+    pub fn has_revision_of(self, other: Self) -> bool {
+        (self.0 ^ other.0) >> Self::TAG_SHIFT == 0
+    }
 
     pub fn has(self, flags: u64) -> bool {
         self.0 & flags == flags
-    }
-
-    pub fn expires_at(self) -> u64 {
-        self.0 & Self::EXPIRES_AT_MAX
     }
 
     /// Whether this is a byte value whose bytes this host stores.
@@ -75,14 +68,16 @@ impl Meta {
         self.0 & (Self::LIVE | Self::COUNTER | Self::PLACEHOLDER) == Self::LIVE
     }
 
-    pub fn expired(self, now_ms: impl FnOnce() -> u64) -> bool {
-        self.expires_at() != 0 && now_ms() >= self.expires_at()
+    pub fn kind(self) -> Kind {
+        Kind::from_code((self.0 >> Self::KIND_SHIFT) as u8 & 0xf).unwrap_or(Kind::Cache)
     }
 
-    /// The next revision, with this expiry and these flags.
-    pub fn next(self, expires_at: u64, flags: u64) -> Self {
-        let revision = (self.0 >> Self::REVISION).wrapping_add(1);
-        Self(expires_at & Self::EXPIRES_AT_MAX | flags & Self::FLAGS | revision << Self::REVISION)
+    pub fn uses(self) -> u8 {
+        ((self.0 & Self::USES) / Self::USE) as u8
+    }
+
+    pub fn with_uses(self, uses: u8) -> Self {
+        Self(self.0 & !Self::USES | (u64::from(uses.min(Self::USES_MAX)) * Self::USE))
     }
 }
 
@@ -94,39 +89,73 @@ pub(crate) fn unpair(pair: u128) -> (i64, Meta) {
     (pair as u64 as i64, Meta((pair >> 64) as u64))
 }
 
-/// Word 7 of an entry: chain (32 bits), key length with namespace (16), namespace length (8), flags (8).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shape {
-    pub chain: u32,
-    pub key_len: u16,
-    pub namespace_len: u8,
-    pub flags: u8,
+/// A word of two 32-bit numbers.
+pub(crate) fn join(low: u32, high: u32) -> u64 {
+    u64::from(low) | u64::from(high) << 32
 }
 
-impl Shape {
-    /// A degraded set, delete or expire changed this copy.
-    pub const DIVERGED: u8 = 1;
-    /// Read or written since the CLOCK hand last passed. On a tombstone: eviction did not make it.
-    pub const REFERENCED: u8 = 2;
-    /// An older copy may outlive this entry, so the entry leaves a tombstone when it expires.
-    pub const SHORTENED: u8 = 4;
-    /// A session that a second request has opened.
-    pub const USED: u8 = 8;
+pub(crate) fn split(word: u64) -> (u32, u32) {
+    (word as u32, (word >> 32) as u32)
+}
 
-    pub fn decode(word: u64) -> Self {
-        Self {
-            chain: word as u32,
-            key_len: (word >> 32) as u16,
-            namespace_len: (word >> 48) as u8,
-            flags: (word >> 56) as u8,
-        }
+/// Word 7 of an entry. From the lowest bit: 40 bits of the expiry, 11 of the key's length with its namespace, 7 of the
+/// namespace's length, and the flags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shape(pub u64);
+
+impl Shape {
+    pub const EXPIRES_AT_MAX: u64 = (1 << 40) - 1;
+    /// The key lies in a chain, because no free block could hold it with its entry.
+    pub const KEY_CHAIN: u64 = 1 << 58;
+    /// A degraded set, delete or expire changed this copy.
+    pub const DIVERGED: u64 = 1 << 59;
+    /// An older copy may outlive this entry, so the entry leaves a tombstone when it expires.
+    pub const SHORTENED: u64 = 1 << 60;
+    /// The entry ends with room for the sequence and the amount of its incarnation's first share.
+    pub const SHARE_ROOM: u64 = 1 << 61;
+    /// That room holds the share.
+    pub const FIRST_SHARE: u64 = 1 << 62;
+
+    /// A shape without expiry and flags.
+    #[inline(always)]
+    pub fn of_key(len: usize, namespace_len: usize) -> Self {
+        Self((len as u64 | (namespace_len as u64) << 11) << 40)
     }
 
-    pub fn encode(self) -> u64 {
-        u64::from(self.chain)
-            | u64::from(self.key_len) << 32
-            | u64::from(self.namespace_len) << 48
-            | u64::from(self.flags) << 56
+    /// Whether the entry itself holds a key with the lengths of `key`.
+    #[inline(always)]
+    pub fn holds_key_like(self, key: Self) -> bool {
+        self.0 & (Self::DIVERGED - 1 - Self::EXPIRES_AT_MAX) == key.0
+    }
+
+    /// The part that never changes: the lengths, and where key and share lie.
+    pub fn fixed(self) -> Self {
+        Self(self.0 & !(Self::EXPIRES_AT_MAX | Self::DIVERGED | Self::SHORTENED | Self::FIRST_SHARE))
+    }
+
+    pub fn has(self, flag: u64) -> bool {
+        self.0 & flag != 0
+    }
+
+    pub fn with(self, flag: u64, is_set: bool) -> Self {
+        Self(if is_set { self.0 | flag } else { self.0 & !flag })
+    }
+
+    /// Coarse monotonic milliseconds; 0: none.
+    pub fn expires_at(self) -> u64 {
+        self.0 & Self::EXPIRES_AT_MAX
+    }
+
+    pub fn expired(self, now_ms: impl FnOnce() -> u64) -> bool {
+        self.expires_at() != 0 && now_ms() >= self.expires_at()
+    }
+
+    pub fn key_len(self) -> usize {
+        (self.0 >> 40) as usize & 0x7ff
+    }
+
+    pub fn namespace_len(self) -> usize {
+        (self.0 >> 51) as usize & 0x7f
     }
 }
 
@@ -136,14 +165,16 @@ mod tests {
 
     #[test]
     fn words_read_back() {
-        let meta = Meta(0).next(77, Meta::LIVE | Meta::OWN);
-        assert!(meta.has(Meta::LIVE | Meta::OWN) && !meta.has(Meta::COUNTER));
-        assert_eq!(meta.expires_at(), 77);
-        assert_ne!(meta.next(77, Meta::LIVE | Meta::OWN), meta);
+        let hash = 0xfedc_ba98_7654_3210;
+        let meta = Meta::new(Meta::LIVE | Meta::OWN, Kind::Evicted, 5, hash, u32::MAX);
+        assert!(meta.has(Meta::LIVE | Meta::OWN) && !meta.has(Meta::COUNTER) && meta.matches(hash));
+        assert_eq!((meta.kind(), meta.uses()), (Kind::Evicted, 5));
+        assert!(meta.with_uses(9).has_revision_of(meta) && meta.with_uses(9).uses() == Meta::USES_MAX);
+        assert!(!Meta::new(Meta::LIVE | Meta::OWN, Kind::Evicted, 5, hash, 0).has_revision_of(meta));
         assert_eq!(unpair(pair(-5, meta)), (-5, meta));
-        let state = PageState { free: 1, carved: 2, used: 3, class: 4, shard: 5 };
-        assert_eq!(PageState::decode(state.encode()), state);
-        let shape = Shape { chain: u32::MAX, key_len: 1088, namespace_len: 64, flags: 3 };
-        assert_eq!(Shape::decode(shape.encode()), shape);
+        let shape = Shape(Shape::of_key(1089, 65).0 | Shape::EXPIRES_AT_MAX).with(Shape::SHORTENED, true);
+        assert_eq!((shape.key_len(), shape.namespace_len(), shape.expires_at()), (1089, 65, Shape::EXPIRES_AT_MAX));
+        assert!(shape.holds_key_like(Shape::of_key(1089, 65)));
+        assert!(!shape.with(Shape::KEY_CHAIN, true).holds_key_like(Shape::of_key(1089, 65)));
     }
 }

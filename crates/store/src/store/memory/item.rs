@@ -1,28 +1,25 @@
-//! Loads an entry into an [`Item`] and saves it again, under the shard's lock.
+//! An entry as a plain value: the [`Item`]. `entry` loads and saves it.
 
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::atomic::Ordering;
 
-use super::layout::{Meta, PIECE_HEAD, Shape, entry_class, shard_of, tag_of, unpair};
-use super::shard::Locked;
+use super::layout::{Meta, Shape};
+use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
-use crate::store::{Fail, RequestId, StoreCore, TOMBSTONE_GRACE_MS};
+use crate::record::{Diverged, Incarnation, Key, Share};
+use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
 /// The sequence bit that makes a share an end marker. It exceeds any stamp, so the marker wins every merge. The other
 /// bits are the marker's stamp.
 pub(crate) const ENDED: u64 = 1 << 63;
-/// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
-const SHORTER_MS: u64 = 100;
 /// Most shares per entry. A write with more is refused with MemoryFull.
 pub(crate) const SHARES_MAX: usize = 1_000;
 /// Bytes of a share in a chain.
 pub(crate) const SHARE_LEN: usize = 40;
-/// Most records that a transaction rewrites in place. Their words fit into the journal beside those of a new stream.
-const IN_PLACE_MAX: usize = 8;
 
+/// What an entry holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum Form {
     Counter,
     /// This many bytes.
     Bytes(u32),
@@ -31,7 +28,7 @@ pub(crate) enum Kind {
     Tombstone,
 }
 
-impl Kind {
+impl Form {
     /// The length of a byte value or placeholder.
     pub fn len(self) -> Option<u32> {
         match self {
@@ -44,7 +41,11 @@ impl Kind {
 /// An entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Item {
+    pub form: Form,
+    /// A save corrects it by the form and the key.
     pub kind: Kind,
+    /// How often it was used lately, up to [`Meta::USES_MAX`].
+    pub uses: u8,
     /// This segment's share of `incarnation`. A tombstone keeps the last amount.
     pub own: i64,
     /// Any of DIRTY, PENDING and OWN.
@@ -87,40 +88,44 @@ pub(crate) fn is_end_marker(share: &Share) -> bool {
     share.sequence & ENDED != 0
 }
 
-/// The words of a share in a chain.
-fn words_of(share: &Share) -> [u64; SHARE_LEN / 8] {
-    [share.origin, share.incarnation.stamp, share.incarnation.origin, share.sequence, share.amount as u64]
-}
-
-fn encode(records: &[Share]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(records.len() * SHARE_LEN);
-    records.iter().flat_map(words_of).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
-    bytes
-}
-
-/// How many shares lie before the bytes of an entry whose pair has this value.
-fn shares_before(value: i64) -> usize {
-    (value as u64 >> 32) as usize
-}
-
 /// A total as scripts see it. Shares that were counted on different hosts may add up to more than an `i64` holds.
 pub(crate) fn clamped(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
+/// Moves the record of a diverged write and the compaction records out of the `records` of a chain.
+pub(crate) fn sort_records(records: &mut Vec<Share>) -> (Diverged, Vec<Share>) {
+    let write = records.iter().position(|share| share.origin == DIVERGED_ORIGIN).map(|at| records.remove(at));
+    let diverged = write.map_or(Diverged { at: 0, amount: 0, sets: false }, |record| Diverged {
+        at: record.sequence,
+        amount: record.amount,
+        sets: record.incarnation.stamp != 0,
+    });
+    (diverged, records.extract_if(.., |share| share.is_compaction()).collect())
+}
+
+/// The records at the start of a chain's bytes, at most `count`.
+pub(crate) fn decode_records(bytes: &[u8], count: usize) -> impl Iterator<Item = Share> {
+    bytes.as_chunks::<SHARE_LEN>().0.iter().take(count).map(|record| {
+        let word = |index: usize| u64::from_le_bytes(record.as_chunks::<8>().0[index]);
+        let incarnation = Incarnation { stamp: word(1), origin: word(2) };
+        Share { origin: word(0), incarnation, sequence: word(3), amount: word(4) as i64 }
+    })
+}
+
 impl Item {
     pub fn is_live(&self, now_ms: u64) -> bool {
-        self.kind != Kind::Tombstone && (self.expires_at == 0 || now_ms < self.expires_at)
+        self.form != Form::Tombstone && (self.expires_at == 0 || now_ms < self.expires_at)
     }
 
     /// The stamp of the delete, if this is a tombstone.
     pub fn deleted_at(&self) -> Option<u64> {
-        (self.kind == Kind::Tombstone).then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
+        (self.form == Form::Tombstone).then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
     }
 
     /// Whether this is a counter or value whose expiry has passed.
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        self.kind != Kind::Tombstone && !self.is_live(now_ms)
+        self.form != Form::Tombstone && !self.is_live(now_ms)
     }
 
     pub fn has(&self, flag: u64) -> bool {
@@ -129,11 +134,11 @@ impl Item {
 
     /// Makes this a tombstone until `expires_at`. This needs no memory: a counter keeps its chain, a value drops it.
     pub fn end(&mut self, expires_at: u64) -> Content<'static> {
-        let content = if self.kind.len().is_some() { Content::Drop } else { Content::Keep };
+        let content = if self.form.len().is_some() { Content::Drop } else { Content::Keep };
         if matches!(content, Content::Drop) {
             self.shares.clear();
         }
-        (self.kind, self.expires_at) = (Kind::Tombstone, expires_at);
+        (self.form, self.kind, self.expires_at) = (Form::Tombstone, Kind::Tombstone, expires_at);
         content
     }
 
@@ -167,7 +172,7 @@ impl Item {
     /// The records of the chain: shares, compaction records and the diverged write.
     pub fn records(&self) -> Vec<Share> {
         let mut records = self.shares.clone();
-        if self.kind.len().is_none() {
+        if self.form.len().is_none() {
             records.extend_from_slice(&self.compactions);
         }
         if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != 0) {
@@ -230,7 +235,7 @@ impl StoreCore {
 
     /// Converts a TTL to an expiry in coarse monotonic milliseconds. No TTL gives 0, which means no expiry.
     pub(crate) fn expiry_after(&self, now_ms: u64, ttl_ms: Option<u64>) -> u64 {
-        ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Meta::EXPIRES_AT_MAX))
+        ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Shape::EXPIRES_AT_MAX))
     }
 
     /// Whether even an owner's increments are pending, see [`crate::segment::table::Table::is_lease_status_held`].
@@ -273,388 +278,5 @@ impl StoreCore {
         } else if before && !after {
             let _ = pending.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
         }
-    }
-}
-
-impl Locked<'_> {
-    /// The entry of a key, tombstones included.
-    pub fn find(&self, key: Key<'_>, hash: u64) -> Option<u32> {
-        let is_it = |at: &(u32, u64)| (at.1 >> 32) as u32 == tag_of(hash) && self.area.checked_entry(at.0).key_is(key);
-        self.chain(hash).find(is_it).map(|(reference, _)| reference)
-    }
-
-    /// The entries in the bucket of `hash`, each with its link word (hash tag and next entry).
-    fn chain(&self, hash: u64) -> impl Iterator<Item = (u32, u64)> {
-        self.chain_of(self.area.bucket(hash))
-    }
-
-    /// The same for a bucket's word and shift.
-    pub fn chain_of(&self, (cell, shift): (&AtomicU64, u32)) -> impl Iterator<Item = (u32, u64)> {
-        let mut next = (cell.load(Ordering::Acquire) >> shift) as u32;
-        let entries = [&self.shard.live, &self.shard.tombstones].map(|cell| cell.load(Ordering::Relaxed) as usize);
-        let mut left = entries[0].saturating_add(entries[1]).min(self.area.entries_max());
-        std::iter::from_fn(move || {
-            if next == 0 {
-                return None;
-            }
-            self.area.expect(left != 0, "a cycle in a chain of entries");
-            left -= 1;
-            let (reference, word) = (next, self.area.word(next, 2).load(Ordering::Acquire));
-            next = word as u32;
-            Some((reference, word))
-        })
-    }
-
-    /// Reads an entry's key into `bytes`. Returns the key and its hash.
-    pub fn key_of<'b>(&self, reference: u32, bytes: &'b mut Vec<u8>) -> (Key<'b>, u64) {
-        let namespace_len = self.area.read_key(reference, bytes);
-        let (namespace, name) = bytes.split_at(namespace_len);
-        let key = Key { namespace, name };
-        let hash = self.area.hash(key);
-        self.area.expect(shard_of(hash) == self.index, "a key of another shard");
-        (key, hash)
-    }
-
-    /// Reads an entry. Unless the caller has pinned it, lock-free increments may still change a counter.
-    pub fn load(&self, reference: u32) -> Item {
-        let (value, meta) = unpair(self.area.pair(reference).load(Ordering::Acquire));
-        let shape = Shape::decode(self.area.word(reference, 7).load(Ordering::Relaxed));
-        let (kind, shares) = if !meta.has(Meta::LIVE) {
-            (Kind::Tombstone, SHARES_MAX)
-        } else if meta.has(Meta::COUNTER) {
-            (Kind::Counter, SHARES_MAX)
-        } else {
-            let kind = if meta.has(Meta::PLACEHOLDER) { Kind::Placeholder } else { Kind::Bytes };
-            (kind(value as u32), shares_before(value))
-        };
-        self.area.expect(shares <= SHARES_MAX, "an entry with too many shares");
-        let mut shares =
-            if shape.chain == 0 || shares == 0 { Vec::new() } else { self.load_shares(shape.chain, shares) };
-        let record = shares.iter().position(|share| share.origin == DIVERGED_ORIGIN).map(|at| shares.remove(at));
-        let compactions = shares.extract_if(.., |share| share.is_compaction()).collect();
-        let known = record.map_or(Diverged { at: 0, amount: 0, sets: false }, |record| Diverged {
-            at: record.sequence,
-            amount: record.amount,
-            sets: record.incarnation.stamp != 0,
-        });
-        Item {
-            kind,
-            own: if kind.len().is_some() { 0 } else { value },
-            flags: meta.0 & (Meta::DIRTY | Meta::PENDING | Meta::OWN),
-            diverged: (shape.flags & Shape::DIVERGED != 0).then_some(known),
-            expires_at: meta.expires_at(),
-            incarnation: self.area.incarnation(reference),
-            stamp: self.area.word(reference, 5).load(Ordering::Relaxed),
-            term: self.area.word(reference, 6).load(Ordering::Relaxed),
-            shares,
-            compactions,
-        }
-    }
-
-    fn load_shares(&self, chain: u32, at_most: usize) -> Vec<Share> {
-        let mut bytes = Vec::new();
-        self.read_chain(chain, at_most * SHARE_LEN, &mut bytes);
-        let word = |share: &[u8], i: usize| share[i * 8..].first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
-        let share = |share: &[u8]| Share {
-            origin: word(share, 0),
-            incarnation: Incarnation { stamp: word(share, 1), origin: word(share, 2) },
-            sequence: word(share, 3),
-            amount: word(share, 4) as i64,
-        };
-        bytes.chunks_exact(SHARE_LEN).take(at_most).map(share).collect()
-    }
-
-    /// The bytes of an entry that holds bytes.
-    pub fn load_bytes(&self, reference: u32, item: &Item) -> Vec<u8> {
-        let shape = Shape::decode(self.area.word(reference, 7).load(Ordering::Relaxed));
-        let Kind::Bytes(len) = item.kind else { return Vec::new() };
-        let (value, _) = unpair(self.area.pair(reference).load(Ordering::Acquire));
-        let skip = shares_before(value) * SHARE_LEN;
-        let all = skip + len as usize;
-        self.area.expect(all as u64 <= self.shard.used.load(Ordering::Relaxed), "a value longer than the store");
-        let mut bytes = Vec::with_capacity(all);
-        self.read_chain(shape.chain, all, &mut bytes);
-        self.area.expect(bytes.len() == all, "a value of another length");
-        bytes.drain(..skip);
-        bytes
-    }
-
-    /// The content to save for an entry whose value stays and whose records have changed.
-    pub fn content_of<'a>(&self, reference: u32, item: &Item, bytes: &'a mut Vec<u8>) -> Content<'a> {
-        if !matches!(item.kind, Kind::Bytes(_)) {
-            return Content::Shares;
-        }
-        *bytes = self.load_bytes(reference, item);
-        Content::Bytes(bytes)
-    }
-
-    /// Writes `item` to the entry `at`, or to a new entry. The same transaction records the request id, if any. On an
-    /// error nothing changes.
-    pub fn save(
-        &mut self,
-        key: Key<'_>,
-        hash: u64,
-        at: Option<u32>,
-        item: &Item,
-        content: Content<'_>,
-        request: Option<RequestId>,
-    ) -> Result<u32, Fail> {
-        let saved = self.try_save(key, hash, at, item, content, request);
-        if saved.is_err() {
-            self.abort();
-        }
-        saved
-    }
-
-    fn try_save(
-        &mut self,
-        key: Key<'_>,
-        hash: u64,
-        at: Option<u32>,
-        item: &Item,
-        content: Content<'_>,
-        request: Option<RequestId>,
-    ) -> Result<u32, Fail> {
-        debug_assert_eq!(shard_of(hash), self.index);
-        let records = item.records();
-        if records.len() > SHARES_MAX {
-            return Err(Fail::Refused(crate::error::Refusal::MemoryFull));
-        }
-        let area = self.area;
-        let old = at.map(|reference| Shape::decode(area.word(reference, 7).load(Ordering::Relaxed)));
-        let old_chain = old.map_or(0, |shape| shape.chain);
-        let chain = match content {
-            Content::Keep => old_chain,
-            Content::Drop => 0,
-            Content::Shares if self.put_records(old_chain, &records) => old_chain,
-            Content::Shares => self.build(&encode(&records), &[])?,
-            Content::Bytes(bytes) => self.build(&encode(&records), bytes)?,
-        };
-        let key_len = key.namespace.len() + key.name.len();
-        let class = entry_class(key_len);
-        if at.is_none() {
-            self.reserve(class)?;
-        }
-        if let Some(request) = request {
-            self.take_global()?;
-            if !self.mark_applied(request) {
-                return Err(Fail::Handled);
-            }
-        }
-        let diverged = if item.diverged.is_some() { Shape::DIVERGED } else { 0 };
-        let shortened = if self.shortens(at, item) { Shape::SHORTENED } else { 0 };
-        let used = at.is_some_and(|at| self.is_used_session(key, at, item));
-        let shape = Shape {
-            chain,
-            key_len: key_len as u16,
-            namespace_len: key.namespace.len() as u8,
-            flags: diverged | shortened | Shape::REFERENCED | if used { Shape::USED } else { 0 },
-        };
-        let words = [item.incarnation.stamp, item.incarnation.origin, item.stamp, item.term, shape.encode()];
-        let reference = at.unwrap_or_else(|| self.alloc(class));
-        let (_, old_meta) = unpair(area.pair(reference).load(Ordering::Acquire));
-        let meta = old_meta.next(item.expires_at, self.meta_flags(item));
-        let was_pending =
-            || old_meta.has(Meta::PENDING) && at.is_some_and(|at| area.incarnation(at) == item.incarnation);
-        let first_pending = meta.has(Meta::PENDING) && !was_pending();
-        let records = match at {
-            Some(at) if matches!(content, Content::Keep) => {
-                shares_before(unpair(area.pair(at).load(Ordering::Acquire)).0)
-            }
-            _ => records.len(),
-        };
-        let value = match item.kind {
-            Kind::Bytes(len) | Kind::Placeholder(len) => (u64::from(len) | (records as u64) << 32) as i64,
-            Kind::Counter | Kind::Tombstone => item.own,
-        };
-        if at.is_none() {
-            // The entry is not linked yet, so its words need no journal. A lock-free reader may still hold an old
-            // reference to it, and must see that the entry is dead before it sees the new key.
-            fence(Ordering::Release);
-            words.iter().enumerate().for_each(|(i, word)| area.word(reference, 3 + i).store(*word, Ordering::Relaxed));
-            area.write_key(reference, key);
-            self.put_pair(reference, value, meta);
-            let (bucket, shift) = area.bucket(hash);
-            let buckets = bucket.load(Ordering::Relaxed);
-            let first = (buckets >> shift) as u32;
-            self.put(area.word(reference, 2), u64::from(first) | u64::from(tag_of(hash)) << 32);
-            self.put(bucket, buckets & !(0xffff_ffff << shift) | u64::from(reference) << shift);
-        } else {
-            for (i, word) in words.iter().enumerate() {
-                if area.word(reference, 3 + i).load(Ordering::Relaxed) != *word {
-                    self.put(area.word(reference, 3 + i), *word);
-                }
-            }
-            self.put_pair(reference, value, meta);
-        }
-        self.put_counts(at.map(|_| old_meta), Some(meta));
-        if chain != old_chain {
-            if old_chain != 0 {
-                self.put(&self.shard.freeing, u64::from(old_chain));
-            }
-            if chain != 0 {
-                self.put(&self.shard.building, 0);
-            }
-        }
-        self.finish();
-        self.wake_later(hash);
-        self.inner.count_pending(at.is_some() && old_meta.has(Meta::PENDING), meta.has(Meta::PENDING));
-        let was_used = old.is_some_and(|old| old.flags & Shape::USED != 0);
-        self.inner.count_used(was_used && old_meta.has_bytes(), used && meta.has_bytes());
-        if first_pending {
-            self.inner.count_degraded(key);
-        }
-        if meta.has(Meta::DIRTY) {
-            self.inner.hint(area.page_of(reference));
-        }
-        if let Some(request) = request {
-            self.inner.applied[self.index].lock().push((request.stream, request.id));
-        }
-        // If the global lock is busy, the shard's next holder frees the rest.
-        let _ = self.drain_freeing();
-        Ok(reference)
-    }
-
-    /// Adds the writes that turn `chain` into `records`, if it is one short piece of their length. That saves two
-    /// transactions when only amounts change, as in most copies of a counter.
-    fn put_records(&mut self, chain: u32, records: &[Share]) -> bool {
-        let (area, head) = (self.area, ((records.len() * SHARE_LEN) as u64) << 32);
-        let fits = chain != 0
-            && (1..=IN_PLACE_MAX).contains(&records.len())
-            && area.word(chain, 0).load(Ordering::Relaxed) == head;
-        if fits {
-            for (index, word) in records.iter().flat_map(words_of).enumerate() {
-                let cell = area.word(chain, PIECE_HEAD / 8 + index);
-                if cell.load(Ordering::Relaxed) != word {
-                    self.put(cell, word);
-                }
-            }
-        }
-        fits
-    }
-
-    /// Whether a copy of an earlier state may outlive `item`.
-    fn shortens(&self, at: Option<u32>, item: &Item) -> bool {
-        let outlives = |at: u32| {
-            let (_, meta) = unpair(self.area.pair(at).load(Ordering::Relaxed));
-            // This covers tombstones, too: copies of the deleted state may exist until the tombstone expires.
-            item.expires_at != 0 && (meta.expires_at() == 0 || meta.expires_at() > item.expires_at + SHORTER_MS)
-        };
-        // The owner has the base of a diverged write, and this host may not know its expiry.
-        let diverged = item.diverged.is_some();
-        item.kind != Kind::Tombstone
-            && (diverged || at.is_some_and(|at| self.has_flag(at, Shape::SHORTENED) || outlives(at)))
-    }
-
-    /// Whether the entry has this flag of [`Shape`].
-    pub fn has_flag(&self, at: u32, flag: u8) -> bool {
-        Shape::decode(self.area.word(at, 7).load(Ordering::Relaxed)).flags & flag != 0
-    }
-
-    fn meta_flags(&self, item: &Item) -> u64 {
-        let flags = self.inner.flags(item.flags);
-        match item.kind {
-            Kind::Tombstone => flags,
-            Kind::Bytes(_) | Kind::Placeholder(_) => {
-                let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
-                let placeholder = if matches!(item.kind, Kind::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
-                flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder
-            }
-            Kind::Counter => {
-                let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
-                let others = base
-                    || item.compaction_net(self.inner.origin()) != 0
-                    || item.shares.iter().any(|share| !is_end_marker(share));
-                flags | Meta::LIVE | Meta::COUNTER | if others { Meta::SHARES } else { 0 }
-            }
-        }
-    }
-
-    /// Updates the shard's counts when an entry changes from one meta to another (`None`: no entry).
-    pub fn put_counts(&mut self, from: Option<Meta>, to: Option<Meta>) {
-        let kinds = |meta: Option<Meta>| {
-            meta.map_or([0, 0, 0], |meta| {
-                let live = meta.has(Meta::LIVE);
-                [u64::from(live), u64::from(meta.has_bytes()), u64::from(!live)]
-            })
-        };
-        let cells = [&self.shard.live, &self.shard.live_bytes, &self.shard.tombstones];
-        for ((cell, from), to) in cells.into_iter().zip(kinds(from)).zip(kinds(to)) {
-            if from != to {
-                self.put(cell, cell.load(Ordering::Relaxed).wrapping_add(to).wrapping_sub(from));
-            }
-        }
-    }
-
-    /// Frees an entry and its chain. The current transaction must be empty.
-    pub fn free_entry(&mut self, reference: u32) {
-        let area = self.area;
-        let (_, meta) = self.pin(reference);
-        let mut bytes = Vec::new();
-        let (_, hash) = self.key_of(reference, &mut bytes);
-        let next = area.word(reference, 2).load(Ordering::Relaxed) & 0xffff_ffff;
-        let (bucket, shift) = area.bucket(hash);
-        let buckets = bucket.load(Ordering::Relaxed);
-        if (buckets >> shift) as u32 == reference {
-            self.put(bucket, buckets & !(0xffff_ffff << shift) | next << shift);
-        } else {
-            let before = self.chain(hash).find(|(_, word)| *word as u32 == reference);
-            let Some((before, word)) = before else { area.damaged("an entry in no chain") };
-            self.put(area.word(before, 2), word & !0xffff_ffff | next);
-        }
-        let Shape { chain, flags, .. } = Shape::decode(area.word(reference, 7).load(Ordering::Relaxed));
-        self.put_pair(reference, 0, meta.next(0, 0));
-        self.free(reference);
-        self.put_counts(Some(meta), None);
-        if chain != 0 {
-            self.put(&self.shard.freeing, u64::from(chain));
-        }
-        self.finish();
-        self.wake_later(hash);
-        self.inner.count_pending(meta.has(Meta::PENDING), false);
-        self.inner.count_used(flags & Shape::USED != 0 && meta.has_bytes(), false);
-        let _ = self.drain_freeing();
-    }
-
-    /// The entry's state for another host. The own share gets a fresh sequence. `None`: expired.
-    pub fn state_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<State> {
-        self.state_with(reference, item, now_ms, true)
-    }
-
-    /// Like [`Self::state_of`], but without `whole` a byte value becomes a placeholder.
-    pub fn state_with(&self, reference: u32, item: &Item, now_ms: u64, whole: bool) -> Option<State> {
-        let ttl_ms = match item.kind {
-            Kind::Tombstone => None,
-            _ if item.expires_at == 0 => None,
-            _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
-        };
-        let shares = || {
-            let mut shares = item.shares.clone();
-            if item.kind == Kind::Counter {
-                shares.extend_from_slice(&item.compactions);
-            }
-            if item.has(Meta::OWN) {
-                let (origin, sequence) = (self.inner.origin(), self.inner.hlc());
-                shares.push(Share { origin, incarnation: item.incarnation, sequence, amount: item.own });
-            }
-            shares
-        };
-        let body = match item.kind {
-            Kind::Counter => Body::Counter(shares()),
-            Kind::Tombstone => Body::Tombstone(shares()),
-            Kind::Placeholder(len) => Body::Placeholder { len },
-            Kind::Bytes(len) if !whole => Body::Placeholder { len },
-            Kind::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
-        };
-        let (term, stamp, incarnation, diverged) = (item.term, item.stamp, item.incarnation, item.diverged);
-        Some(State { term, stamp, incarnation, ttl_ms, diverged, body })
-    }
-
-    /// The entry's key and state for another host.
-    pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
-        let state = self.state_of(reference, item, now_ms)?;
-        let mut bytes = Vec::new();
-        let namespace_len = self.area.read_key(reference, &mut bytes);
-        Some(KeyState { key: KeyBuf::from_parts(bytes.into(), namespace_len)?, state })
     }
 }

@@ -5,7 +5,7 @@
 //! Every process of the host can write here, so references and lengths are checked before use. A reference out of
 //! bounds, an endless list or an impossible state marks the segment as damaged and unwinds out of the operation (see
 //! [`crate::segment::damage`]). Without unwinding, every step of every operation would have to handle that error. The
-//! lock-free path follows references only within the pages, where at worst it reads a wrong number.
+//! lock-free path follows references only within the arena, where at worst it reads a wrong number.
 
 use std::mem::MaybeUninit;
 use std::ptr::NonNull;
@@ -14,8 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use portable_atomic::AtomicU128;
 
-pub(crate) use super::bitfields::{Meta, PageState, Shape, pair, unpair};
+pub(crate) use super::bitfields::{Meta, Shape, pair, unpair};
+use super::buckets::{BucketSet, GROUP, SETS};
 use crate::error::SetupError;
+use crate::kind::Kind;
 use crate::record::{Incarnation, Key};
 use crate::segment::Segment;
 use crate::segment::mutex::RobustMutex;
@@ -30,72 +32,97 @@ pub(crate) const JOURNAL_LEN: usize = 160;
 /// Ids remembered per stream.
 pub(crate) const IDS_KEPT: u64 = 4096;
 
-/// Sizes of entries: 64 bytes plus a key of up to 16, 32, 48, 64, 96, 128, ... bytes. A page of entries keeps its class
-/// for ever, because a stalled compare-and-swap on a counter must never hit other data.
-const ENTRY_SIZES: [usize; 11] = [80, 96, 112, 128, 160, 192, 256, 384, 512, 768, 1168];
-/// Sizes of the pieces of a chain (values, share lists). Empty pages of these go back to the pool.
-const PIECE_SIZES: [usize; 9] = [64, 128, 256, 512, 1024, 2048, 4096, 8192, 16384];
-pub(crate) const ENTRY_CLASSES: usize = ENTRY_SIZES.len();
-pub(crate) const CLASSES: usize = ENTRY_CLASSES + PIECE_SIZES.len();
+/// The arena is divided into so many heaps, each with its own lock.
+pub(crate) const HEAPS: usize = 8;
+/// The number of the shared lock of the applied request ids. Lower numbers are those of the heaps.
+pub(crate) const IDS_LOCK: usize = HEAPS;
+/// Lists of free blocks in a heap.
+pub(crate) const SIZE_CLASSES: usize = 128;
+/// The unit of references and of the sizes of blocks, in bytes.
+pub(crate) const GRANULE: usize = 16;
+pub(crate) const KINDS: usize = Kind::ALL.len();
 
-/// Bytes before an entry's key.
+/// Bytes before an entry's key. Its words are: value, [`Meta`], links, the incarnation's stamp and origin, stamp, term
+/// and [`Shape`].
 pub(crate) const ENTRY_HEAD: usize = 64;
-/// Longest key with its namespace.
-const KEY_MAX: usize = ENTRY_SIZES[ENTRY_CLASSES - 1] - ENTRY_HEAD;
+/// The word with the next entry of the bucket (low 32 bits) and the chain of records and bytes (high).
+pub(crate) const LINKS: usize = 2;
+pub(crate) const STAMP: usize = 5;
+pub(crate) const SHAPE: usize = 7;
+/// The first word of the key, or the word with the reference of its chain.
+pub(crate) const KEY: usize = ENTRY_HEAD / 8;
+/// Longest key with its namespace, rounded up to granules.
+const KEY_MAX: usize = 1_104;
 /// Bytes before a piece's data: next piece (low 32 bits) and length (high).
 pub(crate) const PIECE_HEAD: usize = 8;
-
-/// Size in bytes of the objects of `class`.
-pub(crate) fn class_size(class: usize) -> usize {
-    if class < ENTRY_CLASSES { ENTRY_SIZES[class] } else { PIECE_SIZES[class - ENTRY_CLASSES] }
-}
-
-/// The class of an entry whose key (with namespace) has `key_len` bytes.
-pub(crate) fn entry_class(key_len: usize) -> usize {
-    let size = ENTRY_HEAD + key_len;
-    ENTRY_SIZES.iter().position(|have| *have >= size).unwrap_or(ENTRY_CLASSES - 1)
-}
+/// Bytes of a cell of the increment buffer.
+pub(crate) const BUFFER_CELL: usize = 192;
 
 /// One shard's bookkeeping. Zero is the initial value of everything but the lock.
 #[repr(C, align(128))]
 pub(crate) struct Shard {
     pub lock: RobustMutex,
-    /// A sequence lock: odd while chains change. A lock-free miss is valid only if this is even and unchanged.
+    /// A sequence lock: odd while entries change. What a reader found without the lock is valid only if this is unchanged.
     pub seq: AtomicU64,
-    /// The number of word writes in a committed transaction that may not be fully applied yet.
+    /// A committed transaction that may not be fully applied yet: the number of its word writes (low 32 bits), and its
+    /// shared lock plus one (high).
     pub committed: AtomicU64,
-    /// Reference of the counter whose meta has CLAIMED set.
+    /// Reference of the counter whose meta has PINNED set.
     pub pinned: AtomicU64,
-    /// A chain under construction, not yet linked to an entry.
-    pub building: AtomicU64,
-    /// An unlinked chain that is being freed.
-    pub freeing: AtomicU64,
-    /// The numbers of live entries, of live entries with bytes (not placeholders), and of tombstones.
-    pub live: AtomicU64,
-    pub live_bytes: AtomicU64,
-    pub tombstones: AtomicU64,
-    /// Bytes of allocated objects.
-    pub used: AtomicU64,
-    /// Per class the first page with room (index plus one).
-    pub classes: [AtomicU64; CLASSES],
+    /// Chains that no entry links to, by [`super::chain::Part`]: under construction, or being freed.
+    pub unlinked: [AtomicU64; 3],
+    /// By kind: the number of entries, and their bytes with those of their chains.
+    pub usage: [[AtomicU64; 2]; KINDS],
+    /// By heap: a chain of blocks that are to be freed when a paused process has released the heap.
+    pub deferred: [AtomicU64; HEAPS],
     /// {offset with tag bits, word}
     pub journal: [[AtomicU64; 2]; JOURNAL_LEN],
 }
 
-/// State common to all shards. Transactions write it under `lock`, from the journal of the shard that `holder` names.
-#[repr(C, align(128))]
-pub(crate) struct Global {
-    pub lock: RobustMutex,
+/// The lock of words that the transactions of all shards write.
+#[repr(C)]
+pub(crate) struct SharedLock {
+    pub mutex: RobustMutex,
     /// Index plus one of the shard whose transaction writes these words.
     pub holder: AtomicU64,
-    /// First free page plus one (low 32 bits) and the first never used one (high 32 bits).
-    pub pool: AtomicU64,
-    /// Pages in the pool, never used ones included.
-    pub pages_free: AtomicU64,
+    /// 1 if the last attempt to take it met a paused process.
+    pub is_stuck: AtomicU64,
+}
+
+/// The free blocks of one part of the arena.
+#[repr(C, align(128))]
+pub(crate) struct Heap {
+    pub lock: SharedLock,
+    /// Free granules.
+    pub free: AtomicU64,
+    /// A bit for each list that has a block.
+    pub classes: [AtomicU64; SIZE_CLASSES / 64],
+    /// By size class: the first free block.
+    pub lists: [AtomicU64; SIZE_CLASSES],
+}
+
+/// State common to all shards.
+#[repr(C, align(128))]
+pub(crate) struct Global {
+    pub heaps: [Heap; HEAPS],
+    pub ids_lock: SharedLock,
     /// The number of PENDING entries. A killed process may leave it off by one until the next rescan.
     pub pending: AtomicU64,
-    /// The CLOCK hand: the page at which eviction continues.
-    pub hand: AtomicU64,
+    /// By kind: the sum of the shards' bytes. A killed process may leave it wrong until a sweep has gone round.
+    pub bytes: [AtomicU64; KINDS],
+    /// By kind: how many buckets eviction has passed.
+    pub hands: [AtomicU64; KINDS],
+    /// By kind: evictions and refusals, in all and at the last report.
+    pub troubles: [[AtomicU64; 2]; KINDS],
+    pub reported: [[AtomicU64; 2]; KINDS],
+    /// 1 if there is something to report.
+    pub has_news: AtomicU64,
+    /// When a limit was last evicted, in coarse monotonic milliseconds; 0: never.
+    pub limit_evicted_ms: AtomicU64,
+    /// The same for the last tombstone of an eviction that was freed before it was sent.
+    pub unsent_eviction_ms: AtomicU64,
+    /// The stamp of the latest delete whose tombstone was evicted.
+    pub forgotten_delete: AtomicU64,
 }
 
 /// The applied ids of one stream.
@@ -124,28 +151,34 @@ pub(crate) struct ProcessStreamIds {
 /// The table of process streams is set-associative: a stream can use one of this many records.
 pub(crate) const PROCESS_STREAM_WAYS: usize = 8;
 
-/// A page's bookkeeping.
-///
-/// - `state`: first free object plus one (16 bits), objects ever used, or "carved" (16), objects allocated (16), class
-///   (8), shard plus one (8).
-/// - `links`: previous and next page with room in its class, or next free page (index plus one, 32 bits each).
-#[repr(C)]
-pub(crate) struct Page {
-    pub state: AtomicU64,
-    pub links: AtomicU64,
-}
-
 /// An entry whose reference has been checked. Its words go on as far as the longest key would.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryRef<'a> {
     pub pair: &'a AtomicU128,
-    pub words: &'a [AtomicU64; (ENTRY_HEAD + KEY_MAX) / 8],
+    pub words: &'a [AtomicU64; (ENTRY_HEAD + KEY_MAX + GRANULE) / 8],
 }
 
 impl EntryRef<'_> {
     #[inline(always)]
     pub fn meta(self) -> Meta {
         Meta(self.words[1].load(Ordering::Acquire))
+    }
+
+    #[inline(always)]
+    pub fn shape(self) -> Shape {
+        Shape(self.words[SHAPE].load(Ordering::Acquire))
+    }
+
+    /// The next entry of its bucket; 0: none.
+    #[inline(always)]
+    pub fn next(self) -> u32 {
+        self.words[LINKS].load(Ordering::Acquire) as u32
+    }
+
+    /// The first piece of its records and bytes; 0: none.
+    #[inline(always)]
+    pub fn chain(self) -> u32 {
+        (self.words[LINKS].load(Ordering::Acquire) >> 32) as u32
     }
 
     /// Loads the value and the meta separately, so the result may be torn. This costs half as much as loading the pair,
@@ -161,12 +194,17 @@ impl EntryRef<'_> {
         Incarnation { stamp: self.words[3].load(Ordering::Relaxed), origin: self.words[4].load(Ordering::Relaxed) }
     }
 
-    /// Whether its key is `key`. In a race with a writer the answer may be wrong; the meta's revision shows that.
+    /// Whether the entry itself holds `key`. In a race with a writer the answer may be wrong.
     #[inline(always)]
     pub fn key_is(self, key: Key<'_>) -> bool {
+        self.key_is_of_shape(key, self.shape())
+    }
+
+    /// The same for a caller that has read the entry's shape.
+    #[inline(always)]
+    pub fn key_is_of_shape(self, key: Key<'_>, shape: Shape) -> bool {
         let len = key.namespace.len() + key.name.len();
-        let shape = Shape::decode(self.words[7].load(Ordering::Acquire));
-        if shape.key_len as usize != len || shape.namespace_len as usize != key.namespace.len() || len > KEY_MAX {
+        if len > KEY_MAX || !shape.holds_key_like(Shape::of_key(len, key.namespace.len())) {
             return false;
         }
         let word = |index: usize| self.words[ENTRY_HEAD / 8 + index].load(Ordering::Relaxed);
@@ -196,14 +234,17 @@ pub(crate) struct Area {
     pub process_stream_count: usize,
     denied: usize,
     denied_mask: u64,
-    pages: usize,
-    pub page_count: usize,
-    hints: usize,
-    pub hint_words: usize,
-    summary: usize,
+    sets: usize,
+    /// Words of one bucket set, with its summary.
+    set_words: usize,
+    edges: usize,
+    /// The cells of the increment buffer, then the heaps.
     arena: usize,
     arena_len: usize,
-    pub page_shift: u32,
+    pub buffer_cells: usize,
+    heaps: usize,
+    /// Granules of one heap, a multiple of 64.
+    pub heap_granules: usize,
 }
 
 // SAFETY: `base` points into the shared mapping that `segment` keeps; everything there is atomics, process-shared locks
@@ -217,29 +258,29 @@ impl Area {
     pub fn open(segment: Arc<Segment>) -> Result<Self, SetupError> {
         let (base, len) = segment.area();
         let memory = segment.size();
-        let page_shift: u32 = if memory < 16 << 20 { 12 } else { 14 };
-        let page = 1_usize << page_shift;
         let shards = size_of::<Global>().next_multiple_of(128);
         let buckets = (shards + (SHARDS + 1) * size_of::<Shard>()).next_multiple_of(128);
         // One bucket per kilobyte. With more, most would be empty and each used one would cost its own CPU cache miss.
         // A store full of counters has chains of ten entries.
-        let per_shard = (memory / 1024 / SHARDS).next_power_of_two();
+        let per_shard = (memory / 1024 / SHARDS).next_power_of_two().max(GROUP);
         let streams = buckets + SHARDS * per_shard * 4;
-        let stream_count = if memory < 16 << 20 { 256 } else { 1024 };
+        let stream_count = (memory >> 16).clamp(256, 1024);
         let process_streams = streams + stream_count * size_of::<StreamIds>();
         // Every thread of every other host may have a direct connection, and so a stream.
         let process_stream_count = 16 * stream_count;
         let denied = (process_streams + process_stream_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
         let denied_count = (memory / 16_384).next_power_of_two();
-        let pages = denied + denied_count * size_of::<Denied>();
-        // Each page needs its own size, its bookkeeping and a hint bit. Three pages are set aside for rounding.
-        let page_count = ((len - pages) / (page + size_of::<Page>() + 1)).saturating_sub(3);
-        let hint_words = page_count.div_ceil(64);
-        let hints = pages + page_count * size_of::<Page>();
-        let summary = hints + hint_words * 8;
-        let arena = (summary + hint_words.div_ceil(64) * 8).next_multiple_of(page);
-        // One spare page follows: a lock-free reader with a stale reference may read past the end of the last page.
-        assert!(arena + (page_count + 1) * page <= len, "layout fits");
+        let sets = denied + denied_count * size_of::<Denied>();
+        let groups = SHARDS * per_shard / GROUP;
+        let set_words = groups + groups / 64;
+        let edges = sets + SETS * set_words * 8;
+        // At most half of the request ids that an owner remembers, so that it still knows every request in flight.
+        let buffer_cells = (memory >> 15).min(IDS_KEPT as usize / 2);
+        // A lock-free reader with a stale reference may read the longest entry past the end of the arena.
+        let left = len - edges - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX);
+        let heap_granules = left / HEAPS / (64 * GRANULE + 8) * 64;
+        let arena = (edges + HEAPS * heap_granules / 8).next_multiple_of(128);
+        let heaps = arena + buffer_cells * BUFFER_CELL;
         let area = Self {
             segment,
             base,
@@ -252,25 +293,25 @@ impl Area {
             process_stream_count,
             denied,
             denied_mask: denied_count as u64 - 1,
-            pages,
-            page_count,
-            hints,
-            hint_words,
-            summary,
+            sets,
+            set_words,
+            edges,
             arena,
-            arena_len: page_count * page,
-            page_shift,
+            arena_len: heaps - arena + HEAPS * heap_granules * GRANULE,
+            buffer_cells,
+            heaps,
+            heap_granules,
         };
         let fail = |error: &dyn std::fmt::Display| SetupError::new("host segment: locks", error);
         area.segment.area_once(
             || {
-                let locks = (0..=SIDE_SHARD).map(|index| &area.shard(index).lock).chain([&area.global().lock]);
-                for lock in locks {
+                let locks = (0..=SIDE_SHARD).map(|index| &area.shard(index).lock);
+                for lock in locks.chain((0..=IDS_LOCK).map(|index| &area.shared_lock(index).mutex)) {
                     // SAFETY: the memory stays mapped. This runs once, and every process that opens the area waits for
                     // it.
                     unsafe { lock.init() }.map_err(|error| fail(&error))?;
                 }
-                area.global().pages_free.store(area.page_count as u64, Ordering::Release);
+                (0..HEAPS).for_each(|heap| area.init_heap(heap));
                 Ok(())
             },
             || fail(&"another process is stopped while setting up"),
@@ -314,14 +355,35 @@ impl Area {
         self.at(self.shards + index * size_of::<Shard>())
     }
 
-    /// The word that holds the bucket of `hash`, and the bucket's shift in it. A word holds two buckets.
-    #[inline]
-    pub fn bucket(&self, hash: u64) -> (&AtomicU64, u32) {
-        let index = shard_of(hash) as u64 * (self.bucket_mask + 1) + (hash & self.bucket_mask);
-        self.bucket_at(index as usize)
+    /// A heap's lock, or [`IDS_LOCK`].
+    pub fn shared_lock(&self, index: usize) -> &SharedLock {
+        self.global().heaps.get(index).map_or(&self.global().ids_lock, |heap| &heap.lock)
     }
 
-    /// Bucket by number over all shards.
+    /// The number of the bucket of `hash`, over all shards.
+    #[inline]
+    pub fn bucket_of(&self, hash: u64) -> usize {
+        (shard_of(hash) as u64 * (self.bucket_mask + 1) + (hash & self.bucket_mask)) as usize
+    }
+
+    /// The number of buckets, a power of two.
+    pub fn bucket_count(&self) -> usize {
+        SHARDS * (self.bucket_mask as usize + 1)
+    }
+
+    pub fn shard_of_bucket(&self, bucket: usize) -> usize {
+        bucket >> self.bucket_mask.count_ones()
+    }
+
+    /// The first entry of a bucket; 0: none.
+    #[inline]
+    pub fn first_of(&self, bucket: usize) -> u32 {
+        let (cell, shift) = self.bucket_at(bucket);
+        (cell.load(Ordering::Acquire) >> shift) as u32
+    }
+
+    /// The word that holds a bucket, and the bucket's shift in it. A word holds two buckets.
+    #[inline]
     pub fn bucket_at(&self, index: usize) -> (&AtomicU64, u32) {
         (self.at(self.buckets + index / 2 * 8), (index as u32 & 1) * 32)
     }
@@ -340,65 +402,47 @@ impl Area {
         self.at(self.denied + (hash & self.denied_mask) as usize * size_of::<Denied>())
     }
 
-    pub fn page(&self, index: usize) -> &Page {
-        self.expect(index < self.page_count, "a page number out of range");
-        self.at(self.pages + index * size_of::<Page>())
+    /// One of the [`SETS`] bucket sets.
+    #[inline]
+    pub fn bucket_set(&self, index: usize) -> BucketSet<'_> {
+        debug_assert!(index < SETS);
+        let offset = self.sets + index * self.set_words * 8;
+        // SAFETY: the layout has `set_words` atomic words there.
+        let words = unsafe { std::slice::from_raw_parts(self.base.add(offset).cast().as_ptr(), self.set_words) };
+        let (groups, summary) = words.split_at(self.bucket_count() / GROUP);
+        BucketSet { groups, summary }
     }
 
-    /// Converts a list link (index plus one) to a page index. Link 0 gives an index that [`Area::page`] rejects.
-    pub fn listed(&self, link: u32) -> usize {
-        (link as usize).wrapping_sub(1)
+    /// The reference of a cell of the increment buffer.
+    #[inline]
+    pub fn buffer_cell(&self, index: usize) -> u32 {
+        ((self.arena + index * BUFFER_CELL) / GRANULE) as u32
     }
 
-    pub fn page_state(&self, index: usize) -> PageState {
-        self.state_of(self.page(index).state.load(Ordering::Acquire))
+    /// The reference of a heap's first granule.
+    pub fn heap_start(&self, heap: usize) -> u32 {
+        (self.heaps / GRANULE + heap * self.heap_granules) as u32
     }
 
-    /// Decodes and checks a page's state word.
-    pub fn state_of(&self, word: u64) -> PageState {
-        let state = PageState::decode(word);
-        let fits = (state.class as usize) < CLASSES
-            && state.shard as usize <= SHARDS
-            && state.carved as usize * class_size(state.class as usize) <= self.page_size()
-            && state.free <= state.carved
-            && state.used <= state.carved;
-        self.expect(fits, "a page's state");
-        state
+    /// The heap that holds all of this block.
+    pub fn heap_of(&self, reference: u32, granules: usize) -> usize {
+        let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
+        let heap = at / self.heap_granules;
+        let fits = heap < HEAPS && granules != 0 && at % self.heap_granules + granules <= self.heap_granules;
+        self.expect(fits, "a block outside its heap");
+        heap
     }
 
-    pub fn hint(&self, word: usize) -> &AtomicU64 {
-        self.at(self.hints + word * 8)
+    /// The word and the bit that say whether this granule of a heap is the first or the last of a free block.
+    pub fn edge(&self, reference: u32) -> (&AtomicU64, u64) {
+        let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
+        self.expect(at < HEAPS * self.heap_granules, "a block outside its heap");
+        (self.at(self.edges + at / 64 * 8), 1 << (at % 64))
     }
 
-    pub fn summary(&self, word: usize) -> &AtomicU64 {
-        self.at(self.summary + word * 8)
-    }
-
-    pub fn page_size(&self) -> usize {
-        1 << self.page_shift
-    }
-
-    /// Objects of `class` that a page holds.
-    pub fn page_capacity(&self, class: usize) -> usize {
-        self.page_size() / class_size(class)
-    }
-
-    /// The reference of an object.
-    pub fn reference(&self, page: usize, class: usize, index: usize) -> u32 {
-        ((self.arena + (page << self.page_shift) + index * class_size(class)) / 16) as u32
-    }
-
-    /// Page and index of an object.
-    pub fn locate(&self, reference: u32) -> (usize, usize) {
-        let page = self.page_of(reference);
-        let offset = reference as usize * 16 - self.arena;
-        let class = self.page_state(page).class as usize;
-        (page, (offset & (self.page_size() - 1)) / class_size(class))
-    }
-
-    pub fn page_of(&self, reference: u32) -> usize {
-        self.expect(self.in_arena(reference), "a reference out of range");
-        (reference as usize * 16 - self.arena) >> self.page_shift
+    /// The bytes that entries and chains can take.
+    pub fn capacity(&self) -> u64 {
+        (HEAPS * self.heap_granules * GRANULE) as u64
     }
 
     /// Whether `reference` points into the arena at all.
@@ -407,20 +451,9 @@ impl Area {
         (reference as usize * 16).wrapping_sub(self.arena) < self.arena_len
     }
 
-    /// An upper bound on the number of entries.
-    pub fn entries_max(&self) -> usize {
-        self.arena_len / ENTRY_SIZES[0]
-    }
-
-    /// The largest class of pieces of this page size.
-    pub fn piece_class_max(&self) -> usize {
-        ENTRY_CLASSES + PIECE_SIZES.iter().position(|size| *size == self.page_size()).unwrap_or(0)
-    }
-
-    /// The smallest class of pieces that takes `len` bytes of data, or the largest there is.
-    pub fn piece_class(&self, len: usize) -> usize {
-        let fits = PIECE_SIZES.iter().position(|size| size - PIECE_HEAD >= len).unwrap_or(PIECE_SIZES.len());
-        (ENTRY_CLASSES + fits).min(self.piece_class_max())
+    /// An upper bound on the number of blocks.
+    pub fn blocks_max(&self) -> usize {
+        self.arena_len / GRANULE
     }
 
     /// Word `index` of the object at `reference`. Words 0 and 1 of an entry must be written only through its pair.
@@ -433,7 +466,7 @@ impl Area {
     /// Like [`Self::word`], for a reference that is known to be in the arena.
     #[inline]
     fn word_of(&self, reference: u32, index: usize) -> &AtomicU64 {
-        debug_assert!(self.in_arena(reference) && index * 8 < ENTRY_HEAD + KEY_MAX);
+        debug_assert!(self.in_arena(reference) && index * 8 < ENTRY_HEAD + KEY_MAX + GRANULE);
         self.at(reference as usize * 16 + index * 8)
     }
 
@@ -446,7 +479,7 @@ impl Area {
     /// The entry at `reference`; `None`: that is not in the arena.
     #[inline(always)]
     pub fn entry(&self, reference: u32) -> Option<EntryRef<'_>> {
-        // The spare page after the arena holds the longest entry.
+        // The room after the arena holds the longest entry.
         let offset = reference as usize * 16;
         self.in_arena(reference).then(|| EntryRef { pair: self.at(offset), words: self.at(offset) })
     }
@@ -509,38 +542,41 @@ impl Area {
         out.extend_from_slice(data);
     }
 
-    /// Ends the operation unless this many bytes from `reference` on are in one page.
+    /// Ends the operation unless this many bytes from `reference` on are in the arena.
     fn expect_bytes(&self, reference: u32, len: usize) {
-        let offset = (reference as usize * 16).wrapping_sub(self.arena);
-        let fits = self.in_arena(reference) && (offset & (self.page_size() - 1)) + len <= self.page_size();
-        self.expect(fits, "an object is longer than its page");
+        let fits = self.in_arena(reference) && reference as usize * GRANULE - self.arena + len <= self.arena_len;
+        self.expect(fits, "an object is longer than the arena");
     }
 
     /// Writes the key of an entry that is not linked yet.
     pub fn write_key(&self, reference: u32, key: Key<'_>) {
         for i in 0..(key.namespace.len() + key.name.len()).div_ceil(8) {
-            self.word(reference, 8 + i).store(key_word(key, i), Ordering::Relaxed);
+            self.word(reference, KEY + i).store(key_word(key, i), Ordering::Relaxed);
         }
     }
 
     /// The entry's key, namespace first, and the length of the namespace.
     pub fn read_key(&self, reference: u32, out: &mut Vec<u8>) -> usize {
-        let shape = Shape::decode(self.word(reference, 7).load(Ordering::Acquire));
-        let len = shape.key_len as usize;
-        self.expect(len <= KEY_MAX && shape.namespace_len as usize <= len, "a key's length");
+        let entry = self.checked_entry(reference);
+        let (shape, len) = (entry.shape(), entry.shape().key_len());
+        self.expect(len <= KEY_MAX && shape.namespace_len() <= len, "a key's length");
         out.clear();
-        for i in 0..len.div_ceil(8) {
-            let word = self.word_of(reference, 8 + i).load(Ordering::Relaxed).to_le_bytes();
-            out.extend_from_slice(&word[..(len - i * 8).min(8)]);
+        if shape.has(Shape::KEY_CHAIN) {
+            self.read_chain(entry.words[KEY].load(Ordering::Relaxed) as u32, len, out);
+            self.expect(out.len() == len, "a key's length");
+        } else {
+            let words = &entry.words[KEY..KEY + len.div_ceil(8)];
+            words.iter().for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
+            out.truncate(len);
         }
-        shape.namespace_len as usize
+        shape.namespace_len()
     }
 
     pub fn incarnation(&self, reference: u32) -> Incarnation {
         self.checked_entry(reference).incarnation()
     }
 
-    /// The keyed hash: shard in the top 6 bits, bucket in the low ones, 32 bits between them in the entry.
+    /// The keyed hash: shard in the top 6 bits, bucket in the low ones. The entry's meta has the top 17.
     #[inline(always)]
     pub fn hash(&self, key: Key<'_>) -> u64 {
         let mut seed = self.segment.hash_seed();
@@ -561,12 +597,6 @@ fn seed_of_namespace(namespace: &[u8], seed: u64) -> u64 {
 #[inline]
 pub(crate) fn shard_of(hash: u64) -> usize {
     (hash >> 58) as usize
-}
-
-/// The part of the hash that entries hold.
-#[inline]
-pub(crate) const fn tag_of(hash: u64) -> u32 {
-    (hash >> 26) as u32
 }
 
 /// Up to eight bytes as a word, padded with zeros.

@@ -1,9 +1,15 @@
-//! How entries lie in the segment: layout, allocator, locks and transactions, and the sweep that frees them.
+//! How entries lie in the segment: layout, allocator, locks and transactions, and what frees them.
 
 pub(super) mod bitfields;
+pub(super) mod buckets;
+pub(super) mod chain;
+pub(super) mod entry;
+pub(super) mod evict;
+pub(super) mod heap;
 pub(super) mod item;
 pub(super) mod layout;
+pub(super) mod room;
 pub(super) mod shard;
-pub(super) mod slab;
 pub(super) mod sweep;
+pub(super) mod usage;
 pub(super) mod verify;

@@ -4,14 +4,16 @@
 //! it. The writes are then applied in order and the journal is cleared. If a holder of the lock is killed or panics,
 //! the next holder first finishes its work. So a process may die at any instruction.
 //!
-//! Writes to words common to all shards (page pool, applied request ids, a pooled page's bookkeeping) are tagged. A
-//! transaction with such writes also holds the global lock, and stores its shard in `holder` before it commits. If a
-//! thread takes the global lock and finds `holder` set, it applies that shard's committed tagged writes. So the
-//! recovery of a shard takes the global lock first, and then applies only the untagged writes.
+//! Writes to words common to all shards (a heap, or the applied request ids) are tagged. A transaction with such writes
+//! also holds their shared lock, and stores its shard in `holder` before it commits. If a thread takes a shared lock and
+//! finds `holder` set, it applies that shard's committed tagged writes. So the recovery of a shard takes the shared lock
+//! first, and then applies only the untagged writes.
 
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
 
-use super::layout::{Area, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
+use super::bitfields::{join, split};
+use super::layout::{Area, IDS_LOCK, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
+use super::room::Room;
 use crate::error::Refusal;
 use crate::segment::damage::Damaged;
 use crate::segment::mutex::{Busy, Guard, RobustMutex};
@@ -24,7 +26,7 @@ const LOCK_MS: u64 = 20;
 const LOCK_WAITS_MAX: usize = 10;
 
 const PAIR: u64 = 1;
-const GLOBAL: u64 = 2;
+const SHARED: u64 = 2;
 const TAGS: u64 = 7;
 
 /// A locked and recovered shard, with the transaction being built.
@@ -33,8 +35,15 @@ pub(crate) struct Locked<'s> {
     pub area: &'s Area,
     pub shard: &'s Shard,
     pub index: usize,
+    /// What the writes under this lock may do for memory.
+    pub room: Room,
+    /// Whether they may use free blocks that are so small that they fragment a value or a key.
+    pub takes_scraps: bool,
+    /// The bytes that they have allocated.
+    pub allocated: usize,
     writes: usize,
-    global: Option<Guard<'s>>,
+    /// The shared lock of the transaction, with its number.
+    shared: Option<(Guard<'s>, usize)>,
     _guard: Guard<'s>,
     /// It is dropped after the guard, so that the woken threads find the lock free.
     changed: Option<WakeOnDrop<'s>>,
@@ -49,11 +58,15 @@ impl Drop for WakeOnDrop<'_> {
 }
 
 impl StoreCore {
-    fn take<'m>(&self, mutex: &'m RobustMutex) -> Result<(Guard<'m>, bool), Refusal> {
+    /// Without `waits` it refuses a mutex that is held.
+    fn take<'m>(&self, mutex: &'m RobustMutex, waits: bool) -> Result<(Guard<'m>, bool), Refusal> {
         if self.area.segment().is_damaged() {
             return Err(Refusal::Damaged);
         }
         self.area.expect(mutex.is_sound(), "a lock");
+        if !waits {
+            return mutex.try_lock().ok_or(Refusal::Busy);
+        }
         for _ in 0..LOCK_WAITS_MAX {
             match mutex.lock_timeout(LOCK_MS) {
                 Ok(taken) => return Ok(taken),
@@ -66,33 +79,49 @@ impl StoreCore {
 
     /// Locks a shard and finishes the work of a dead holder. Errors: [`Refusal::Busy`], [`Refusal::Damaged`].
     pub(crate) fn lock(&self, index: usize) -> Result<Locked<'_>, Refusal> {
+        self.lock_if(index, true)
+    }
+
+    /// Like [`Self::lock`]. Without `waits` it refuses a shard that is held.
+    pub(crate) fn lock_if(&self, index: usize, waits: bool) -> Result<Locked<'_>, Refusal> {
         let shard = self.area.shard(index);
-        let (guard, recovered) = self.take(&shard.lock)?;
+        let (guard, recovered) = self.take(&shard.lock, waits)?;
         if recovered {
             self.area.segment().metrics().lock_recoveries.fetch_add(1, Ordering::Relaxed);
         }
-        let area = &self.area;
-        let mut locked =
-            Locked { inner: self, area, shard, index, writes: 0, global: None, _guard: guard, changed: None };
-        let unfinished = shard.committed.load(Ordering::Acquire)
-            | shard.pinned.load(Ordering::Relaxed)
-            | shard.building.load(Ordering::Relaxed)
-            | shard.freeing.load(Ordering::Relaxed);
-        if unfinished != 0 {
+        let mut locked = Locked {
+            inner: self,
+            area: &self.area,
+            shard,
+            index,
+            room: Room::Copy,
+            takes_scraps: true,
+            allocated: 0,
+            writes: 0,
+            shared: None,
+            _guard: guard,
+            changed: None,
+        };
+        let unlinked = shard.unlinked.iter().fold(0, |any, chain| any | chain.load(Ordering::Relaxed));
+        if unlinked | shard.committed.load(Ordering::Acquire) | shard.pinned.load(Ordering::Relaxed) != 0 {
             locked.recover()?;
         }
         Ok(locked)
     }
 
-    fn lock_global(&self) -> Result<Guard<'_>, Refusal> {
-        let global = self.area.global();
-        let (guard, _) = self.take(&global.lock)?;
-        let holder = global.holder.load(Ordering::Acquire) as usize;
+    fn lock_shared(&self, index: usize, waits: bool) -> Result<Guard<'_>, Refusal> {
+        let lock = self.area.shared_lock(index);
+        let (guard, _) = self.take(&lock.mutex, waits)?;
+        let holder = lock.holder.load(Ordering::Acquire) as usize;
         if holder != 0 {
-            self.area.expect(holder <= SHARDS + 1, "the global lock's holder");
+            self.area.expect(holder <= SHARDS + 1, "the holder of a shared lock");
             let shard = self.area.shard(holder - 1);
-            apply(&self.area, shard, shard.committed.load(Ordering::Acquire) as usize, |tags| tags & GLOBAL != 0);
-            global.holder.store(0, Ordering::Release);
+            // If the holder died before its commit, the shard may be in another transaction by now.
+            let (writes, shared) = split(shard.committed.load(Ordering::Acquire));
+            if shared as usize == index + 1 {
+                apply(&self.area, shard, writes as usize, |tags| tags & SHARED != 0);
+            }
+            lock.holder.store(0, Ordering::Release);
         }
         Ok(guard)
     }
@@ -121,19 +150,23 @@ fn apply(area: &Area, shard: &Shard, writes: usize, wanted: impl Fn(u64) -> bool
 impl Locked<'_> {
     #[cold]
     fn recover(&mut self) -> Result<(), Refusal> {
-        let writes = self.shard.committed.load(Ordering::Acquire) as usize;
-        if writes != 0 {
-            let global = self.inner.lock_global()?;
-            self.change_chains(|| apply(self.area, self.shard, writes, |tags| tags & GLOBAL == 0));
+        let (writes, shared) = split(self.shard.committed.load(Ordering::Acquire));
+        if writes | shared != 0 {
+            let guard = shared.checked_sub(1).map(|index| self.inner.lock_shared(index as usize, true)).transpose()?;
+            self.change_entries(|| apply(self.area, self.shard, writes as usize, |tags| tags & SHARED == 0));
             self.shard.committed.store(0, Ordering::Release);
-            drop(global);
+            drop(guard);
         }
-        self.unpin();
-        self.drain_freeing()?;
-        self.drop_building()
+        self.abort();
+        Ok(())
     }
 
-    fn change_chains(&self, change: impl FnOnce()) {
+    /// The revision for the entry that the next transaction writes.
+    pub fn next_revision(&self) -> u32 {
+        ((self.shard.seq.load(Ordering::Relaxed) / 2) as u32).wrapping_add(self.area.segment().hash_seed() as u32)
+    }
+
+    fn change_entries(&self, change: impl FnOnce()) {
         let seq = self.shard.seq.load(Ordering::Relaxed) | 1;
         self.shard.seq.store(seq, Ordering::Relaxed);
         fence(Ordering::Release);
@@ -141,10 +174,16 @@ impl Locked<'_> {
         self.shard.seq.store(seq.wrapping_add(1), Ordering::Release);
     }
 
-    /// Takes the global lock for the transaction being built, if it does not have it yet. Errors: Busy.
-    pub fn take_global(&mut self) -> Result<(), Refusal> {
-        if self.global.is_none() {
-            self.global = Some(self.inner.lock_global()?);
+    /// Takes the lock of the applied request ids for the transaction being built, unless it has it. Errors: Busy.
+    pub fn take_ids_lock(&mut self) -> Result<(), Refusal> {
+        self.take_shared(IDS_LOCK, true)
+    }
+
+    /// Takes a shared lock for the transaction being built, which must have no other. Errors: Busy.
+    pub fn take_shared(&mut self, index: usize, waits: bool) -> Result<(), Refusal> {
+        debug_assert!(self.shared.as_ref().is_none_or(|(_, held)| *held == index));
+        if self.shared.is_none() {
+            self.shared = Some((self.inner.lock_shared(index, waits)?, index));
         }
         Ok(())
     }
@@ -176,10 +215,10 @@ impl Locked<'_> {
         self.put_tagged(word, value, 0);
     }
 
-    /// Adds a write of a word that shards share; the global lock is held until the commit.
-    pub fn put_global(&mut self, word: &AtomicU64, value: u64) {
-        debug_assert!(self.global.is_some());
-        self.put_tagged(word, value, GLOBAL);
+    /// Adds a write of a word that shards share. Its shared lock is held until the commit.
+    pub fn put_shared(&mut self, word: &AtomicU64, value: u64) {
+        debug_assert!(self.shared.is_some());
+        self.put_tagged(word, value, SHARED);
     }
 
     /// Reads a word, including the transaction's uncommitted writes.
@@ -190,7 +229,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Adds the write of an entry's pair, once per transaction. A live counter stays CLAIMED until the journal is
+    /// Adds the write of an entry's pair, once per transaction. A live counter stays PINNED until the journal is
     /// cleared. Otherwise a recovery, which repeats the write, could undo a lock-free increment.
     pub fn put_pair(&mut self, reference: u32, value: i64, mut meta: Meta) {
         if meta.has(Meta::LIVE | Meta::COUNTER) {
@@ -208,51 +247,46 @@ impl Locked<'_> {
         self.changed = Some(WakeOnDrop(self.inner.wakeup(hash)));
     }
 
-    /// Commits and applies. A pin stays.
+    /// Commits and applies a transaction that changes no entry. A pin stays.
     pub fn commit(&mut self) {
-        self.commit_then(|_| {});
+        self.commit_by(|locked| apply(locked.area, locked.shard, locked.writes, |_| true));
     }
 
-    /// Commits and applies the transaction, then releases the pin.
+    /// Commits and applies a transaction that changes an entry, then releases the pin.
     pub fn finish(&mut self) {
-        self.commit_then(|locked| locked.unpin());
+        self.commit_by(|locked| locked.change_entries(|| apply(locked.area, locked.shard, locked.writes, |_| true)));
+        self.unpin();
     }
 
-    fn commit_then(&mut self, then: impl FnOnce(&mut Self)) {
+    #[inline]
+    fn commit_by(&mut self, apply: impl FnOnce(&Self)) {
         debug_assert!(self.writes <= JOURNAL_LEN);
-        let global = &self.area.global().holder;
-        if self.global.is_some() {
-            global.store(self.index as u64 + 1, Ordering::Release);
-            compiler_fence(Ordering::SeqCst);
-        }
-        self.shard.committed.store(self.writes as u64, Ordering::Release);
+        let shared = self.shared.as_ref().map(|(_, index)| *index);
+        let holder = shared.map(|index| &self.area.shared_lock(index).holder);
+        holder.inspect(|holder| holder.store(self.index as u64 + 1, Ordering::Release));
         compiler_fence(Ordering::SeqCst);
-        let writes = self.writes;
-        self.change_chains(|| apply(self.area, self.shard, writes, |_| true));
-        if self.global.is_some() {
-            global.store(0, Ordering::Release);
-        }
+        let committed = join(self.writes as u32, shared.map_or(0, |index| index as u32 + 1));
+        self.shard.committed.store(committed, Ordering::Release);
+        compiler_fence(Ordering::SeqCst);
+        apply(self);
+        holder.inspect(|holder| holder.store(0, Ordering::Release));
         compiler_fence(Ordering::SeqCst);
         self.shard.committed.store(0, Ordering::Release);
         compiler_fence(Ordering::SeqCst);
-        self.writes = 0;
-        self.global = None;
-        then(self);
+        self.forget();
     }
 
     /// Discards the transaction being built.
     pub fn forget(&mut self) {
         self.writes = 0;
-        self.global = None;
+        self.shared = None;
     }
 
     /// Discards the transaction being built, releases the pin and frees the unlinked chains.
     pub fn abort(&mut self) {
         self.forget();
         self.unpin();
-        // If the global lock is busy, the shard's next holder frees the rest.
-        let _ = self.drain_freeing();
-        let _ = self.drop_building();
+        self.free_unlinked();
     }
 
     /// Stops lock-free increments of a live counter until the pin ends, and gives its pair (without the flag).

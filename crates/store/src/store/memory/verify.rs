@@ -1,14 +1,17 @@
 //! Checks the store's consistency, for tests. It takes every lock in turn and assumes that there are no concurrent
 //! writes.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::atomic::Ordering;
+use std::collections::HashSet;
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::item::SHARE_LEN;
-use super::layout::{
-    CLASSES, ENTRY_CLASSES, Meta, PageState, SHARDS, Shape, class_size, entry_class, shard_of, tag_of, unpair,
-};
-use crate::record::Key;
+use super::bitfields::split;
+use super::buckets::{Buckets, GROUP};
+use super::chain::piece_granules;
+use super::entry::entry_granules;
+use super::heap::class_of;
+use super::item::{Form, SHARE_LEN};
+use super::layout::{HEAPS, IDS_LOCK, KINDS, Meta, SHARDS, Shape};
+use super::shard::Locked;
 use crate::store::Store;
 
 macro_rules! ensure {
@@ -19,153 +22,111 @@ macro_rules! ensure {
     };
 }
 
+/// A block: its reference, its granules, and whether it is free.
+type Block = (u32, usize, bool);
+
 impl Store {
-    /// Checks chains, keys, free lists, counts and pages. Errors: a description of the first inconsistency.
+    /// Checks entries, chains, counts and heaps. Errors: a description of the first inconsistency.
     pub fn verify(&self) -> Result<(), String> {
         let area = &self.inner.area;
-        // Recovery after dead processes may return pages to the pool, so it comes first.
+        // Recovery after dead processes may free blocks, so it comes first.
         for index in 0..=SHARDS {
             let mut locked = self.inner.lock(index).map_err(|error| error.to_string())?;
-            locked.take_global().map_err(|error| error.to_string())?;
+            locked.free_deferred();
+            for shared in (0..=IDS_LOCK).filter(|_| index == SHARDS) {
+                locked.take_shared(shared, true).map_err(|error| error.to_string())?;
+                locked.forget();
+            }
         }
-        let mut seen: HashSet<u32> = HashSet::new();
+        let mut blocks = Vec::new();
         for index in 0..SHARDS {
-            self.verify_shard(index, &mut seen)?;
+            self.inner.lock(index).map_err(|error| error.to_string())?.verify(&mut blocks)?;
         }
-        let global = area.global();
-        ensure!(global.holder.load(Ordering::Relaxed) == 0, "the global lock has a holder");
-        let pool = global.pool.load(Ordering::Relaxed);
-        let fresh = (pool >> 32) as usize;
-        let (mut free, mut next) = (HashSet::new(), pool as u32);
-        while next != 0 {
-            let page = next as usize - 1;
-            ensure!(page < fresh && free.insert(page), "page {page} is in the pool twice or was never used");
-            ensure!(area.page_state(page).shard == 0, "page {page} is in the pool and has a shard");
-            next = (area.page(page).links.load(Ordering::Relaxed) >> 32) as u32;
+        for heap in 0..HEAPS {
+            self.list_free_blocks(heap, &mut blocks)?;
         }
-        let pages_free = global.pages_free.load(Ordering::Relaxed) as usize;
-        ensure!(pages_free == free.len() + area.page_count - fresh, "{pages_free} pages free, counted otherwise");
-        let mut objects = 0;
-        for page in 0..area.page_count {
-            let state = area.page_state(page);
-            let in_pool = page >= fresh || free.contains(&page);
-            let is_buffer = self.buffer_pages().contains(&page);
-            ensure!((in_pool || is_buffer) == (state.shard == 0), "page {page} leaked");
-            objects += state.used as usize;
+        blocks.sort_unstable();
+        let (mut next, mut follows_free) = (area.heap_start(0), false);
+        for &(block, granules, is_free) in &blocks {
+            ensure!(block == next, "the block {block} overlaps another, or follows one that leaked at {next}");
+            let starts_heap = block == area.heap_start(area.heap_of(block, granules));
+            ensure!(starts_heap || !(is_free && follows_free), "the free block {block} was not joined");
+            let edges = [block, block + (granules as u32 - 1)];
+            ensure!(edges.map(|edge| area.is_edge(edge)) == [is_free; 2], "the block {block} has wrong edges");
+            (next, follows_free) = (block + granules as u32, is_free);
         }
-        ensure!(objects == seen.len(), "{objects} objects allocated, {} reachable", seen.len());
+        ensure!(next == area.heap_start(HEAPS), "the memory from {next} on has leaked");
+        let words = (area.heap_start(0)..next).step_by(64).map(|reference| area.edge(reference).0.load(Relaxed));
+        let edges: usize = words.map(|word| word.count_ones() as usize).sum();
+        let expected: usize = blocks.iter().filter(|block| block.2).map(|block| block.1.min(2)).sum();
+        ensure!(edges == expected, "{edges} edges are marked, not {expected}");
         Ok(())
     }
 
-    fn verify_shard(&self, index: usize, seen: &mut HashSet<u32>) -> Result<(), String> {
-        let area = &self.inner.area;
-        let locked = self.inner.lock(index).map_err(|error| error.to_string())?;
-        let shard = locked.shard;
-        ensure!(shard.seq.load(Ordering::Relaxed) & 1 == 0, "shard {index}: sequence is odd");
-        let mut counts = [0_u64; 3];
-        let mut used_bytes = 0;
-        let mut per_page: HashMap<usize, usize> = HashMap::new();
-        let mut own = |reference: u32, class: Option<usize>| -> Result<(), String> {
-            ensure!(area.in_arena(reference), "shard {index}: reference {reference} leads nowhere");
-            let page = area.page_of(reference);
-            let state = area.page_state(page);
-            ensure!(state.shard as usize == index + 1, "shard {index}: page {page} is another's");
-            ensure!(class.is_none_or(|class| class == state.class as usize), "page {page}: wrong class");
-            let (_, object) = area.locate(reference);
-            ensure!(area.reference(page, state.class as usize, object) == reference, "{reference} is between objects");
-            ensure!(object < state.carved as usize, "{reference} was never carved");
-            ensure!(seen.insert(reference), "{reference} is reachable twice");
-            *per_page.entry(page).or_default() += 1;
-            used_bytes += class_size(state.class as usize) as u64;
-            Ok(())
-        };
-        let mut keys = HashSet::new();
-        for bucket in 0..=area.bucket_mask as usize {
-            let (cell, shift) = area.bucket_at(index * (area.bucket_mask as usize + 1) + bucket);
-            let mut reference = (cell.load(Ordering::Relaxed) >> shift) as u32;
-            while reference != 0 {
-                let shape = Shape::decode(area.word(reference, 7).load(Ordering::Relaxed));
-                own(reference, Some(entry_class(shape.key_len as usize)))?;
-                let mut bytes = Vec::new();
-                let namespace_len = area.read_key(reference, &mut bytes);
-                let (namespace, name) = bytes.split_at(namespace_len);
-                let hash = area.hash(Key { namespace, name });
-                let word = area.word(reference, 2).load(Ordering::Relaxed);
-                let placed = shard_of(hash) == index && (hash & area.bucket_mask) as usize == bucket;
-                ensure!(placed && tag_of(hash) == (word >> 32) as u32, "{reference} is in the wrong chain");
-                ensure!(keys.insert((namespace_len, bytes.clone())), "a key is there twice: {bytes:?}");
-                let (_, meta) = unpair(area.pair(reference).load(Ordering::Relaxed));
-                ensure!(!meta.has(Meta::PINNED), "{reference} is claimed");
-                let live = meta.has(Meta::LIVE);
-                counts[0] += u64::from(live);
-                counts[1] += u64::from(meta.has_bytes());
-                counts[2] += u64::from(!live);
-                let item = locked.load(reference);
-                let shares = item.records().len() * SHARE_LEN;
-                let mut piece = shape.chain;
-                let mut len = 0;
-                while piece != 0 {
-                    own(piece, None)?;
-                    ensure!(
-                        area.page_state(area.page_of(piece)).class as usize >= ENTRY_CLASSES,
-                        "{piece} is no piece"
-                    );
-                    let word = area.word(piece, 0).load(Ordering::Relaxed);
-                    len += (word >> 32) as usize;
-                    piece = word as u32;
+    fn list_free_blocks(&self, index: usize, blocks: &mut Vec<Block>) -> Result<(), String> {
+        let (area, mut free) = (&self.inner.area, 0);
+        let heap = &area.global().heaps[index];
+        for (class, list) in heap.lists.iter().enumerate() {
+            let (mut block, mut previous) = (list.load(Relaxed) as u32, 0);
+            let is_marked = heap.classes[class / 64].load(Relaxed) >> (class % 64) & 1 != 0;
+            ensure!(is_marked == (block != 0), "heap {index}: the bit of list {class} is wrong");
+            while block != 0 {
+                let ((next, before), granules) = (split(area.word(block, 0).load(Relaxed)), area.free_size(block));
+                ensure!(before == previous, "the free block {block} has a wrong link back");
+                let is_placed = class_of(granules) == class && area.heap_of(block, granules) == index;
+                ensure!(is_placed, "the free block {block} is in the wrong list");
+                ensure!(
+                    area.free_size(block + (granules as u32 - 1)) == granules,
+                    "the free block {block} has two sizes"
+                );
+                blocks.push((block, granules, true));
+                (previous, block, free) = (block, next, free + granules as u64);
+            }
+        }
+        ensure!(heap.free.load(Relaxed) == free, "heap {index}: {free} granules are free, counted otherwise");
+        Ok(())
+    }
+}
+
+impl Locked<'_> {
+    fn verify(&self, blocks: &mut Vec<Block>) -> Result<(), String> {
+        let (area, index) = (self.area, self.index);
+        ensure!(self.shard.seq.load(Relaxed) & 1 == 0, "shard {index}: sequence is odd");
+        let (mut usage, mut keys, mut bytes) = ([[0_u64; 2]; KINDS], HashSet::new(), Vec::new());
+        let per_shard = area.bucket_mask as usize + 1;
+        for bucket in index * per_shard..(index + 1) * per_shard {
+            for reference in self.entries_of(bucket) {
+                let (key, hash) = self.key_of(reference, &mut bytes);
+                let meta = area.checked_entry(reference).meta();
+                ensure!(area.bucket_of(hash) == bucket && meta.matches(hash), "{reference} is in the wrong bucket");
+                ensure!(keys.insert(crate::record::KeyBuf::new(key)), "a key is there twice: {key:?}");
+                ensure!(!meta.has(Meta::PINNED), "{reference} is pinned");
+                ensure!(meta.has(Meta::LIVE) != meta.kind().is_tombstone(), "{reference} has the wrong kind");
+                for set in [Buckets::Used, Buckets::Of(meta.kind())] {
+                    let bits = area.buckets(set).bits(bucket / GROUP);
+                    ensure!(bits >> (bucket % GROUP) & 1 != 0, "bucket {bucket} is missing in {set:?}");
                 }
-                let bytes = match item.kind {
-                    super::item::Kind::Bytes(len) => len as usize,
-                    _ => 0,
-                };
-                // A delete or a takeover keeps the chain. So it may still have the record of a write that is no longer
-                // diverged.
-                let left_over = if item.diverged.is_none() { SHARE_LEN } else { 0 };
-                let fits = len == shares + bytes || len == shares + bytes + left_over;
-                ensure!(fits, "{reference}: chain of {len} bytes, not {}", shares + bytes);
-                reference = word as u32;
+                let [entries, size] = &mut usage[meta.kind() as usize];
+                (*entries, *size) = (*entries + 1, *size + self.size_of(reference) as u64);
+                self.verify_chains(reference, blocks)?;
             }
         }
-        let have = [&shard.live, &shard.live_bytes, &shard.tombstones].map(|cell| cell.load(Ordering::Relaxed));
-        ensure!(have == counts, "shard {index}: counts {have:?}, found {counts:?}");
-        let used = shard.used.load(Ordering::Relaxed);
-        ensure!(used == used_bytes, "shard {index}: {used} bytes used, found {used_bytes}");
-        let mut listed = HashSet::new();
-        for class in 0..CLASSES {
-            let (mut next, mut previous) = (shard.classes[class].load(Ordering::Relaxed) as u32, 0);
-            while next != 0 {
-                let page = next as usize - 1;
-                ensure!(listed.insert(page), "page {page} is listed twice");
-                let links = area.page(page).links.load(Ordering::Relaxed);
-                ensure!(links as u32 == previous, "page {page}: wrong link back");
-                ensure!(area.page_state(page).class as usize == class, "page {page} is in the wrong list");
-                (previous, next) = (next, (links >> 32) as u32);
-            }
-        }
-        for page in 0..area.page_count {
-            let state = area.page_state(page);
-            if state.shard as usize == index + 1 {
-                self.verify_page(page, state, per_page.get(&page).copied().unwrap_or(0), listed.contains(&page))?;
-            }
-        }
+        let counted = self.shard.usage.each_ref().map(|kind| kind.each_ref().map(|count| count.load(Relaxed)));
+        ensure!(counted == usage, "shard {index}: counts {counted:?}, found {usage:?}");
         Ok(())
     }
 
-    fn verify_page(&self, page: usize, state: PageState, reachable: usize, listed: bool) -> Result<(), String> {
-        let area = &self.inner.area;
-        let class = state.class as usize;
-        ensure!(state.used as usize == reachable, "page {page}: {} allocated, {reachable} reachable", state.used);
-        let (mut free, mut next) = (0, state.free as usize);
-        while next != 0 {
-            free += 1;
-            ensure!(next <= state.carved as usize && free <= state.carved, "page {page}: bad free list");
-            let link = if class < ENTRY_CLASSES { 2 } else { 0 };
-            let reference = area.reference(page, class, next - 1);
-            next = area.word(reference, link).load(Ordering::Relaxed) as u32 as usize;
-        }
-        ensure!(free + state.used == state.carved, "page {page}: objects leaked");
-        let full = state.free == 0 && state.carved as usize == area.page_capacity(class);
-        ensure!(full != listed, "page {page}: full {full}, listed {listed}");
+    fn verify_chains(&self, reference: u32, blocks: &mut Vec<Block>) -> Result<(), String> {
+        let (entry, item) = (self.area.checked_entry(reference), self.load(reference));
+        blocks.push((reference, entry_granules(entry.shape()), false));
+        let pieces = self.area.pieces(self.key_chain(reference)).chain(self.area.pieces(entry.chain()));
+        blocks.extend(pieces.map(|(piece, len)| (piece, piece_granules(len), false)));
+        let records = item.records().len() - usize::from(entry.shape().has(Shape::FIRST_SHARE));
+        let expected = records * SHARE_LEN + if let Form::Bytes(len) = item.form { len as usize } else { 0 };
+        let len: usize = self.area.pieces(entry.chain()).map(|(_, len)| len).sum();
+        // A delete or a takeover keeps the chain. So it may still have the record of a write that is no longer diverged.
+        let left_over = if item.diverged.is_none() { SHARE_LEN } else { 0 };
+        ensure!(len == expected || len == expected + left_over, "{reference}: chain of {len} bytes, not {expected}");
         Ok(())
     }
 }

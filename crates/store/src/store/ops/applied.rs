@@ -4,7 +4,7 @@
 //! have thousands of streams, so these keep only as many ids as a process sends at once. That is enough: once a request
 //! needs resolving, its stream sends no more.
 //!
-//! The tables belong to no shard and are written under the global lock. The write is part of the change's own
+//! The tables belong to no shard and are written under their shared lock. The write is part of the change's own
 //! transaction ([`Locked::mark_applied`]) or of a transaction of the side shard.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,7 +70,7 @@ impl Locked<'_> {
     }
 
     /// The index of a node's stream. With `create`, an unknown stream replaces the least recently used one. The caller
-    /// holds the global lock.
+    /// holds their shared lock.
     fn stream(&mut self, stream: u64, create: bool) -> Option<usize> {
         let area = self.area;
         let streams = 0..area.stream_count;
@@ -92,11 +92,11 @@ impl Locked<'_> {
         let index = streams.min_by_key(|i| (age(&area.stream(*i).id) != 0, age(&area.stream(*i).used)))?;
         let cell = area.stream(index);
         cell.used.store(now, Ordering::Relaxed);
-        self.put_global(&cell.id, stream);
-        self.put_global(&cell.last, 0);
+        self.put_shared(&cell.id, stream);
+        self.put_shared(&cell.last, 0);
         for word in &cell.bits {
             if word.load(Ordering::Relaxed) != 0 {
-                self.put_global(word, 0);
+                self.put_shared(word, 0);
             }
         }
         Some(index)
@@ -115,21 +115,21 @@ impl Locked<'_> {
             let (mask, step) = if jumped.is_multiple_of(64) && id - jumped >= 63 { (u64::MAX, 64) } else { (bit, 1) };
             let bits = self.get(&cell.bits[word]);
             if bits & mask != 0 {
-                self.put_global(&cell.bits[word], bits & !mask);
+                self.put_shared(&cell.bits[word], bits & !mask);
             }
             jumped += step;
         }
-        self.put_global(&cell.last, id);
+        self.put_shared(&cell.last, id);
     }
 
     fn set_bit(&mut self, index: usize, id: u64) {
         let (word, bit) = Self::bit(id);
         let cell = &self.area.stream(index).bits[word];
         let bits = self.get(cell);
-        self.put_global(cell, bits | bit);
+        self.put_shared(cell, bits | bit);
     }
 
-    /// The index of a PHP process's stream. The caller holds the global lock.
+    /// The index of a PHP process's stream. The caller holds their shared lock.
     ///
     /// An unknown stream takes a reusable record. If there is none and `from` names an applied request, the stream
     /// replaces the least recently used one. Ids before `from` are then unknown, because their record may have been
@@ -146,10 +146,10 @@ impl Locked<'_> {
                 let reusable = places.clone().find(|index| area.process_stream(*index).is_reusable(now));
                 let index = reusable.or_else(|| places.min_by_key(used).filter(|_| from.is_some()))?;
                 let record = area.process_stream(index);
-                self.put_global(&record.id, stream);
-                self.put_global(&record.last, 0);
-                self.put_global(&record.bits, 0);
-                self.put_global(&record.first, if reusable.is_some() { 0 } else { from.unwrap_or(0) });
+                self.put_shared(&record.id, stream);
+                self.put_shared(&record.last, 0);
+                self.put_shared(&record.bits, 0);
+                self.put_shared(&record.first, if reusable.is_some() { 0 } else { from.unwrap_or(0) });
                 index
             }
         };
@@ -163,15 +163,15 @@ impl Locked<'_> {
         let (last, mut bits) = (self.get(&record.last), self.get(&record.bits));
         if id > last {
             bits = if id - last < PROCESS_IDS_KEPT { bits << (id - last) } else { 0 };
-            self.put_global(&record.last, id);
+            self.put_shared(&record.last, id);
         }
         let ago = last.max(id) - id;
         if ago < PROCESS_IDS_KEPT {
-            self.put_global(&record.bits, bits | u64::from(applied) << ago);
+            self.put_shared(&record.bits, bits | u64::from(applied) << ago);
         }
     }
 
-    /// Records the request id in the transaction; `false` if the id was used before. The caller holds the global lock.
+    /// Records the request id in the transaction; `false` if the id was used before. The caller holds their shared lock.
     pub fn mark_applied(&mut self, request: RequestId) -> bool {
         if request.stream & PROCESS_STREAM != 0 {
             let Some(record) = self.process_stream(request.stream, Some(request.id)) else { return false };
@@ -214,7 +214,7 @@ impl Store {
 
     fn try_resolve(&self, stream: u64, id: u64) -> Result<CallResult, Refusal> {
         let mut locked = self.inner.lock(SIDE_SHARD)?;
-        locked.take_global()?;
+        locked.take_ids_lock()?;
         if stream & PROCESS_STREAM != 0 {
             let result = locked.resolve_process_request(stream, id);
             locked.commit();
@@ -244,7 +244,7 @@ impl Store {
     /// nothing and returns `false`.
     pub fn merge_applied(&self, stream: u64, ids: &[u64]) -> bool {
         let Ok(mut locked) = self.inner.lock(SIDE_SHARD) else { return false };
-        if locked.take_global().is_err() {
+        if locked.take_ids_lock().is_err() {
             return false;
         }
         if stream & PROCESS_STREAM != 0 {
@@ -270,7 +270,7 @@ impl Store {
     /// paused process holds the lock.
     pub fn applied_lately(&self, count: u64) -> Option<Vec<(u64, Vec<u64>)>> {
         let mut locked = self.inner.lock(SIDE_SHARD).ok()?;
-        locked.take_global().ok()?;
+        locked.take_ids_lock().ok()?;
         let streams = (0..locked.area.stream_count).map(|index| locked.area.stream(index));
         let streams = streams.filter(|cell| cell.id.load(Ordering::Relaxed) != 0);
         let of_nodes = streams.map(|cell| (cell.id.load(Ordering::Relaxed), cell.applied(count)));
@@ -285,7 +285,7 @@ impl Store {
     /// Largest id seen of a stream, and the ids known to be applied among the last 4,096; `None`: unknown stream.
     pub fn applied(&self, stream: u64) -> Option<(u64, Vec<u64>)> {
         let mut locked = self.inner.lock(SIDE_SHARD).ok()?;
-        locked.take_global().ok()?;
+        locked.take_ids_lock().ok()?;
         let index = locked.stream(stream, false)?;
         let cell = locked.area.stream(index);
         Some((cell.last.load(Ordering::Relaxed), cell.applied(IDS_KEPT)))

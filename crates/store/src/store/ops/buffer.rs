@@ -12,17 +12,11 @@ use crate::error::Refusal;
 use crate::metrics::Lost;
 use crate::record::{Key, KeyBuf, PROCESS_STREAM};
 use crate::segment::annex::BufferStatus;
-use crate::store::memory::layout::{ENTRY_HEAD, EntryRef, Meta, SIDE_SHARD, Shape, pair, tag_of};
+use crate::store::memory::layout::{BUFFER_CELL, ENTRY_HEAD, EntryRef, Meta, SHAPE, Shape, pair};
 use crate::store::{Op, Outcome, RequestId, Store, WriteRole};
 
 /// Longest key of a cell in bytes, with its namespace.
-const KEY_MAX: usize = 128;
-
-/// A segment has one cell for this many of its bytes, up to [`CELLS_MAX`].
-const BYTES_PER_CELL: usize = 32 << 10;
-
-/// Half of the request ids that an owner remembers, so that it still knows every request in flight.
-const CELLS_MAX: usize = 2_048;
+const KEY_MAX: usize = BUFFER_CELL - ENTRY_HEAD;
 
 /// A key may use this many consecutive cells. With fewer, calls find no cell while half of the buffer is free.
 const WAYS: usize = 32;
@@ -67,7 +61,7 @@ pub struct Buffered {
 impl Buffered {
     /// The increment.
     pub fn op(&self) -> Op {
-        Op::Incr { deltas: vec![self.amount], ttl_ms: self.ttl_ms }
+        Op::Incr { deltas: vec![self.amount], ttl_ms: self.ttl_ms, kind: None }
     }
 }
 
@@ -80,6 +74,11 @@ pub struct SentAs {
     pub origin: u64,
     /// A hash of the called node's id.
     pub node: u64,
+}
+
+/// The part of a key's hash that its cell holds.
+const fn tag_of(hash: u64) -> u32 {
+    (hash >> 26) as u32
 }
 
 const fn is_open_for(state: u64, hash: u64) -> bool {
@@ -100,33 +99,14 @@ impl Store {
 
     #[inline]
     fn cell_count(&self) -> usize {
-        (self.segment().size() / BYTES_PER_CELL).min(CELLS_MAX)
-    }
-
-    /// The pages of the buffer. Empty: the segment has none.
-    pub(crate) fn buffer_pages(&self) -> Range<usize> {
-        self.first_buffer_page().map_or(0..0, |first| first..first + self.buffer_page_count())
-    }
-
-    #[inline]
-    fn first_buffer_page(&self) -> Option<usize> {
-        (self.buffer_status().page.load(Acquire) as usize).checked_sub(1)
-    }
-
-    fn buffer_page_count(&self) -> usize {
-        (self.cell_count() * (ENTRY_HEAD + KEY_MAX)).div_ceil(self.inner.area.page_size())
+        self.inner.area.buffer_cells
     }
 
     /// The cells at `indexes`, with their references.
     #[inline]
     fn cells(&self, indexes: Range<usize>) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
         let area = &self.inner.area;
-        // Without a buffer the references lie before the arena.
-        let first = self.first_buffer_page().map_or(0, |page| area.reference(page, 0, 0));
-        indexes.filter(move |_| first != 0).filter_map(move |index| {
-            let reference = first.wrapping_add((index * (ENTRY_HEAD + KEY_MAX) / 16) as u32);
-            Some((reference, area.entry(reference)?))
-        })
+        indexes.map(|index| area.buffer_cell(index)).filter_map(|reference| Some((reference, area.entry(reference)?)))
     }
 
     /// The cells that a key with this hash may use.
@@ -136,18 +116,9 @@ impl Store {
         self.cells(first..first + WAYS)
     }
 
-    /// Lets threads use the buffer while the node of `generation` is the segment's. The first call takes pages that
-    /// were never used. `false`: there are too few, so the segment has no buffer.
-    pub fn open_buffer(&self, generation: u64) -> bool {
-        let status = self.buffer_status();
-        if status.page.load(Acquire) == 0 {
-            let taken =
-                self.inner.lock(SIDE_SHARD).ok().and_then(|mut locked| locked.take_pages(self.buffer_page_count()));
-            let Some(first) = taken else { return false };
-            status.page.store(first as u32 + 1, Release);
-        }
-        status.open_for.store(generation, Release);
-        true
+    /// Lets threads use the buffer while the node of `generation` is the segment's.
+    pub fn open_buffer(&self, generation: u64) {
+        self.buffer_status().open_for.store(generation, Release);
     }
 
     /// Makes [`Self::buffer`] refuse.
@@ -193,10 +164,10 @@ impl Store {
     #[cold]
     fn open_cell(&self, (reference, free): (u32, u64), key: Key<'_>, hash: u64, by: i64, ttl_ms: u64) {
         let area = &self.inner.area;
-        let (namespace_len, key_len) = (key.namespace.len() as _, (key.namespace.len() + key.name.len()) as _);
+        let shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
         area.word(reference, TTL).store(ttl_ms, Relaxed);
         area.word(reference, ID).store(0, Relaxed);
-        area.word(reference, 7).store(Shape { chain: 0, key_len, namespace_len, flags: 0 }.encode(), Relaxed);
+        area.word(reference, SHAPE).store(shape.0, Relaxed);
         area.write_key(reference, key);
         let state = u64::from(tag_of(hash)) << 32 | (free + REVISION) & REVISIONS | OPEN;
         area.pair(reference).store(pair(by, Meta(state)), SeqCst);

@@ -3,21 +3,26 @@
 use std::mem::MaybeUninit;
 use std::sync::atomic::Ordering;
 
-use super::lock_free::Quick;
+use super::lock_free::{Quick, count_use};
 use super::session;
 use crate::error::Refusal;
+use crate::kind::{Kind, Write};
 use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
 use crate::segment::damage::guard;
-use crate::store::memory::item::{Content, Item, Kind, clamped};
-use crate::store::memory::layout::{Meta, Shape, shard_of};
+use crate::store::memory::item::{Content, Form, Item, clamped};
+use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
-use crate::store::memory::sweep::Room;
-use crate::store::{Counted, Fail, RequestId, Store, Ttl, Value, WriteRole};
+use crate::store::{Counted, Fail, RequestId, Store, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 
 /// A reply has a placeholder for a longer value. The caller already has the bytes, or reads them when it needs them.
 const STATE_BYTES_MAX: u32 = 4096;
-/// Most attempts of one operation. It reclaims memory between them.
-const ATTEMPTS: usize = 4;
+/// Most attempts of one operation. It makes room between them.
+const ATTEMPTS: usize = 12;
+/// From this attempt on, a write uses scraps instead of evicting more.
+const SCRAPS_FROM_ATTEMPT: usize = 2;
+/// Writes alone raise the uses of an entry up to this. The higher ones are for reads, and for limits that are reached.
+const WRITTEN_USES_MAX: u8 = 5;
 
 /// One operation on one key, under the lock.
 #[derive(Clone, Copy)]
@@ -26,6 +31,8 @@ pub(crate) struct Change<'a> {
     pub hash: u64,
     pub role: WriteRole,
     pub request: Option<RequestId>,
+    /// The kind of what it writes; `None`: as [`Kind::of_write`] says.
+    pub kind: Option<Kind>,
 }
 
 impl Locked<'_> {
@@ -49,7 +56,7 @@ impl Locked<'_> {
     }
 
     /// An entry that begins a new incarnation after `old`, and the unacknowledged amount that is lost with `old`.
-    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, kind: Kind, expires_at: u64) -> (Item, u64) {
+    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, form: Form, expires_at: u64) -> (Item, u64) {
         let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
         let (term, own_stamp, diverged) = match change.role {
             WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
@@ -73,7 +80,9 @@ impl Locked<'_> {
         let incarnation = Incarnation { stamp, origin };
         let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
         let item = Item {
-            kind,
+            form,
+            kind: change.kind.unwrap_or(Kind::Counter),
+            uses: 0,
             own: 0,
             flags,
             diverged,
@@ -118,10 +127,10 @@ impl Locked<'_> {
             Some((_, item)) if live => (item, 0),
             found => {
                 let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
-                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Kind::Counter, expires_at)
+                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Form::Counter, expires_at)
             }
         };
-        if item.kind != Kind::Counter {
+        if item.form != Form::Counter {
             return Err(Fail::Refused(Refusal::NotAnInteger));
         }
         let foreign = item.foreign(self.inner.origin());
@@ -143,6 +152,10 @@ impl Locked<'_> {
             return Ok((counted, at.filter(|_| live)));
         }
         item.flags |= Meta::OWN | Meta::DIRTY;
+        item.uses |= u8::from(live);
+        if item.kind == Kind::Integer {
+            item.kind = Kind::Counter;
+        }
         // A pending share stays pending, because the slot may have moved since this thread chose its role.
         if self.inner.makes_pending(change.role) {
             item.flags |= Meta::PENDING;
@@ -164,19 +177,25 @@ impl Locked<'_> {
     pub fn replace(&mut self, change: &Change<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<u32, Fail> {
         let (found, now_ms) = self.open(change);
         let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
-        self.replace_at(change, found, value, expires_at)
+        self.replace_at(change, Write::Set, found, value, expires_at)
     }
 
     /// Replaces the entry that [`Self::open`] found. `expires_at` is in coarse monotonic milliseconds.
     pub fn replace_at(
         &mut self,
         change: &Change<'_>,
+        write: Write,
         found: Option<(u32, Item)>,
         value: &[u8],
         expires_at: u64,
     ) -> Result<u32, Fail> {
         let incarnation = self.next_version(change.key, found.as_ref(), value);
-        self.replace_in(change, found, value, expires_at, incarnation)
+        let old = found.as_ref().map(|(_, old)| old).filter(|old| old.is_live(self.inner.clock.now_ms()));
+        let kind = match old {
+            Some(old) if change.key.is_session() => session::kind_after_use(old),
+            _ => change.kind.unwrap_or_else(|| Kind::of_write(write, old.map(|old| old.kind), value)),
+        };
+        self.replace_in(&Change { kind: Some(kind), ..*change }, found, value, expires_at, incarnation)
     }
 
     /// Like [`Self::replace_at`], in the given incarnation; `None` begins a new one.
@@ -192,8 +211,14 @@ impl Locked<'_> {
             return Err(Fail::Refused(Refusal::ValueTooLarge));
         }
         let integer = canonical_integer(value);
-        let kind = integer.map_or(Kind::Bytes(value.len() as u32), |_| Kind::Counter);
-        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), kind, expires_at);
+        let form = integer.map_or(Form::Bytes(value.len() as u32), |_| Form::Counter);
+        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), form, expires_at);
+        let old = found.as_ref().map(|(_, old)| old).filter(|old| old.is_live(self.inner.clock.now_ms()));
+        item.kind = match old {
+            Some(old) if old.kind == Kind::Session => Kind::Session,
+            _ => change.kind.unwrap_or_else(|| Kind::of_write(Write::Update, old.map(|old| old.kind), value)),
+        };
+        item.uses = old.map_or(0, |old| old.uses.max((old.uses + 1).min(WRITTEN_USES_MAX)));
         match (change.role, integer) {
             (WriteRole::Owner { term }, integer) if item.term == term => {
                 if let Some(integer) = integer {
@@ -222,15 +247,15 @@ impl Locked<'_> {
     /// Deletes the key. Returns whether it existed, and the tombstone that was written, if any.
     pub fn remove(&mut self, change: &Change<'_>) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
-        let Some((reference, mut item)) = found else { return Ok((false, None)) };
+        let Some((reference, mut item)) = found else { return Ok((false, self.end_evicted(change, now_ms)?)) };
         if !item.is_live(now_ms) {
             let owns = matches!(change.role, WriteRole::Owner { term } if item.term <= term);
-            if item.kind != Kind::Tombstone || !owns || item.diverged.is_some() || !self.inner.options.clustered {
+            if item.form != Form::Tombstone || !owns || item.diverged.is_some() || !self.inner.options.clustered {
                 self.unpin();
                 return Ok((false, None));
             }
             // The key is already deleted. A new stamp makes earlier diverged writes that are still in transit lose.
-            item.expires_at = self.inner.tombstone_expiry(now_ms);
+            (item.kind, item.expires_at) = (Kind::Tombstone, self.inner.tombstone_expiry(now_ms));
             self.restamp(change, &mut item);
             return Ok((false, Some(self.put_item(change, Some(reference), &item, Content::Keep)?)));
         }
@@ -238,7 +263,7 @@ impl Locked<'_> {
             self.free_entry(reference);
             return Ok((true, None));
         }
-        let was_counter = item.kind == Kind::Counter;
+        let was_counter = item.form == Form::Counter;
         if change.key.is_session() && !was_counter {
             item.incarnation = session::deleted(item.incarnation);
         }
@@ -254,7 +279,7 @@ impl Locked<'_> {
         }
         match self.put_item(change, Some(reference), &item, Content::Shares) {
             // There is no memory for the time of the delete, so it ranks as the oldest write over its base.
-            Err(Fail::Need { .. }) => {
+            Err(Fail::Need(_)) => {
                 let (value, _) = self.pin(reference);
                 if was_counter {
                     // Lock-free increments may have run since the failed attempt.
@@ -267,6 +292,17 @@ impl Locked<'_> {
         }
     }
 
+    /// Writes a tombstone for a key without an entry, if other hosts may have missed its eviction and still have it.
+    fn end_evicted(&mut self, change: &Change<'_>, now_ms: u64) -> Result<Option<u32>, Fail> {
+        let unsent_ms = self.area.global().unsent_eviction_ms.load(Ordering::Relaxed);
+        if unsent_ms == 0 || now_ms.saturating_sub(unsent_ms) > TOMBSTONE_GRACE_MS || change.role == WriteRole::Degraded
+        {
+            return Ok(None);
+        }
+        let (item, _) = self.new_incarnation(change, None, Form::Tombstone, self.inner.tombstone_expiry(now_ms));
+        self.put_item(change, None, &item, Content::Shares).map(Some)
+    }
+
     pub fn set_expiry(&mut self, change: &Change<'_>, ttl_ms: Option<u64>) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
         let Some((reference, mut item)) = found.filter(|(_, item)| item.is_live(now_ms)) else {
@@ -274,6 +310,8 @@ impl Locked<'_> {
             return Ok((false, None));
         };
         item.expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+        // A request opens a session by renewing its expiry.
+        item.kind = session::kind_after_use(&item);
         let before = item.diverged;
         self.restamp(change, &mut item);
         let mut bytes = Vec::new();
@@ -285,7 +323,7 @@ impl Locked<'_> {
     /// The entry's state at `now_ms` for a reply; `None`: expired. A long value becomes a placeholder.
     pub fn answer_state(&self, reference: u32, now_ms: u64) -> Option<State> {
         let item = self.load(reference);
-        let whole = item.kind.len().is_none_or(|len| len <= STATE_BYTES_MAX);
+        let whole = item.form.len().is_none_or(|len| len <= STATE_BYTES_MAX);
         self.state_with(reference, &item, now_ms, whole)
     }
 
@@ -296,24 +334,20 @@ impl Locked<'_> {
         if !item.is_live(self.inner.clock.now_ms()) {
             return None;
         }
-        if item.kind == Kind::Counter {
+        let entry = self.area.checked_entry(reference);
+        count_use(entry, entry.halves().0, entry.meta());
+        if item.form == Form::Counter {
             return Some(Value::Int(item.total(self.inner.origin())));
         }
-        if let Kind::Placeholder(len) = item.kind {
+        if let Form::Placeholder(len) = item.form {
             return Some(Value::Placeholder(len));
-        }
-        let cell = self.area.word(reference, 7);
-        let mut shape = Shape::decode(cell.load(Ordering::Relaxed));
-        if shape.flags & Shape::REFERENCED == 0 {
-            shape.flags |= Shape::REFERENCED;
-            cell.store(shape.encode(), Ordering::Relaxed);
         }
         Some(Value::Bytes(self.load_bytes(reference, &item).into()))
     }
 }
 
 impl Store {
-    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it reclaims memory and retries.
+    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it makes room and retries.
     pub(crate) fn attempt<R>(
         &self,
         hash: u64,
@@ -322,7 +356,7 @@ impl Store {
         self.attempt_for(hash, Room::Own, attempt)
     }
 
-    /// Like [`Self::attempt`]; `room` decides which entries may be evicted.
+    /// Like [`Self::attempt`]; `room` says what it may do for memory.
     pub(crate) fn attempt_for<R>(
         &self,
         hash: u64,
@@ -338,25 +372,30 @@ impl Store {
         room: Room,
         mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
     ) -> Result<R, Fail> {
-        let index = shard_of(hash);
-        let mut last = None;
-        for tried in 0..ATTEMPTS {
-            let mut locked = self.inner.lock(index)?;
-            match attempt(&mut locked) {
-                Err(Fail::Need { class, pages }) => {
-                    drop(locked);
-                    last = Some(Fail::Need { class, pages });
-                    // The retry also needs the pages that the failed attempt took and released, so ask for more each
-                    // time.
-                    if !self.inner.reclaim(index, class, pages + tried, room) {
-                        break;
-                    }
+        let (mut tried, mut takes_scraps) = (0, room == Room::Free);
+        loop {
+            let mut locked = self.inner.lock(shard_of(hash))?;
+            (locked.room, locked.takes_scraps) = (room, takes_scraps);
+            let (result, allocated) = (attempt(&mut locked), locked.allocated);
+            drop(locked);
+            let Err(Fail::Need(need)) = result else {
+                if allocated != 0 && room == Room::Own && self.inner.options.clustered {
+                    self.inner.restore_slack(allocated);
                 }
-                done => return done,
+                return result;
+            };
+            tried += 1;
+            // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
+            let may_evict = takes_scraps || room == Room::Own && self.inner.slack_used() != 0;
+            // Other writers may take what it frees, so it frees more each time.
+            let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
+            let has_room = may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes);
+            if !has_room && (takes_scraps || need.is_capped && may_evict) {
+                self.inner.count_refusal(need.kind);
+                return Err(Fail::Refused(Refusal::MemoryFull));
             }
+            takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
         }
-        self.segment().metrics().memory_full.fetch_add(1, Ordering::Relaxed);
-        Err(last.map_or(Fail::Refused(Refusal::Busy), |_| Fail::Refused(Refusal::MemoryFull)))
     }
 
     pub(crate) fn run<R>(
@@ -366,7 +405,7 @@ impl Store {
     ) -> Result<R, Refusal> {
         self.attempt(hash, attempt).map_err(|fail| match fail {
             Fail::Refused(refusal) => refusal,
-            Fail::Need { .. } | Fail::Handled => Refusal::MemoryFull,
+            Fail::Need(_) | Fail::Handled => Refusal::MemoryFull,
         })
     }
 
@@ -374,7 +413,7 @@ impl Store {
     #[inline(always)]
     pub(crate) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
         let role = if self.inner.is_provisional(key) { WriteRole::Degraded } else { role };
-        Change { key, hash: self.inner.area.hash(key), role, request: None }
+        Change { key, hash: self.inner.area.hash(key), role, request: None, kind: None }
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
@@ -386,7 +425,8 @@ impl Store {
     /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
     #[inline(always)]
     pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
-        self.inner.try_increment(key, self.inner.area.hash(key), role, |value, _| value.checked_add(by))
+        self.inner
+            .try_increment(key, self.inner.area.hash(key), role, |value, _| Some((value.checked_add(by)?, Meta::USE)))
     }
 
     /// Like [`Self::incr`], under the shard's lock.
@@ -395,13 +435,36 @@ impl Store {
         self.run(change.hash, |locked| locked.increment_by(&change, by, ttl_ms))
     }
 
+    /// Like [`Self::incr`]. A counter that it creates gets `kind`.
+    pub fn incr_as(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        by: i64,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<Counted, Refusal> {
+        if let Some(counted) = self.try_incr(key, by, role) {
+            return Ok(counted);
+        }
+        let change = Change { kind, ..self.change(key, role) };
+        self.run(change.hash, |locked| locked.increment_by(&change, by, ttl_ms))
+    }
+
     /// Adds an unresolved increment to this host's share, like a degraded [`incr`](Self::incr). `answered_at` is this
     /// host's stamp of the moment when the caller got its degraded answer.
     ///
     /// If the key was deleted after that (with or without an owner) and is still deleted, the increment counts as lost:
     /// its incarnation has ended.
-    pub fn incr_late(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, answered_at: u64) -> Result<(), Refusal> {
-        let change = self.change(key, WriteRole::Degraded);
+    pub fn incr_late(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        by: i64,
+        ttl_ms: Option<u64>,
+        answered_at: u64,
+    ) -> Result<(), Refusal> {
+        let change = Change { kind, ..self.change(key, WriteRole::Degraded) };
         self.run(change.hash, |locked| {
             let (found, _) = locked.open(&change);
             if found.is_some_and(|(_, item)| item.deleted_at().is_some_and(|at| at > answered_at)) {
@@ -416,7 +479,19 @@ impl Store {
     /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing
     /// changed): ValueTooLarge, MemoryFull, Busy.
     pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<(), Refusal> {
-        let change = self.change(key, role);
+        self.set_as(None, key, value, ttl_ms, role)
+    }
+
+    /// Like [`Self::set`]. The value gets `kind`.
+    pub fn set_as(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        value: &[u8],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<(), Refusal> {
+        let change = Change { kind, ..self.change(key, role) };
         self.run(change.hash, |locked| locked.replace(&change, value, ttl_ms).map(|_| ()))
     }
 
@@ -480,7 +555,7 @@ impl Store {
         let locked = self.inner.lock(shard_of(hash)).ok()?;
         let reference = locked.find(key, hash)?;
         let item = locked.load(reference);
-        let whole = item.kind.len().is_none_or(|len| len <= whole_max);
+        let whole = item.form.len().is_none_or(|len| len <= whole_max);
         locked.state_with(reference, &item, self.inner.clock.now_ms(), whole)
     }
 }

@@ -2,19 +2,20 @@
 
 use super::change::Change;
 use crate::error::Refusal;
+use crate::kind::Write;
 use crate::record::{Incarnation, Key};
-use crate::store::memory::item::{Item, Kind};
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
 
 impl Locked<'_> {
     /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
     fn text_of(&self, reference: u32, item: &Item) -> Result<Vec<u8>, Fail> {
-        match item.kind {
-            Kind::Counter => Ok(item.total(self.inner.origin()).to_string().into_bytes()),
-            Kind::Bytes(_) => Ok(self.load_bytes(reference, item)),
-            Kind::Placeholder(_) => Err(Fail::Refused(Refusal::Busy)),
-            Kind::Tombstone => Ok(Vec::new()),
+        match item.form {
+            Form::Counter => Ok(item.total(self.inner.origin()).to_string().into_bytes()),
+            Form::Bytes(_) => Ok(self.load_bytes(reference, item)),
+            Form::Placeholder(_) => Err(Fail::Refused(Refusal::Busy)),
+            Form::Tombstone => Ok(Vec::new()),
         }
     }
 
@@ -36,7 +37,7 @@ impl Locked<'_> {
             _ => (Vec::new(), 0),
         };
         value.extend_from_slice(more);
-        let reference = self.replace_at(change, found, &value, expires_at)?;
+        let reference = self.replace_at(change, Write::Update, found, &value, expires_at)?;
         Ok((value.len(), reference))
     }
 
@@ -66,7 +67,8 @@ impl Locked<'_> {
         match new {
             Some(new) => {
                 let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
-                Ok((true, Some(self.replace_at(change, found, new, expires_at)?)))
+                let write = if there.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
+                Ok((true, Some(self.replace_at(change, write, found, new, expires_at)?)))
             }
             None => {
                 self.unpin();

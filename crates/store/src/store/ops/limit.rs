@@ -5,19 +5,42 @@
 
 use super::change::Change;
 use crate::error::Refusal;
+use crate::kind::Write;
 use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
-use crate::store::memory::item::Kind;
+use crate::store::memory::item::{Form, Item};
+use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
+
+/// The bits that a decision adds to the uses of a limit's entry. A flood evicts the clients at their limit last.
+fn uses_after(decision: &Decision) -> u64 {
+    if decision.remaining == 0 || !decision.allowed { Meta::USES } else { Meta::USE }
+}
 
 impl Locked<'_> {
     /// Returns the decision of `rule`, and the entry if the hit was counted.
     pub fn limit(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(Decision, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
+        // The first hit of a client is no sign that it will come again.
+        let known = found.as_ref().filter(|(_, item)| item.is_live(now_ms)).map(|(reference, _)| *reference);
+        let (decision, written) = self.decide(change, (found, now_ms), rule, hit)?;
+        if let Some(reference) = known.filter(|_| uses_after(&decision) == Meta::USES) {
+            self.change_pair(reference, |value, meta| Some((value, meta.with_uses(Meta::USES_MAX))));
+        }
+        Ok((decision, written))
+    }
+
+    fn decide(
+        &mut self,
+        change: &Change<'_>,
+        (found, now_ms): (Option<(u32, Item)>, u64),
+        rule: &Rule,
+        hit: Hit,
+    ) -> Result<(Decision, Option<u32>), Fail> {
         let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.expires_at != 0);
         if rule.policy == Policy::Fixed {
-            let held = held.filter(|(_, item)| item.kind == Kind::Counter);
+            let held = held.filter(|(_, item)| item.form == Form::Counter);
             let count = held.map_or(0, |(_, item)| item.total(self.inner.origin()));
             let (decision, delta) = rule.count(hit, count, held.map(|(_, item)| item.expires_at - now_ms));
             if delta == 0 {
@@ -31,13 +54,13 @@ impl Locked<'_> {
             // Replace the state that another policy left.
             let value = delta.to_string();
             let expires_at = self.inner.expiry_after(now_ms, Some(rule.window_ms));
-            return Ok((decision, Some(self.replace_at(change, found, value.as_bytes(), expires_at)?)));
+            return Ok((decision, Some(self.replace_at(change, Write::Set, found, value.as_bytes(), expires_at)?)));
         }
-        if held.is_some_and(|(_, item)| matches!(item.kind, Kind::Placeholder(_))) {
+        if held.is_some_and(|(_, item)| matches!(item.form, Form::Placeholder(_))) {
             // This host had no memory for the limit's state. The limit must not look unused.
             return Err(Fail::Refused(Refusal::Busy));
         }
-        let held = held.filter(|(_, item)| matches!(item.kind, Kind::Bytes(_)));
+        let held = held.filter(|(_, item)| matches!(item.form, Form::Bytes(_)));
         let bytes = held.map(|(reference, item)| (self.load_bytes(*reference, item), item.expires_at - now_ms));
         let (decision, memory) = rule.weigh(hit, bytes.as_ref().map(|(bytes, left_ms)| (&bytes[..], *left_ms)));
         let Some((bytes, left_ms)) = memory else {
@@ -45,7 +68,7 @@ impl Locked<'_> {
             return Ok((decision, None));
         };
         let expires_at = self.inner.expiry_after(now_ms, Some(left_ms));
-        Ok((decision, Some(self.replace_at(change, found, &bytes, expires_at)?)))
+        Ok((decision, Some(self.replace_at(change, Write::Set, found, &bytes, expires_at)?)))
     }
 }
 
@@ -69,7 +92,7 @@ impl Store {
             let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |count, left_ms| {
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);
-                count.checked_add(delta)
+                Some((count.checked_add(delta)?, uses_after(&decided)))
             });
             if let (Some(_), Some(decision)) = (counted, decision) {
                 return Ok(decision);

@@ -1,14 +1,14 @@
 //! The lock-free path: increments and reads of a live counter with only the own share, and reads of short values.
 //!
-//! The meta is read before the key is compared. The swap (or a read of the pair) then proves that the revision is
-//! unchanged, so the entry had this key throughout. A miss, or the copy of a short value, is valid only if the shard's
-//! sequence lock shows that no chain has changed.
+//! A reader may follow a reference into memory that has another use by then. So what it has found is valid only if the
+//! shard's sequence lock is unchanged. From then on the revision in the meta guards the entry: the swap of an increment
+//! fails if any transaction has come between.
 
 use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
 
 use crate::record::Key;
-use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, tag_of, unpair};
+use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
 use crate::store::{Counted, StoreCore, Ttl, Value, WriteRole};
 
 /// A longer chain is walked under the lock, because concurrent changes may have sent the reader into another list.
@@ -20,12 +20,14 @@ const SHORT: usize = 64;
 /// The buffer for such a value.
 pub(crate) type Short = [MaybeUninit<u64>; SHORT];
 
-enum Lookup<'a> {
-    /// The entry, its reference, and its meta before its key was compared.
-    Entry(EntryRef<'a>, u32, Meta),
-    Nothing,
-    /// Take the lock.
-    Unsure,
+/// The entry of a key, with its words at one moment.
+#[derive(Clone, Copy)]
+struct Seen<'a> {
+    entry: EntryRef<'a>,
+    meta: Meta,
+    shape: Shape,
+    /// The shard's sequence lock. If it is odd, a transaction may have written only some of the entry's words.
+    seq: u64,
 }
 
 /// An answer without the lock.
@@ -36,101 +38,116 @@ pub(crate) enum Quick<T> {
     Unsure,
 }
 
-pub(crate) fn same_revision(one: Meta, other: Meta) -> bool {
-    one.0 >> Meta::REVISION == other.0 >> Meta::REVISION
-}
-
 impl StoreCore {
     #[inline(always)]
-    fn look(&self, key: Key<'_>, hash: u64) -> Lookup<'_> {
+    fn look(&self, key: Key<'_>, hash: u64) -> Quick<Seen<'_>> {
         let area = &self.area;
         if area.segment().is_damaged() {
-            return Lookup::Unsure;
+            return Quick::Unsure;
         }
-        let shard = area.shard(shard_of(hash));
-        let seq = shard.seq.load(Ordering::Acquire);
-        let (cell, shift) = area.bucket(hash);
-        let mut reference = (cell.load(Ordering::Acquire) >> shift) as u32;
+        let seq = area.shard(shard_of(hash)).seq.load(Ordering::Acquire);
+        let mut reference = area.first_of(area.bucket_of(hash));
         for _ in 0..STEPS {
-            if reference == 0 {
-                fence(Ordering::Acquire);
-                let quiet = seq & 1 == 0 && shard.seq.load(Ordering::Relaxed) == seq;
-                return if quiet { Lookup::Nothing } else { Lookup::Unsure };
-            }
-            let Some(entry) = area.entry(reference) else { return Lookup::Unsure };
-            let word = entry.words[2].load(Ordering::Acquire);
-            if (word >> 32) as u32 == tag_of(hash) {
-                let before = entry.meta();
-                if entry.key_is(key) {
-                    return Lookup::Entry(entry, reference, before);
+            let Some(entry) = area.entry(reference) else {
+                let is_absent = reference == 0 && seq & 1 == 0 && self.is_unchanged(hash, seq);
+                return if is_absent { Quick::Absent } else { Quick::Unsure };
+            };
+            let meta = entry.meta();
+            if meta.matches(hash) {
+                let shape = entry.shape();
+                if entry.key_is_of_shape(key, shape) {
+                    let seen = Seen { entry, meta, shape, seq };
+                    return if self.is_unchanged(hash, seq) { Quick::Found(seen) } else { Quick::Unsure };
+                }
+                if shape.has(Shape::KEY_CHAIN) {
+                    break;
                 }
             }
-            reference = word as u32;
+            reference = entry.next();
         }
-        Lookup::Unsure
+        Quick::Unsure
+    }
+
+    /// Whether no transaction of the shard has begun or ended since its sequence lock was `seq`. An entry's memory is
+    /// freed only after such an end.
+    #[inline(always)]
+    fn is_unchanged(&self, hash: u64, seq: u64) -> bool {
+        fence(Ordering::Acquire);
+        self.area.shard(shard_of(hash)).seq.load(Ordering::Relaxed) == seq
     }
 
     /// Changes a counter without the lock. `next` maps the value and the remaining milliseconds to the new value, which
-    /// may be the same. `None`: the caller must take the lock.
+    /// may be the same, and to bits for the entry's uses. `None`: the caller must take the lock.
     #[inline(always)]
     pub(crate) fn try_increment(
         &self,
         key: Key<'_>,
         hash: u64,
         role: WriteRole,
-        mut next: impl FnMut(i64, Option<u64>) -> Option<i64>,
+        mut next: impl FnMut(i64, Option<u64>) -> Option<(i64, u64)>,
     ) -> Option<Counted> {
-        let Lookup::Entry(entry, reference, first) = self.look(key, hash) else { return None };
+        let Quick::Found(Seen { entry, meta: first, shape, .. }) = self.look(key, hash) else { return None };
         let (cell, incarnation) = (entry.pair, entry.incarnation());
         let set = self.flags(Meta::OWN | Meta::DIRTY | if self.makes_pending(role) { Meta::PENDING } else { 0 });
-        let (mut value, mut meta) = entry.halves();
+        // A transaction pins a counter before it writes the shape, so a meta without the pin belongs to `shape`.
+        let (mut value, mut meta) = (entry.halves().0, first);
         loop {
-            if !meta.has(Meta::LIVE | Meta::COUNTER)
-                || meta.0 & (Meta::PINNED | Meta::SHARES) != 0
-                || !same_revision(meta, first)
-            {
+            let state = Meta::LIVE | Meta::COUNTER | Meta::PINNED | Meta::SHARES | Meta::UNCOUNTED;
+            if meta.0 & state != Meta::LIVE | Meta::COUNTER {
                 return None;
             }
             let mut ttl_ms = None;
-            if meta.expires_at() != 0 {
+            if shape.expires_at() != 0 {
                 // The clock is read after the pair, so an increment never counts past the expiry that it saw.
-                ttl_ms = Some(meta.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
+                ttl_ms = Some(shape.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
             }
-            let after = next(value, ttl_ms)?;
-            if after == value && cell.load(Ordering::Acquire) == pair(value, meta) {
+            let (after, uses) = next(value, ttl_ms)?;
+            let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });
+            if after == value && cell.load(Ordering::Acquire) == pair(value, changed) {
                 return Some(Counted { value, incarnation, created: false, ttl_ms });
             }
-            let swapped = pair(after, Meta(meta.0 | set));
-            match cell.compare_exchange(pair(value, meta), swapped, Ordering::SeqCst, Ordering::Acquire) {
+            let news = Meta(changed.0 & !meta.0 & (Meta::DIRTY | Meta::PENDING));
+            if news.0 != 0 {
+                // Also before the swap, in case this process is killed right after it.
+                self.hint_quietly(self.area.bucket_of(hash), news);
+            }
+            match cell.compare_exchange(pair(value, meta), pair(after, changed), Ordering::SeqCst, Ordering::Acquire) {
                 Ok(_) => {
                     self.wakeup(hash).wake();
-                    if set & !meta.0 & Meta::DIRTY != 0 {
-                        self.hint(self.area.page_of(reference));
-                    }
-                    if set & !meta.0 & Meta::PENDING != 0 {
-                        self.count_pending(false, true);
-                        self.count_degraded(key);
+                    if news.0 != 0 {
+                        self.announce(key, hash, news);
                     }
                     return Some(Counted { value: after, incarnation, created: false, ttl_ms });
                 }
                 Err(other) => (value, meta) = unpair(other),
             }
+            if !meta.has_revision_of(first) {
+                return None;
+            }
         }
     }
 
-    /// The value, meta and reference of a live entry, read without the lock.
-    #[inline]
-    fn peek(&self, key: Key<'_>, hash: u64) -> Quick<(i64, Meta, u32)> {
+    /// Records that an increment has set the flags of `news`.
+    #[inline(never)]
+    fn announce(&self, key: Key<'_>, hash: u64, news: Meta) {
+        self.hint(self.area.bucket_of(hash), news);
+        if news.has(Meta::PENDING) {
+            self.count_pending(false, true);
+            self.count_degraded(key);
+        }
+    }
+
+    /// A live entry with its value, read without the lock.
+    #[inline(always)]
+    fn peek(&self, key: Key<'_>, hash: u64) -> Quick<(i64, Seen<'_>)> {
         match self.look(key, hash) {
-            Lookup::Nothing => Quick::Absent,
-            Lookup::Unsure => Quick::Unsure,
-            Lookup::Entry(entry, reference, before) => {
-                fence(Ordering::Acquire);
-                let (value, meta) = unpair(entry.pair.load(Ordering::Acquire));
-                if !meta.has(Meta::LIVE) || !same_revision(meta, before) {
-                    return Quick::Unsure;
-                }
-                Quick::Found((value, meta, reference))
+            Quick::Absent => Quick::Absent,
+            Quick::Unsure => Quick::Unsure,
+            Quick::Found(seen) => {
+                let (value, meta) = unpair(seen.entry.pair.load(Ordering::Acquire));
+                let is_whole = seen.seq & 1 == 0 || seen.meta.0 & (Meta::COUNTER | Meta::PINNED) == Meta::COUNTER;
+                let is_valid = is_whole && meta.has(Meta::LIVE) && meta.has_revision_of(seen.meta);
+                if is_valid { Quick::Found((value, Seen { meta, ..seen })) } else { Quick::Unsure }
             }
         }
     }
@@ -138,38 +155,32 @@ impl StoreCore {
     /// Reads a counter or a short value without the lock. The bytes are copied to `short`.
     #[inline]
     pub(crate) fn peek_value<'s>(&self, key: Key<'_>, hash: u64, short: &'s mut Short) -> Quick<Value<'s>> {
-        let seq = &self.area.shard(shard_of(hash)).seq;
-        let before = seq.load(Ordering::Acquire);
-        match self.peek(key, hash) {
-            Quick::Found((_, meta, _)) if meta.expired(|| self.clock.now_ms()) => Quick::Absent,
-            Quick::Found((value, meta, _)) if meta.has(Meta::COUNTER) && !meta.has(Meta::SHARES) => {
-                Quick::Found(Value::Int(value))
-            }
-            Quick::Found((value, meta, reference)) if meta.has_bytes() => {
-                let bytes = self.peek_bytes(reference, value as u64, short);
-                fence(Ordering::Acquire);
-                // Every transaction that changes or frees an entry's bytes also changes `seq`.
-                let quiet = before & 1 == 0 && seq.load(Ordering::Relaxed) == before;
-                bytes.filter(|_| quiet).map_or(Quick::Unsure, |bytes| Quick::Found(Value::Bytes(bytes.into())))
-            }
-            Quick::Absent => Quick::Absent,
-            _ => Quick::Unsure,
+        let (value, Seen { entry, meta, shape, seq }) = match self.peek(key, hash) {
+            Quick::Found(found) => found,
+            Quick::Absent => return Quick::Absent,
+            Quick::Unsure => return Quick::Unsure,
+        };
+        if shape.expired(|| self.clock.now_ms()) {
+            return Quick::Absent;
         }
+        let read = if meta.0 & (Meta::COUNTER | Meta::SHARES) == Meta::COUNTER {
+            Value::Int(value)
+        } else {
+            let bytes = meta.has_bytes().then(|| self.peek_bytes(entry.chain(), value as u64, short)).flatten();
+            let Some(bytes) = bytes.filter(|_| self.is_unchanged(hash, seq)) else { return Quick::Unsure };
+            Value::Bytes(bytes.into())
+        };
+        count_use(entry, value, meta);
+        Quick::Found(read)
     }
 
     /// Copies an entry's bytes, if they are in one piece and no records precede them. `value` is then their length.
     #[inline]
-    fn peek_bytes<'s>(&self, reference: u32, value: u64, short: &'s mut Short) -> Option<&'s [u8]> {
-        let shape = Shape::decode(self.area.word(reference, 7).load(Ordering::Acquire));
+    fn peek_bytes<'s>(&self, chain: u32, value: u64, short: &'s mut Short) -> Option<&'s [u8]> {
         let len = usize::try_from(value).ok().filter(|len| (1..=SHORT * 8).contains(len))?;
-        // The CLOCK hand has cleared the flag. Only a read under the lock can set it again.
-        if shape.flags & Shape::REFERENCED == 0 {
-            return None;
-        }
         let words = &mut short[..len.div_ceil(8)];
         let mut head = [MaybeUninit::uninit()];
-        let is_read =
-            self.area.read_words(shape.chain, 0, &mut head) && self.area.read_words(shape.chain, PIECE_HEAD, words);
+        let is_read = self.area.read_words(chain, 0, &mut head) && self.area.read_words(chain, PIECE_HEAD, words);
         // SAFETY: if `is_read`, `read_words` has initialised `head` and `words`. Any bit pattern is a valid byte.
         unsafe {
             let whole = is_read && head[0].assume_init() == (len as u64) << 32;
@@ -181,8 +192,8 @@ impl StoreCore {
     #[inline]
     pub(crate) fn peek_ttl(&self, key: Key<'_>, hash: u64) -> Quick<Ttl> {
         match self.peek(key, hash) {
-            Quick::Found((_, meta, _)) if meta.expires_at() == 0 => Quick::Found(Ttl::NoExpiry),
-            Quick::Found((_, meta, _)) => match meta.expires_at().checked_sub(self.clock.now_ms()) {
+            Quick::Found((_, seen)) if seen.shape.expires_at() == 0 => Quick::Found(Ttl::NoExpiry),
+            Quick::Found((_, seen)) => match seen.shape.expires_at().checked_sub(self.clock.now_ms()) {
                 Some(left) if left > 0 => Quick::Found(Ttl::Ms(left)),
                 _ => Quick::Found(Ttl::NoKey),
             },
@@ -192,25 +203,40 @@ impl StoreCore {
     }
 }
 
-/// Where the entry of a key was, and what it held. The default: the key had no entry.
-#[cfg(feature = "testing")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Revision(u32, u128);
+/// Counts a read of an entry that had this value and meta, unless another thread has changed it since.
+#[inline(always)]
+pub(crate) fn count_use(entry: EntryRef<'_>, value: i64, meta: Meta) {
+    if !meta.has(Meta::USES) {
+        let (before, after) = (pair(value, meta), pair(value, Meta(meta.0 + Meta::USE)));
+        let _ = entry.pair.compare_exchange(before, after, Ordering::Relaxed, Ordering::Relaxed);
+    }
+}
 
-#[cfg(feature = "testing")]
 impl crate::store::Store {
-    /// A value that differs from `known` after every change of the key's entry.
+    /// Counts a read that this host has answered for another, so that eviction spares the key.
+    pub fn count_read(&self, key: Key<'_>) {
+        if let Quick::Found((value, seen)) = self.inner.peek(key, self.inner.area.hash(key)) {
+            count_use(seen.entry, value, seen.meta);
+        }
+    }
+
+    /// A value that differs after every change of the key's entry.
+    #[cfg(feature = "testing")]
     pub fn revision(&self, key: Key<'_>, known: Revision) -> Revision {
+        let (area, hash) = (&self.inner.area, self.inner.area.hash(key));
         let at = |reference| {
-            let (value, meta) = self.inner.area.checked_entry(reference).halves();
-            Revision(reference, pair(value, Meta(meta.0 & !Meta::DIRTY)))
+            let (value, meta) = area.checked_entry(reference).halves();
+            Revision(reference, pair(value, Meta(meta.0 & !(Meta::DIRTY | Meta::USES))))
         };
         if known.0 != 0 && at(known.0) == known {
             return known;
         }
-        match self.inner.look(key, self.inner.area.hash(key)) {
-            Lookup::Entry(_, reference, _) => at(reference),
-            Lookup::Nothing | Lookup::Unsure => Revision::default(),
-        }
+        let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
+        if matches!(self.inner.look(key, hash), Quick::Absent) { None } else { find() }.map(at).unwrap_or_default()
     }
 }
+
+/// Where the entry of a key was, and what it held. The default: the key had no entry.
+#[cfg(feature = "testing")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Revision(u32, u128);

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::change::Change;
 use crate::error::NoReply::NotApplied;
 use crate::error::{CallResult, Cause, Refusal};
+use crate::kind::Kind;
 use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::{Key, Limited, RequestId, State};
@@ -21,6 +22,8 @@ pub enum Op {
         deltas: Vec<i64>,
         /// Milliseconds; `None`: no expiry on creation.
         ttl_ms: Option<u64>,
+        /// The kind of a counter that they create; `None`: a counter of a script.
+        kind: Option<Kind>,
     },
     /// Replaces the value. `None`: no expiry.
     Set {
@@ -28,6 +31,8 @@ pub enum Op {
         value: Bytes,
         /// Milliseconds.
         ttl_ms: Option<u64>,
+        /// `None`: the operation and the value decide.
+        kind: Option<Kind>,
     },
     /// Sets the value unless the key exists. Never degraded.
     SetNx {
@@ -35,6 +40,8 @@ pub enum Op {
         value: Bytes,
         /// Milliseconds.
         ttl_ms: Option<u64>,
+        /// `None`: the operation and the value decide.
+        kind: Option<Kind>,
     },
     /// Adds bytes at the end of the value. Never degraded.
     Append {
@@ -49,6 +56,8 @@ pub enum Op {
         new: Option<Bytes>,
         /// The TTL of the new value, in milliseconds.
         ttl_ms: Option<u64>,
+        /// `None`: the operation and the value decide.
+        kind: Option<Kind>,
     },
     /// Decides a hit by a rate limit, and counts it if it is allowed.
     Limit {
@@ -112,6 +121,17 @@ impl Op {
         }
     }
 
+    /// The kind that the caller has named for the key.
+    pub fn key_kind(&self) -> Option<Kind> {
+        match self {
+            Self::Incr { kind, .. } | Self::Set { kind, .. } | Self::SetNx { kind, .. } | Self::Cas { kind, .. } => {
+                *kind
+            }
+            Self::Append { .. } | Self::Limit { .. } | Self::LimitAll(_) => None,
+            Self::Del | Self::Expire { .. } | Self::Get { .. } => None,
+        }
+    }
+
     /// Its label in `ephpm_kv_ops_total`.
     pub fn kind(&self) -> OpKind {
         match self {
@@ -161,22 +181,22 @@ struct Executed {
 impl Locked<'_> {
     fn execute(&mut self, change: &Change<'_>, op: &Op) -> Result<Executed, Fail> {
         let done = |(done, reference)| (Outcome::Done(done), reference);
-        let mut at_ms = None;
+        let (change, mut at_ms) = (&Change { kind: op.key_kind(), ..*change }, None);
         let (outcome, reference) = match op {
-            Op::Incr { deltas, ttl_ms } => {
+            Op::Incr { deltas, ttl_ms, .. } => {
                 let mut values = Vec::with_capacity(deltas.len());
                 let (counted, reference) = self.increment(change, deltas, *ttl_ms, |value| values.push(value))?;
-                let expires_at = |reference| self.area.checked_entry(reference).meta().expires_at();
+                let expires_at = |reference| self.area.checked_entry(reference).shape().expires_at();
                 at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| expires_at(reference) - left);
                 (Outcome::Values(values), reference)
             }
-            Op::Set { value, ttl_ms } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
-            Op::SetNx { value, ttl_ms } => done(self.set_nx(change, value, *ttl_ms)?),
+            Op::Set { value, ttl_ms, .. } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
+            Op::SetNx { value, ttl_ms, .. } => done(self.set_nx(change, value, *ttl_ms)?),
             Op::Append { value } => {
                 let (len, reference) = self.append(change, value)?;
                 (Outcome::Values(vec![Ok(len as i64)]), Some(reference))
             }
-            Op::Cas { expected, new, ttl_ms } => {
+            Op::Cas { expected, new, ttl_ms, .. } => {
                 done(self.cas(change, expected.as_deref(), new.as_deref(), *ttl_ms)?)
             }
             Op::Limit { rule, hit } => {
@@ -197,8 +217,8 @@ impl Store {
         let outcome = match op {
             _ if role == WriteRole::Degraded && op.is_conditional() => Err(Refusal::NoOwner),
             // These four try without the lock first.
-            Op::Incr { deltas, ttl_ms } => {
-                let incr = |delta: &i64| self.incr(key, *delta, *ttl_ms, role).map(|counted| counted.value);
+            Op::Incr { deltas, ttl_ms, kind } => {
+                let incr = |delta: &i64| self.incr_as(*kind, key, *delta, *ttl_ms, role).map(|counted| counted.value);
                 Ok(Outcome::Values(deltas.iter().map(incr).collect()))
             }
             Op::Limit { rule, hit } => self.limit(key, rule, *hit, role).map(Outcome::Decided),
@@ -237,7 +257,7 @@ impl Store {
             Ok(reply) => return Ok(reply),
             Err(Fail::Handled) => return Err(NotApplied(Cause::Rejected)),
             Err(Fail::Refused(refusal)) => refusal,
-            Err(Fail::Need { .. }) => Refusal::MemoryFull,
+            Err(Fail::Need(_)) => Refusal::MemoryFull,
         };
         let state = self.inner.lock(shard_of(change.hash)).ok().and_then(|locked| {
             let reference = locked.find(key, change.hash)?;

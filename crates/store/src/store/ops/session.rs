@@ -8,12 +8,11 @@
 //! deletes, 24 that count the writes since the last delete, and 8 random bits. Within one lineage the version with the
 //! higher counts wins, regardless of terms. A delete has the highest write count.
 
-use std::sync::atomic::Ordering;
-
+use super::change::Change;
 use crate::error::Refusal;
+use crate::kind::Kind;
 use crate::record::{Body, Incarnation, Key, State, canonical_integer};
-use crate::store::memory::item::{Item, Kind};
-use crate::store::memory::layout::{Meta, SHARDS, Shape, unpair};
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::{Store, StoreCore, WriteRole};
 
@@ -25,13 +24,6 @@ const LINEAGE: u64 = FLAG - (1 << 40);
 
 /// Set in the version of a delete.
 const DELETED: u64 = 0xffff_ffff;
-
-/// Eviction spares used sessions while they make up less than this many tenths of all values. The rest lets a new
-/// session survive until its second request.
-const SPARED_OF_TEN: u64 = 9;
-
-/// Time between two warnings about evicted sessions, in milliseconds.
-const WARN_EVERY_MS: u64 = 60_000;
 
 /// Whether this is the incarnation of a session.
 pub(crate) fn is_version(incarnation: Incarnation) -> bool {
@@ -81,6 +73,11 @@ pub(crate) fn is_newer(a: &State, b: &State) -> bool {
     is_written(a) && is_written(b) && is_after(a.incarnation, b.incarnation)
 }
 
+/// The kind of a live entry after a request has opened or written it. The first request of a session finds it empty.
+pub(crate) fn kind_after_use(item: &Item) -> Kind {
+    if item.kind == Kind::NewSession && item.form.len() != Some(0) { Kind::Session } else { item.kind }
+}
+
 impl Locked<'_> {
     /// The version for writing `value` over `found`; `None`: not a session. Unchanged bytes keep their version, because
     /// both the owner and the caller make a write whose reply is lost.
@@ -93,24 +90,13 @@ impl Locked<'_> {
                 item.is_live(self.inner.clock.now_ms()) || item.incarnation == deleted(item.incarnation)
             }) {
                 Some((at, item))
-                    if item.kind == Kind::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value =>
+                    if item.form == Form::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value =>
                 {
                     item.incarnation
                 }
                 other => self.inner.version_after(other.map(|(_, item)| item.incarnation)),
             },
         )
-    }
-
-    /// Whether `item`, which replaces the entry `at`, is a session that a second request has opened. The first request
-    /// finds it empty, and each later one gives it a new stamp.
-    pub fn is_used_session(&self, key: Key<'_>, at: u32, item: &Item) -> bool {
-        if item.kind.len().is_none() || !key.is_session() {
-            return false;
-        }
-        let (len, meta) = unpair(self.area.pair(at).load(Ordering::Relaxed));
-        let had_data = meta.has(Meta::LIVE) && len as u32 != 0;
-        self.has_flag(at, Shape::USED) || had_data && self.area.word(at, 5).load(Ordering::Relaxed) != item.stamp
     }
 }
 
@@ -121,22 +107,6 @@ impl StoreCore {
         let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
         // Never 0xff, so that no write looks like a delete.
         incarnation_of(counts | (mixed(now) % 0xff), now.origin)
-    }
-
-    /// Updates the number of used sessions with local bytes. `before` and `after` say whether the entry counts as one.
-    pub(crate) fn count_used(&self, before: bool, after: bool) {
-        if before != after {
-            let change = |count: u64| count.checked_add_signed(if after { 1 } else { -1 });
-            let _ =
-                self.area.segment().annex().used_sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
-        }
-    }
-
-    /// Whether eviction looks for other values before it takes used sessions.
-    pub(crate) fn spares_used_sessions(&self) -> bool {
-        let used = self.area.segment().annex().used_sessions.load(Ordering::Relaxed);
-        let values = (0..SHARDS).map(|index| self.area.shard(index).live_bytes.load(Ordering::Relaxed));
-        used != 0 && used / SPARED_OF_TEN < values.fold(0, u64::saturating_add) / 10
     }
 }
 
@@ -159,23 +129,17 @@ impl Store {
                 locked.unpin();
                 return Ok(false);
             }
+            let kind = found.as_ref().filter(|(_, held)| held.is_live(now_ms)).map(|(_, held)| kind_after_use(held));
             locked
-                .replace_in(&change, found, value, self.inner.expiry_after(now_ms, Some(ttl_ms)), Some(version))
+                .replace_in(
+                    &Change { kind, ..change },
+                    found,
+                    value,
+                    self.inner.expiry_after(now_ms, Some(ttl_ms)),
+                    Some(version),
+                )
                 .map(|_| true)
         })
-    }
-
-    /// The numbers of sessions evicted since the last report: [opened once, used again]. At most one process of the
-    /// host gets a report per minute.
-    pub fn evicted_sessions(&self) -> Option<[u64; 2]> {
-        let annex = self.segment().annex();
-        if annex.evicted_sessions.iter().all(|count| count.load(Ordering::Relaxed) == 0) {
-            return None;
-        }
-        let now_ms = self.clock().now_ms();
-        let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + WARN_EVERY_MS);
-        annex.next_warning_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()?;
-        Some(annex.evicted_sessions.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
     }
 }
 

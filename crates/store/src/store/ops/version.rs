@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::Refusal;
 use crate::record::Key;
 use crate::segment::waits::Wakeup;
-use crate::store::memory::item::Kind;
+use crate::store::memory::item::Form;
 use crate::store::memory::shard::Locked;
 use crate::store::{Store, StoreCore};
 
@@ -64,15 +64,15 @@ impl Store {
                 let version = if assigns { locked.assign(hash, 0, ABSENT, last.max(deleted << 1)) } else { 0 };
                 return Ok(Versioned { version, ..Versioned::default() });
             };
-            let total = (item.kind == Kind::Counter).then(|| item.total(self.inner.origin()));
+            let total = (item.form == Form::Counter).then(|| item.total(self.inner.origin()));
             let words = [item.incarnation.stamp, item.incarnation.origin, total.unwrap_or(0) as u64];
             let fingerprint = xxh3_64(words.map(u64::to_le_bytes).as_flattened());
             // The incarnation of a session is no time.
             let written = if total.is_some() || key.is_session() { 0 } else { item.incarnation.stamp << 1 };
             let version = if assigns { locked.assign(hash, fingerprint, written, last) } else { written };
-            let value = match item.kind {
+            let value = match item.form {
                 _ if version <= last => None,
-                Kind::Bytes(_) => Some(locked.load_bytes(at, &item)),
+                Form::Bytes(_) => Some(locked.load_bytes(at, &item)),
                 _ => total.map(|total| total.to_string().into_bytes()),
             };
             Ok(Versioned { version, fingerprint, value, ttl_ms: item.expires_at.checked_sub(now_ms) })

@@ -1,15 +1,11 @@
-//! Walks over the live keys without a lock. An entry never moves, so a walk finds each key that exists throughout.
+//! Walks over the live keys. A walk finds each key that exists throughout.
 
-use std::sync::atomic::{Ordering, fence};
-
-use super::lock_free::same_revision;
 use crate::error::Refusal;
-use crate::record::{KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX};
+use crate::record::Key;
 use crate::segment::damage::guard;
 use crate::store::Store;
-use crate::store::memory::layout::{ENTRY_HEAD, Meta, Shape, class_size};
-
-type KeyBuffer = [[u8; 8]; (KEY_LEN_MAX + NAMESPACE_LEN_MAX).div_ceil(8)];
+use crate::store::memory::buckets::{GROUP, cursor_at, resume};
+use crate::store::memory::layout::Meta;
 
 /// A live entry, as a walk sees it.
 #[derive(Clone, Copy, Debug)]
@@ -22,9 +18,18 @@ pub struct Walked<'a> {
     pub bytes: usize,
 }
 
+/// A live entry of a group. Its key follows that of the one before in a common buffer.
+struct Listed {
+    reference: u32,
+    namespace_len: usize,
+    key_len: usize,
+    is_counter: bool,
+    bytes: usize,
+}
+
 impl Store {
-    /// Passes live entries to `visit`, from `cursor` on (first 0), and returns the next cursor. Each entry costs 1 of
-    /// `budget`, plus the number that `visit` returns. Error: Damaged.
+    /// Passes live entries to `visit`, from `cursor` on (first 0) and with no lock held, and returns the next cursor.
+    /// Each entry costs 1 of `budget`, plus the number that `visit` returns. Errors: Busy, Damaged.
     #[inline]
     pub fn walk_keys(
         &self,
@@ -32,55 +37,44 @@ impl Store {
         mut budget: usize,
         mut visit: impl FnMut(Walked<'_>) -> usize,
     ) -> Result<Option<u64>, Refusal> {
-        let (area, now_ms) = (&self.inner.area, self.clock().now_ms());
-        let (mut buffer, mut skip): (KeyBuffer, _) = ([[0; 8]; _], (cursor & 0xffff) as usize);
-        // Pages from this one on were never used.
-        let pages = area.page_count.min((area.global().pool.load(Ordering::Acquire) >> 32) as usize);
+        let ((first, first_in), mut keys) = (resume(cursor), Vec::new());
         let next = guard(|| {
-            for page in (cursor >> 16) as usize..pages {
-                let state = area.page_state(page);
-                let (class, entries) = (state.class as usize, state.entries_of().map_or(0, |_| state.carved as usize));
-                for index in std::mem::take(&mut skip)..=entries {
-                    if budget == 0 {
-                        return Some((page as u64) << 16 | index as u64);
+            for group in self.inner.area.groups_from(first) {
+                if budget == 0 {
+                    return Ok(Some(cursor_at(group, first_in(group))));
+                }
+                budget -= 1;
+                let (listed, mut rest) = (self.list_group(group, first_in(group), &mut keys)?, &keys[..]);
+                for (index, entry) in listed.into_iter().enumerate() {
+                    if budget == 0 && index != 0 {
+                        return Ok(Some(cursor_at(group, entry.reference)));
                     }
-                    let entry = (index < entries)
-                        .then(|| self.peek_entry(area.reference(page, class, index), class, now_ms, &mut buffer));
-                    budget = (budget - 1).saturating_sub(entry.flatten().map_or(0, &mut visit));
+                    let Listed { namespace_len, key_len, is_counter, bytes, .. } = entry;
+                    let (namespace, name) = rest.split_off(..key_len).unwrap_or_default().split_at(namespace_len);
+                    let work = visit(Walked { key: Key { namespace, name }, is_counter, bytes });
+                    budget = budget.saturating_sub(1).saturating_sub(work);
                 }
             }
-            None
+            Ok(None)
         })?;
-        if self.segment().is_damaged() { Err(Refusal::Damaged) } else { Ok(next) }
+        if self.segment().is_damaged() { Err(Refusal::Damaged) } else { next }
     }
 
-    #[inline]
-    fn peek_entry<'b>(&self, at: u32, class: usize, now_ms: u64, buffer: &'b mut KeyBuffer) -> Option<Walked<'b>> {
-        let area = &self.inner.area;
-        let (value, meta, shape) = loop {
-            let (value, meta) = area.checked_entry(at).halves();
-            if !meta.has(Meta::LIVE) || meta.expired(|| now_ms) {
-                return None;
-            }
-            let shape = Shape::decode(area.word(at, 7).load(Ordering::Acquire));
-            for (index, word) in buffer.iter_mut().take(usize::from(shape.key_len).div_ceil(8)).enumerate() {
-                *word = area.word(at, ENTRY_HEAD / 8 + index).load(Ordering::Relaxed).to_le_bytes();
-            }
-            fence(Ordering::Acquire);
-            // With the same revision, the entry had this key all the time.
-            if same_revision(area.checked_entry(at).meta(), meta) {
-                break (value, meta, shape);
-            }
+    /// The live entries of `group` from the reference `first` on. Replaces `keys` with their keys.
+    fn list_group(&self, group: usize, first: u32, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
+        let (area, now_ms, mut key) = (&self.inner.area, self.clock().now_ms(), Vec::new());
+        let locked = self.inner.lock(area.shard_of_bucket(group * GROUP))?;
+        keys.clear();
+        let list = |reference| {
+            let entry = area.checked_entry(reference);
+            let meta = entry.meta();
+            (meta.has(Meta::LIVE) && !entry.shape().expired(|| now_ms)).then(|| {
+                let namespace_len = area.read_key(reference, &mut key);
+                keys.extend_from_slice(&key);
+                let (key_len, bytes) = (key.len(), locked.size_of(reference));
+                Listed { reference, namespace_len, key_len, is_counter: meta.has(Meta::COUNTER), bytes }
+            })
         };
-        let (namespace, name) =
-            buffer.as_flattened().get(..shape.key_len.into())?.split_at_checked(shape.namespace_len.into())?;
-        let len = if meta.has_bytes() { value as u32 as usize } else { 0 };
-        let tail = len & (area.page_size() - 1);
-        let chain = if shape.chain == 0 { 0 } else { len - tail + class_size(area.piece_class(tail)) };
-        Some(Walked {
-            key: Key { namespace, name },
-            is_counter: meta.has(Meta::COUNTER),
-            bytes: class_size(class) + chain,
-        })
+        Ok(locked.group_from(group, first).into_iter().filter_map(list).collect())
     }
 }

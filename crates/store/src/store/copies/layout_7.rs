@@ -1,0 +1,162 @@
+//! Reads the entries of a segment of releases 0.1.0 and 0.2.0, so that a reload can move them into a new one.
+//!
+//! The header of such a segment is that of today. Its store has slabs, and entries with other fields. This reader
+//! changes nothing but the locks: it reads through the journal of a killed process instead of applying it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::saved::SavedEntry;
+use crate::error::Refusal;
+use crate::kind::{Kind, Write};
+use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX};
+use crate::segment::Segment;
+use crate::segment::mutex::RobustMutex;
+use crate::store::memory::bitfields::split;
+use crate::store::memory::item::{Form, Item, SHARE_LEN, SHARES_MAX, decode_records, sort_records};
+use crate::store::memory::layout::{Meta, SHARDS};
+
+/// How long the reader waits for a shard that a script holds, in milliseconds. Then it reads without the lock.
+const LOCK_MS: u64 = 1_000;
+
+/// The flags of an entry's meta. Its expiry lies below them.
+const LIVE: u64 = 1 << 40;
+const COUNTER: u64 = 1 << 41;
+const PLACEHOLDER: u64 = 1 << 43;
+const PENDING: u64 = 1 << 45;
+const OWN: u64 = 1 << 46;
+/// The flags of its shape. Its chain and the lengths of its key lie below them.
+const DIVERGED: u64 = 1 << 56;
+const SHORTENED: u64 = 1 << 58;
+const USED: u64 = 1 << 59;
+
+#[repr(C, align(128))]
+struct Global {
+    _lock: RobustMutex,
+    _words: [AtomicU64; 5],
+}
+
+#[repr(C, align(128))]
+struct Shard {
+    lock: RobustMutex,
+    _seq: AtomicU64,
+    committed: AtomicU64,
+    _lists: [AtomicU64; 6],
+    used: AtomicU64,
+    _classes: [AtomicU64; 20],
+    journal: [[AtomicU64; 2]; 160],
+}
+
+/// The memory of the store, as it is when one shard's committed transaction is applied.
+struct Reader<'a> {
+    words: &'a [AtomicU64],
+    /// The words of that transaction, by their index.
+    journal: BTreeMap<usize, u64>,
+    /// How many more words it may read. A damaged list has no end otherwise.
+    left: usize,
+}
+
+impl Reader<'_> {
+    fn word(&mut self, index: usize) -> Result<u64, Refusal> {
+        self.left = self.left.checked_sub(1).ok_or(Refusal::Damaged)?;
+        let stored = self.words.get(index).ok_or(Refusal::Damaged)?.load(Ordering::Acquire);
+        Ok(self.journal.get(&index).copied().unwrap_or(stored))
+    }
+
+    fn append(&mut self, first: usize, len: usize, out: &mut Vec<u8>) -> Result<(), Refusal> {
+        for at in (0..len).step_by(8) {
+            out.extend_from_slice(&self.word(first + at / 8)?.to_le_bytes()[..(len - at).min(8)]);
+        }
+        Ok(())
+    }
+
+    /// Passes the entry at `reference` to `each`, and returns the next entry of its bucket.
+    fn export(&mut self, reference: u32, each: &mut impl FnMut(Key<'_>, Item, &[u8], bool)) -> Result<u32, Refusal> {
+        let (first, mut head) = (reference as usize * 2, [0; 8]);
+        for (index, word) in head.iter_mut().enumerate() {
+            *word = self.word(first + index)?;
+        }
+        let [value, meta, link, began, origin, stamp, term, shape] = head;
+        let (mut key, mut content, mut piece) = (Vec::new(), Vec::new(), shape as u32);
+        self.append(first + 8, usize::from((shape >> 32) as u16), &mut key)?;
+        while piece != 0 {
+            let (next, len) = split(self.word(piece as usize * 2)?);
+            self.append(piece as usize * 2 + 1, len as usize, &mut content)?;
+            piece = next;
+        }
+        let (len, records) = split(value);
+        let (form, records) = match meta & (LIVE | COUNTER | PLACEHOLDER) {
+            flags if flags & LIVE == 0 => (Form::Tombstone, SHARES_MAX),
+            flags if flags & COUNTER != 0 => (Form::Counter, SHARES_MAX),
+            flags if flags & PLACEHOLDER != 0 => (Form::Placeholder(len), records as usize),
+            _ => (Form::Bytes(len), records as usize),
+        };
+        let bytes = if form == Form::Bytes(len) { content.get(records * SHARE_LEN..) } else { Some(&[][..]) };
+        let bytes = bytes.filter(|bytes| form != Form::Bytes(len) || bytes.len() == len as usize);
+        let parts = key.split_at_checked(usize::from((shape >> 48) as u8));
+        let fits =
+            |(namespace, name): &(&[u8], &[u8])| namespace.len() <= NAMESPACE_LEN_MAX && name.len() <= KEY_LEN_MAX;
+        let (bytes, (namespace, name)) = bytes.zip(parts.filter(fits)).ok_or(Refusal::Damaged)?;
+        let mut shares = decode_records(&content, records).collect();
+        let (diverged, compactions) = sort_records(&mut shares);
+        let item = Item {
+            form,
+            kind: match form {
+                Form::Counter => Kind::Counter,
+                Form::Tombstone => Kind::Tombstone,
+                _ if shape & USED != 0 => Kind::Session,
+                _ => Kind::of_write(Write::Set, None, bytes),
+            },
+            uses: 0,
+            own: if form.len().is_some() { 0 } else { value as i64 },
+            flags: if meta & OWN != 0 { Meta::OWN } else { 0 } | if meta & PENDING != 0 { Meta::PENDING } else { 0 },
+            diverged: (shape & DIVERGED != 0).then_some(diverged),
+            expires_at: meta & (LIVE - 1),
+            incarnation: Incarnation { stamp: began, origin },
+            stamp,
+            term,
+            shares,
+            compactions,
+        };
+        each(Key { namespace, name }, item, bytes, shape & SHORTENED != 0);
+        Ok(link as u32)
+    }
+}
+
+/// Passes the entries of one shard of `segment`, which has layout 7, to `each`. TTLs count from `since_ms`, and own
+/// shares get `sequence`. Error: Damaged.
+pub(crate) fn export_layout_7(
+    segment: &Segment,
+    index: usize,
+    (since_ms, sequence): (u64, u64),
+    each: &mut dyn FnMut(&SavedEntry<'_>),
+) -> Result<(), Refusal> {
+    assert!(index < SHARDS);
+    let (base, len) = segment.area();
+    let shard_at = |index: usize| size_of::<Global>() + index * size_of::<Shard>();
+    // SAFETY: the area is mapped and aligned, and far longer than the shards. Any content is valid for these types.
+    let (words, shard) = unsafe {
+        let words = std::slice::from_raw_parts(base.cast::<AtomicU64>().as_ptr(), len / 8);
+        (words, base.add(shard_at(index)).cast::<Shard>().as_ref())
+    };
+    let _guard = shard.lock.lock_timeout(LOCK_MS);
+    let writes = shard.journal.iter().take(shard.committed.load(Ordering::Acquire) as usize);
+    let journal = writes.map(|write| write.each_ref().map(|word| word.load(Ordering::Relaxed)));
+    let journal: BTreeMap<usize, u64> = journal.map(|[offset, word]| (offset as usize / 8, word)).collect();
+    if journal.is_empty() && shard.used.load(Ordering::Relaxed) == 0 {
+        return Ok(());
+    }
+    let mut reader = Reader { words, journal, left: words.len() };
+    let mut save = |key: Key<'_>, item, bytes: &[u8], shortened: bool| {
+        let shortened = shortened && segment.table().has_had_node();
+        SavedEntry::of(key, item, bytes, shortened, (since_ms, sequence)).inspect(|entry| each(entry));
+    };
+    let per_shard = (segment.size() / 1024 / SHARDS).next_power_of_two();
+    for bucket in index * per_shard..(index + 1) * per_shard {
+        let mut reference = (reader.word(shard_at(SHARDS + 1) / 8 + bucket / 2)? >> (bucket % 2 * 32)) as u32;
+        while reference != 0 {
+            reference = reader.export(reference, &mut save)?;
+        }
+    }
+    Ok(())
+}

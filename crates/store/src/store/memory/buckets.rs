@@ -1,0 +1,216 @@
+//! Finds entries by their buckets: sets of buckets, and walks over them.
+//!
+//! An entry never changes its bucket or its reference. So a walk in the order of groups and references meets each entry
+//! that exists throughout, once.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use super::layout::{Area, KINDS};
+use super::shard::Locked;
+use crate::kind::Kind;
+use crate::store::StoreCore;
+
+/// A *group* has so many consecutive buckets, all of one shard. It is the step of a walk.
+pub(crate) const GROUP: usize = 64;
+/// The number of bucket sets: one for each kind, and the three of [`Buckets`].
+pub(crate) const SETS: usize = KINDS + 3;
+
+/// The buckets that may have a certain sort of entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Buckets {
+    /// Any entry.
+    Used,
+    Dirty,
+    Pending,
+    Of(Kind),
+}
+
+/// A bit for each bucket, and above these a bit for each group. A bit may be set needlessly.
+#[derive(Clone, Copy)]
+pub(crate) struct BucketSet<'a> {
+    pub groups: &'a [AtomicU64],
+    pub summary: &'a [AtomicU64],
+}
+
+impl BucketSet<'_> {
+    #[inline]
+    pub fn insert(self, bucket: usize) {
+        self.insert_all(bucket / GROUP, 1 << (bucket % GROUP));
+    }
+
+    /// Inserts the buckets of `group` that `bits` has.
+    #[inline]
+    pub fn insert_all(self, group: usize, bits: u64) {
+        // The summary is checked even if the group has the bits: a process may have been killed between the two writes.
+        for (word, bits) in [(&self.groups[group], bits), (&self.summary[group / 64], 1 << (group % 64))] {
+            if word.load(SeqCst) & bits != bits {
+                word.fetch_or(bits, SeqCst);
+            }
+        }
+    }
+
+    pub fn remove(self, bucket: usize) {
+        self.groups[bucket / GROUP].fetch_and(!(1 << (bucket % GROUP)), SeqCst);
+    }
+
+    /// The buckets of `group`, a bit each.
+    pub fn bits(self, group: usize) -> u64 {
+        self.groups[group].load(SeqCst)
+    }
+
+    /// Removes the buckets of `group`, and returns them.
+    pub fn take(self, group: usize) -> u64 {
+        self.groups[group].swap(0, SeqCst)
+    }
+
+    /// The first group from `group` on that has a bucket.
+    pub fn next_group(self, mut group: usize) -> Option<usize> {
+        while group < self.groups.len() {
+            let summary = &self.summary[group / 64];
+            let marked = summary.load(SeqCst) >> (group % 64);
+            if marked == 0 {
+                group = (group / 64 + 1) * 64;
+                continue;
+            }
+            group += marked.trailing_zeros() as usize;
+            if self.bits(group) != 0 {
+                return Some(group);
+            }
+            // Clear the summary bit, then read the group again. A later writer sets the summary bit itself.
+            summary.fetch_and(!(1 << (group % 64)), SeqCst);
+            if self.bits(group) != 0 {
+                summary.fetch_or(1 << (group % 64), SeqCst);
+                return Some(group);
+            }
+            group += 1;
+        }
+        None
+    }
+
+    /// The first bucket from `bucket` on.
+    pub fn next(self, bucket: usize) -> Option<usize> {
+        let mut from = bucket;
+        loop {
+            let group = self.next_group(from / GROUP)?;
+            from = from.max(group * GROUP);
+            match self.bits(group) >> (from % GROUP) {
+                0 => from = (group + 1) * GROUP,
+                bits => return Some(from + bits.trailing_zeros() as usize),
+            }
+        }
+    }
+}
+
+impl Area {
+    #[inline]
+    pub fn buckets(&self, buckets: Buckets) -> BucketSet<'_> {
+        self.bucket_set(match buckets {
+            Buckets::Of(kind) => kind as usize,
+            Buckets::Used => KINDS,
+            Buckets::Dirty => KINDS + 1,
+            Buckets::Pending => KINDS + 2,
+        })
+    }
+
+    /// The groups that have entries, from `first` on.
+    pub fn groups_from(&self, first: usize) -> impl Iterator<Item = usize> {
+        let used = self.buckets(Buckets::Used);
+        std::iter::successors(used.next_group(first), move |group| used.next_group(group + 1))
+    }
+}
+
+/// An entry that a walk has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Found {
+    pub reference: u32,
+    pub bucket: usize,
+}
+
+/// The position in a walk from which it meets this entry again.
+pub(crate) fn cursor_at(group: usize, reference: u32) -> u64 {
+    (group as u64) << 32 | u64::from(reference)
+}
+
+/// The group of a cursor, and the first reference in `group` that a walk from the cursor meets.
+pub(crate) fn resume(cursor: u64) -> (usize, impl Fn(usize) -> u32) {
+    let first = (cursor >> 32) as usize;
+    (first, move |group| if group == first { cursor as u32 } else { 0 })
+}
+
+/// Shards whose lock timed out during one walk. The walk waits once per shard, not once per group.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Stuck(u64);
+
+impl Stuck {
+    /// Locks the shard of `group`, unless it was stuck before.
+    pub fn lock<'s>(&mut self, inner: &'s StoreCore, group: usize) -> Option<Locked<'s>> {
+        let shard = inner.area.shard_of_bucket(group * GROUP);
+        if self.0 >> shard & 1 != 0 {
+            return None;
+        }
+        let locked = inner.lock(shard).ok();
+        self.0 |= u64::from(locked.is_none()) << shard;
+        locked
+    }
+}
+
+impl<'s> Locked<'s> {
+    /// An upper bound on the entries of this shard.
+    fn entries_max(&self) -> usize {
+        let entries = self.shard.usage.iter().map(|[entries, _]| entries.load(Relaxed)).fold(0, u64::saturating_add);
+        (entries as usize).min(self.area.blocks_max())
+    }
+
+    /// The entries of a bucket of this shard.
+    pub fn entries_of(&self, bucket: usize) -> impl Iterator<Item = u32> + use<'s> {
+        let (area, mut next, mut left) = (self.area, self.area.first_of(bucket), self.entries_max());
+        std::iter::from_fn(move || {
+            let reference = (next != 0).then_some(next)?;
+            area.expect(left != 0, "a cycle in a chain of entries");
+            (next, left) = (area.checked_entry(reference).next(), left - 1);
+            Some(reference)
+        })
+    }
+
+    /// The entries of the buckets of `group` that `bits` has.
+    pub fn entries_in(&self, group: usize, bits: u64) -> Vec<Found> {
+        let buckets = (0..GROUP).filter(|bit| bits >> bit & 1 != 0).map(|bit| group * GROUP + bit);
+        let firsts = buckets.map(|bucket| Found { reference: self.area.first_of(bucket), bucket });
+        let mut found: Vec<Found> = firsts.filter(|first| first.reference != 0).collect();
+        let (mut at, most) = (0, self.entries_max());
+        // All buckets advance in turn, so that the processor loads their entries at the same time.
+        while let Some(&Found { reference, bucket }) = found.get(at) {
+            self.area.expect(at < most, "a cycle in a chain of entries");
+            let next = self.area.checked_entry(reference).next();
+            if next != 0 {
+                found.push(Found { reference: next, bucket });
+            }
+            at += 1;
+        }
+        found
+    }
+
+    /// All entries of `group`.
+    pub fn group(&self, group: usize) -> Vec<Found> {
+        self.entries_in(group, self.area.buckets(Buckets::Used).bits(group))
+    }
+
+    /// The references in `group` from `first` on, ascending.
+    pub fn group_from(&self, group: usize, first: u32) -> Vec<u32> {
+        let found = self.group(group).into_iter().map(|found| found.reference);
+        let mut references: Vec<u32> = found.filter(|reference| *reference >= first).collect();
+        references.sort_unstable();
+        references
+    }
+
+    /// Takes `bucket` out of the sets that it no longer belongs to, after an entry of `kind` has left or changed.
+    pub fn tidy_bucket(&self, bucket: usize, kind: Kind) {
+        if !self.entries_of(bucket).any(|entry| self.area.checked_entry(entry).meta().kind() == kind) {
+            self.area.buckets(Buckets::Of(kind)).remove(bucket);
+        }
+        if self.area.first_of(bucket) == 0 {
+            self.area.buckets(Buckets::Used).remove(bucket);
+        }
+    }
+}

@@ -1,0 +1,460 @@
+//! Loads an entry into an [`Item`] and saves it again, under the shard's lock.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::bitfields::join;
+use super::buckets::Buckets;
+use super::chain::{Part, header_of_block};
+use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, is_end_marker, sort_records};
+use super::layout::{ENTRY_HEAD, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, STAMP, Shape, shard_of, unpair};
+use super::room::{Need, Room};
+use super::shard::Locked;
+use crate::error::Refusal;
+use crate::kind::Kind;
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
+use crate::store::{Fail, RequestId};
+
+/// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
+const SHORTER_MS: u64 = 100;
+/// Most records that a transaction rewrites in place. Their words fit into the journal beside those of a new stream.
+const IN_PLACE_MAX: usize = 8;
+
+/// The memory of an entry that is about to be saved.
+struct Parts {
+    reference: u32,
+    /// Without the expiry, and without the flags that follow from the item.
+    shape: Shape,
+    chain: u32,
+    /// The number of records at the start of the chain.
+    records: usize,
+}
+
+/// The size of an entry's own block.
+pub(crate) fn entry_granules(shape: Shape) -> usize {
+    let key_len = if shape.has(Shape::KEY_CHAIN) { 8 } else { shape.key_len() };
+    (ENTRY_HEAD + key_len).div_ceil(GRANULE) + usize::from(shape.has(Shape::SHARE_ROOM))
+}
+
+/// The words of a share in a chain.
+fn words_of(share: &Share) -> [u64; SHARE_LEN / 8] {
+    [share.origin, share.incarnation.stamp, share.incarnation.origin, share.sequence, share.amount as u64]
+}
+
+fn encode(records: &[Share]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(records.len() * SHARE_LEN);
+    records.iter().flat_map(words_of).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
+    bytes
+}
+
+/// How many shares lie before the bytes of an entry whose pair has this value.
+fn shares_before(value: i64) -> usize {
+    (value as u64 >> 32) as usize
+}
+
+impl<'s> Locked<'s> {
+    /// The entry of a key, tombstones included.
+    pub fn find(&self, key: Key<'_>, hash: u64) -> Option<u32> {
+        self.entries_of(self.area.bucket_of(hash)).find(|reference| {
+            let entry = self.area.checked_entry(*reference);
+            let is_in_chain =
+                || entry.shape().has(Shape::KEY_CHAIN) && self.key_of(*reference, &mut Vec::new()).0 == key;
+            entry.meta().matches(hash) && (entry.key_is(key) || is_in_chain())
+        })
+    }
+
+    /// Whether the key has an entry that is no tombstone.
+    pub fn has_live(&self, key: Key<'_>) -> bool {
+        self.find(key, self.area.hash(key)).is_some_and(|at| self.area.checked_entry(at).meta().has(Meta::LIVE))
+    }
+
+    /// Reads an entry's key into `bytes`. Returns the key and its hash.
+    pub fn key_of<'b>(&self, reference: u32, bytes: &'b mut Vec<u8>) -> (Key<'b>, u64) {
+        let namespace_len = self.area.read_key(reference, bytes);
+        let (namespace, name) = bytes.split_at(namespace_len);
+        let key = Key { namespace, name };
+        let hash = self.area.hash(key);
+        self.area.expect(shard_of(hash) == self.index, "a key of another shard");
+        (key, hash)
+    }
+
+    /// Reads an entry. Unless the caller has pinned it, lock-free increments may still change a counter.
+    pub fn load(&self, reference: u32) -> Item {
+        let entry = self.area.checked_entry(reference);
+        let ((value, meta), shape) = (unpair(entry.pair.load(Ordering::Acquire)), entry.shape());
+        let (form, records) = if !meta.has(Meta::LIVE) {
+            (Form::Tombstone, SHARES_MAX)
+        } else if meta.has(Meta::COUNTER) {
+            (Form::Counter, SHARES_MAX)
+        } else {
+            let form = if meta.has(Meta::PLACEHOLDER) { Form::Placeholder } else { Form::Bytes };
+            (form(value as u32), shares_before(value))
+        };
+        self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
+        let (incarnation, mut shares) = (entry.incarnation(), Vec::new());
+        if shape.has(Shape::FIRST_SHARE) {
+            let [sequence, amount] = self.share_room(reference, shape).map(|word| word.load(Ordering::Relaxed));
+            shares.push(Share { origin: incarnation.origin, incarnation, sequence, amount: amount as i64 });
+        }
+        if entry.chain() != 0 && records != 0 {
+            let mut bytes = Vec::new();
+            self.area.read_chain(entry.chain(), records * SHARE_LEN, &mut bytes);
+            shares.extend(decode_records(&bytes, records));
+        }
+        let (diverged, compactions) = sort_records(&mut shares);
+        Item {
+            form,
+            kind: meta.kind(),
+            uses: meta.uses(),
+            own: if form.len().is_some() { 0 } else { value },
+            flags: meta.0 & (Meta::DIRTY | Meta::PENDING | Meta::OWN),
+            diverged: shape.has(Shape::DIVERGED).then_some(diverged),
+            expires_at: shape.expires_at(),
+            incarnation,
+            stamp: entry.words[STAMP].load(Ordering::Relaxed),
+            term: entry.words[STAMP + 1].load(Ordering::Relaxed),
+            shares,
+            compactions,
+        }
+    }
+
+    /// The last two words of an entry with [`Shape::SHARE_ROOM`].
+    fn share_room(&self, reference: u32, shape: Shape) -> [&'s AtomicU64; 2] {
+        let last = reference.wrapping_add(entry_granules(shape) as u32 - 1);
+        [0, 1].map(|index| self.area.word(last, index))
+    }
+
+    /// The chain of an entry's key; 0: the entry holds its key.
+    pub fn key_chain(&self, reference: u32) -> u32 {
+        let entry = self.area.checked_entry(reference);
+        if entry.shape().has(Shape::KEY_CHAIN) { entry.words[KEY].load(Ordering::Relaxed) as u32 } else { 0 }
+    }
+
+    /// The bytes of memory that an entry takes, with its chains.
+    pub fn size_of(&self, reference: u32) -> usize {
+        let entry = self.area.checked_entry(reference);
+        let chains = [self.key_chain(reference), entry.chain()].map(|chain| self.area.chain_size(chain));
+        entry_granules(entry.shape()) * GRANULE + chains[0] + chains[1]
+    }
+
+    /// The bytes of an entry that holds bytes.
+    pub fn load_bytes(&self, reference: u32, item: &Item) -> Vec<u8> {
+        let Form::Bytes(len) = item.form else { return Vec::new() };
+        let (value, _) = unpair(self.area.pair(reference).load(Ordering::Acquire));
+        let skip = shares_before(value) * SHARE_LEN;
+        let all = skip + len as usize;
+        self.area.expect(all as u64 <= self.area.capacity(), "a value longer than the store");
+        let mut bytes = Vec::with_capacity(all);
+        self.area.read_chain(self.area.checked_entry(reference).chain(), all, &mut bytes);
+        self.area.expect(bytes.len() == all, "a value of another length");
+        bytes.drain(..skip);
+        bytes
+    }
+
+    /// The content to save for an entry whose value stays and whose records have changed.
+    pub fn content_of<'a>(&self, reference: u32, item: &Item, bytes: &'a mut Vec<u8>) -> Content<'a> {
+        if !matches!(item.form, Form::Bytes(_)) {
+            return Content::Shares;
+        }
+        *bytes = self.load_bytes(reference, item);
+        Content::Bytes(bytes)
+    }
+
+    /// Writes `item` to the entry `at`, or to a new entry. The same transaction records the request id, if any. On an
+    /// error nothing changes.
+    pub fn save(
+        &mut self,
+        key: Key<'_>,
+        hash: u64,
+        at: Option<u32>,
+        item: &Item,
+        content: Content<'_>,
+        request: Option<RequestId>,
+    ) -> Result<u32, Fail> {
+        let saved = self.try_save(key, hash, at, item, content, request);
+        if saved.is_err() {
+            self.abort();
+        }
+        saved
+    }
+
+    fn try_save(
+        &mut self,
+        key: Key<'_>,
+        hash: u64,
+        at: Option<u32>,
+        item: &Item,
+        content: Content<'_>,
+        request: Option<RequestId>,
+    ) -> Result<u32, Fail> {
+        debug_assert_eq!(shard_of(hash), self.index);
+        let (area, bucket) = (self.area, self.area.bucket_of(hash));
+        let kind = match item.form {
+            Form::Tombstone if item.kind == Kind::Evicted => Kind::Evicted,
+            Form::Tombstone => Kind::Tombstone,
+            _ => item.kind.for_key(key),
+        };
+        let old = at.map(|reference| area.checked_entry(reference));
+        let (old_meta, old_chain) = (old.map(|old| old.meta()), old.map_or(0, |old| old.chain()));
+        let old_kind = old_meta.map(Meta::kind);
+        let Parts { reference, shape, chain, records } = self.put_parts(key, at, item, kind, content)?;
+        if let Some(request) = request {
+            self.take_ids_lock()?;
+            if !self.mark_applied(request) {
+                return Err(Fail::Handled);
+            }
+        }
+        let shape = Shape(shape.0 | item.expires_at.min(Shape::EXPIRES_AT_MAX))
+            .with(Shape::DIVERGED, item.diverged.is_some())
+            .with(Shape::SHORTENED, self.shortens(at, item));
+        let next = old.map_or_else(|| area.first_of(bucket), |old| old.next());
+        let Incarnation { stamp: began, origin } = item.incarnation;
+        let words = [join(next, chain), began, origin, item.stamp, item.term, shape.0];
+        for (cell, word) in area.checked_entry(reference).words[LINKS..].iter().zip(words) {
+            if at.is_none() {
+                // The entry is not linked yet, so its words need no journal.
+                cell.store(word, Ordering::Relaxed);
+            } else if cell.load(Ordering::Relaxed) != word {
+                self.put(cell, word);
+            }
+        }
+        let meta = Meta::new(self.meta_flags(item), kind, item.uses, hash, self.next_revision());
+        let value = item.form.len().map_or(item.own, |len| join(len, records as u32) as i64);
+        self.put_pair(reference, value, meta);
+        if at.is_none() {
+            self.put_first_entry(bucket, reference);
+            self.put(self.unlinked(Part::Entry), 0);
+            self.put(self.unlinked(Part::Key), 0);
+        }
+        if chain != old_chain {
+            self.put(self.unlinked(Part::Content), old_chain.into());
+        }
+        let mut sizes = None;
+        if chain != old_chain || old_kind != Some(kind) {
+            let size = self.size_of(reference);
+            let new_size = if at.is_some() { size + area.chain_size(chain) - area.chain_size(old_chain) } else { size };
+            sizes = Some([old_kind.map(|kind| (kind, size)), Some((kind, new_size))]);
+        }
+        let was_pending = old_meta.is_some_and(|meta| meta.has(Meta::PENDING));
+        let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
+        if old_kind != Some(kind) {
+            [Buckets::Used, Buckets::Of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
+        }
+        self.inner.hint(bucket, meta);
+        self.finish_with_usage(bucket, sizes.unwrap_or_default());
+        self.wake_later(hash);
+        self.inner.count_pending(was_pending, meta.has(Meta::PENDING));
+        if meta.has(Meta::PENDING) && !stays_pending {
+            self.inner.count_degraded(key);
+        }
+        if let Some(request) = request {
+            self.inner.applied[self.index].lock().push((request.stream, request.id));
+        }
+        self.free_unlinked();
+        Ok(reference)
+    }
+
+    /// Allocates what the entry `at` or a new entry lacks for `item`, and adds the writes of records that stay in place.
+    fn put_parts(
+        &mut self,
+        key: Key<'_>,
+        at: Option<u32>,
+        item: &Item,
+        kind: Kind,
+        content: Content<'_>,
+    ) -> Result<Parts, Fail> {
+        let old = at.map(|reference| self.area.checked_entry(reference));
+        if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
+            let shape = old.shape().fixed().with(Shape::FIRST_SHARE, old.shape().has(Shape::FIRST_SHARE));
+            return Ok(Parts { reference, shape, chain: old.chain(), records: shares_before(old.halves().0) });
+        }
+        let mut records = if matches!(content, Content::Drop) { Vec::new() } else { item.records() };
+        if records.len() > SHARES_MAX {
+            return Err(Fail::Refused(Refusal::MemoryFull));
+        }
+        let is_first = |share: &Share| share.origin == item.incarnation.origin && share.incarnation == item.incarnation;
+        let first = records.iter().position(is_first).filter(|_| item.form.len().is_none());
+        // A counter in a cluster has that room from the start. Its own share moves there when the host restarts.
+        let has_room = first.is_some() || item.form == Form::Counter && self.inner.options.clustered;
+        let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
+        let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
+        let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
+        let need = |bytes, is_capped| Fail::Need(Need { kind, bytes, is_capped });
+        let size = entry_granules(shape) * GRANULE + bytes.len();
+        let is_new = old.is_none_or(|old| ![kind, Kind::Integer].contains(&old.meta().kind()));
+        if self.room == Room::Own && is_new && !kind.is_evictable() && !self.inner.may_grow(kind, size) {
+            return Err(need(size, true));
+        }
+        let (reference, shape) = match at {
+            Some(reference) => (reference, shape),
+            None => self.build_head(key, shape).ok_or(need(size, false))?,
+        };
+        let first = first.filter(|_| shape.has(Shape::SHARE_ROOM)).map(|at| records.remove(at));
+        let chain = match old.map(|old| old.chain()) {
+            Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
+            _ => self.build(Part::Content, &encode(&records), bytes).map_err(|bytes| need(bytes, false))?,
+        };
+        if let Some(Share { sequence, amount, .. }) = first {
+            let [sequence_word, amount_word] = self.share_room(reference, shape);
+            self.put(sequence_word, sequence);
+            self.put(amount_word, amount as u64);
+        }
+        Ok(Parts { reference, shape: shape.with(Shape::FIRST_SHARE, first.is_some()), chain, records: records.len() })
+    }
+
+    /// Allocates an unlinked entry with its key. If only scraps are free, the entry gets the smallest shape.
+    fn build_head(&mut self, key: Key<'_>, wanted: Shape) -> Option<(u32, Shape)> {
+        let smallest = wanted.with(Shape::SHARE_ROOM, false).with(Shape::KEY_CHAIN, wanted.key_len() > GRANULE);
+        let (reference, shape) = match self.build_entry(entry_granules(wanted)) {
+            Some(reference) => (reference, wanted),
+            None if self.takes_scraps => (self.build_entry(entry_granules(smallest))?, smallest),
+            None => return None,
+        };
+        if shape.has(Shape::KEY_CHAIN) {
+            let chain = self.build(Part::Key, &[], &[key.namespace, key.name].concat()).ok()?;
+            self.area.word(reference, KEY).store(chain.into(), Ordering::Relaxed);
+        } else {
+            self.area.write_key(reference, key);
+        }
+        Some((reference, shape))
+    }
+
+    fn put_first_entry(&mut self, bucket: usize, reference: u32) {
+        let (cell, shift) = self.area.bucket_at(bucket);
+        self.put(cell, cell.load(Ordering::Relaxed) & !(0xffff_ffff << shift) | u64::from(reference) << shift);
+    }
+
+    /// Finishes the transaction of an entry of `bucket`, which changes from one kind and size to another.
+    fn finish_with_usage(&mut self, bucket: usize, [from, to]: [Option<(Kind, usize)>; 2]) {
+        let changes = || [(from, -1), (to, 1)].into_iter().filter_map(|(usage, sign)| Some((usage?, sign)));
+        for ((kind, size), sign) in changes() {
+            for (cell, amount) in self.shard.usage[kind as usize].iter().zip([1, size as i64]) {
+                self.put(cell, self.get(cell).wrapping_add_signed(sign * amount));
+            }
+        }
+        self.finish();
+        let [from_kind, to_kind] = [from, to].map(|usage| usage.map(|(kind, _)| kind));
+        if from != to {
+            for ((kind, size), sign) in changes() {
+                self.area.global().bytes[kind as usize].fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
+            }
+        }
+        if let Some(kind) = from_kind.filter(|_| from_kind != to_kind) {
+            self.tidy_bucket(bucket, kind);
+        }
+    }
+
+    /// Adds the writes that turn `chain` into `records`, if it is one short piece of their length. That saves two
+    /// transactions when only amounts change, as in most copies of a counter.
+    fn put_records(&mut self, chain: u32, records: &[Share]) -> bool {
+        let (area, head) = (self.area, ((records.len() * SHARE_LEN) as u64) << 32);
+        let fits = chain != 0
+            && (1..=IN_PLACE_MAX).contains(&records.len())
+            && area.word(chain, 0).load(Ordering::Relaxed) == head;
+        if fits {
+            for (index, word) in records.iter().flat_map(words_of).enumerate() {
+                let cell = area.word(chain, PIECE_HEAD / 8 + index);
+                if cell.load(Ordering::Relaxed) != word {
+                    self.put(cell, word);
+                }
+            }
+        }
+        fits
+    }
+
+    /// Whether a copy of an earlier state may outlive `item`.
+    fn shortens(&self, at: Option<u32>, item: &Item) -> bool {
+        let outlives = |old: Shape| {
+            // This covers tombstones, too: copies of the deleted state may exist until the tombstone expires.
+            item.expires_at != 0 && (old.expires_at() == 0 || old.expires_at() > item.expires_at + SHORTER_MS)
+        };
+        let old = at.map(|at| self.area.checked_entry(at).shape());
+        // The owner has the base of a diverged write, and this host may not know its expiry.
+        let diverged = item.diverged.is_some();
+        item.form != Form::Tombstone && (diverged || old.is_some_and(|old| old.has(Shape::SHORTENED) || outlives(old)))
+    }
+
+    fn meta_flags(&self, item: &Item) -> u64 {
+        let flags = self.inner.flags(item.flags);
+        match item.form {
+            Form::Tombstone => flags,
+            Form::Bytes(_) | Form::Placeholder(_) => {
+                let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
+                let placeholder = if matches!(item.form, Form::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
+                flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder
+            }
+            Form::Counter => {
+                let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
+                let others = base
+                    || item.compaction_net(self.inner.origin()) != 0
+                    || item.shares.iter().any(|share| !is_end_marker(share));
+                flags | Meta::LIVE | Meta::COUNTER | if others { Meta::SHARES } else { 0 }
+            }
+        }
+    }
+
+    /// Frees an entry and its chains. The current transaction must be empty.
+    pub fn free_entry(&mut self, reference: u32) {
+        let (area, entry) = (self.area, self.area.checked_entry(reference));
+        let (_, meta) = self.pin(reference);
+        let (_, hash) = self.key_of(reference, &mut Vec::new());
+        let bucket = area.bucket_of(hash);
+        if area.first_of(bucket) == reference {
+            self.put_first_entry(bucket, entry.next());
+        } else {
+            let before = self.entries_of(bucket).map(|at| area.checked_entry(at)).find(|it| it.next() == reference);
+            let Some(before) = before else { area.damaged("an entry in no chain") };
+            self.put(&before.words[LINKS], join(entry.next(), before.chain()));
+        }
+        self.put_pair(reference, header_of_block(entry_granules(entry.shape())) as i64, Meta(0));
+        let parts = [(Part::Entry, reference), (Part::Key, self.key_chain(reference)), (Part::Content, entry.chain())];
+        parts.into_iter().for_each(|(part, chain)| self.put(self.unlinked(part), chain.into()));
+        self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
+        self.wake_later(hash);
+        self.inner.count_pending(meta.has(Meta::PENDING), false);
+        self.free_unlinked();
+    }
+
+    /// The entry's state for another host. The own share gets a fresh sequence. `None`: expired.
+    pub fn state_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<State> {
+        self.state_with(reference, item, now_ms, true)
+    }
+
+    /// Like [`Self::state_of`], but without `whole` a byte value becomes a placeholder.
+    pub fn state_with(&self, reference: u32, item: &Item, now_ms: u64, whole: bool) -> Option<State> {
+        let ttl_ms = match item.form {
+            Form::Tombstone => None,
+            _ if item.expires_at == 0 => None,
+            _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
+        };
+        let shares = || {
+            let mut shares = item.shares.clone();
+            if item.form == Form::Counter {
+                shares.extend_from_slice(&item.compactions);
+            }
+            if item.has(Meta::OWN) {
+                let (origin, sequence) = (self.inner.origin(), self.inner.hlc());
+                shares.push(Share { origin, incarnation: item.incarnation, sequence, amount: item.own });
+            }
+            shares
+        };
+        let body = match item.form {
+            Form::Counter => Body::Counter(shares()),
+            Form::Tombstone => Body::Tombstone(shares()),
+            Form::Placeholder(len) => Body::Placeholder { len },
+            Form::Bytes(len) if !whole => Body::Placeholder { len },
+            Form::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
+        };
+        let (term, stamp, incarnation, diverged) = (item.term, item.stamp, item.incarnation, item.diverged);
+        let kind = Some(item.kind).filter(|kind| *kind != body.usual_kind());
+        let kind = kind.filter(|kind| kind.is_tombstone() == (item.form == Form::Tombstone));
+        Some(State { term, stamp, incarnation, ttl_ms, diverged, kind, body })
+    }
+
+    /// The entry's key and state for another host.
+    pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
+        let state = self.state_of(reference, item, now_ms)?;
+        let mut bytes = Vec::new();
+        let namespace_len = self.area.read_key(reference, &mut bytes);
+        Some(KeyState { key: KeyBuf::from_parts(bytes.into(), namespace_len)?, state })
+    }
+}

@@ -1,0 +1,281 @@
+//! Chooses an entry of a kind and evicts it. `room` decides the kind.
+//!
+//! Each kind has a *hand* that goes round the buckets with such entries. It takes a sample of the next ones, and evicts
+//! the least used, and among those the oldest. So the work for one eviction does not grow with the memory.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::buckets::Buckets;
+use super::layout::{Meta, STAMP, Shape};
+use super::shard::Locked;
+use crate::kind::Kind;
+use crate::placement;
+use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED};
+use crate::segment::table::Owner;
+use crate::store::{Fail, StoreCore};
+
+/// A sample ends with so many entries that were not used again.
+const UNUSED_ENOUGH: usize = 4;
+/// It also ends when the hand has passed so many entries of the kind. Of a cache the best of a few is good enough.
+const SAMPLE_MAX: usize = 192;
+const CACHE_SAMPLE_MAX: usize = 48;
+/// A cached value loses one use in every so many rounds of the hand.
+const ROUNDS_PER_USE: u64 = 8;
+/// The count of a limit stands for at most so many uses. Those above are for clients that have reached their limit.
+const COUNT_USES_MAX: u32 = 5;
+
+/// The entries that an eviction may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Keys that this host owns, and tombstones that it has sent. Then all hosts still have the same keys.
+    Own,
+    /// Also the copies of other owners' keys, and tombstones of evictions that are not sent yet.
+    Any,
+}
+
+/// How an entry is evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Eviction {
+    /// As the owner in this term: the key is deleted in the whole cluster.
+    Delete(u64),
+    /// The entry is freed. No other host has a newer state of the key.
+    Free,
+    /// The bytes are freed. They stay readable at their owner.
+    DropBytes,
+    /// The copy is freed. Afterwards this host must ask the owners about keys that it lacks.
+    DropCopy,
+}
+
+/// An entry of a sample.
+#[derive(Clone, Copy)]
+struct Candidate {
+    /// Uses, the harm to other hosts, and the stamp. The lowest goes first.
+    rank: (u8, u8, u64),
+    bucket: usize,
+    reference: u32,
+    meta: Meta,
+}
+
+#[derive(Default)]
+struct Sample {
+    best: Option<Candidate>,
+    passed: usize,
+    unused: usize,
+}
+
+impl Locked<'_> {
+    /// How the entry may be evicted now; `None`: not at all. `key` is scratch space.
+    fn eviction(&self, reference: u32, reach: Reach, key: &mut Vec<u8>) -> Option<Eviction> {
+        let entry = self.area.checked_entry(reference);
+        let (meta, kind) = (entry.meta(), entry.meta().kind());
+        // A diverged write or a share stays until an owner has seen it. But a limit must work during a long fault too.
+        if meta.has(Meta::PENDING) || entry.shape().has(Shape::DIVERGED) {
+            return (kind == Kind::Limit && reach == Reach::Any).then_some(Eviction::DropCopy);
+        }
+        if kind.is_tombstone() {
+            return (!meta.has(Meta::DIRTY) || kind == Kind::Evicted && reach == Reach::Any).then_some(Eviction::Free);
+        }
+        if !kind.is_evictable() || !self.inner.options.clustered && kind != Kind::Session {
+            return kind.is_evictable().then_some(Eviction::Free);
+        }
+        let namespace_len = self.area.read_key(reference, key);
+        let (namespace, name) = key.split_at(namespace_len);
+        let key = Key { namespace, name };
+        // Evicting a session's lock would release it. A session without its user would escape a logout.
+        if kind == Kind::Session && !key.is_session() {
+            return None;
+        }
+        let table = self.area.segment().table();
+        let own_term = self.own_term(key).filter(|term| entry.words[STAMP + 1].load(Relaxed) <= *term);
+        match (own_term, table.ownership(placement::slot(name)).0) {
+            _ if !self.inner.options.clustered => Some(Eviction::Free),
+            (Some(term), _) => Some(Eviction::Delete(term)),
+            _ if reach == Reach::Own => None,
+            (_, Owner::Frozen) => None,
+            (_, Owner::Nobody) => Some(Eviction::Free),
+            _ if meta.has_bytes() && kind != Kind::Limit => Some(Eviction::DropBytes),
+            _ => Some(Eviction::DropCopy),
+        }
+    }
+
+    /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
+    /// authority's value.
+    pub(crate) fn own_term(&self, key: Key<'_>) -> Option<u64> {
+        let table = self.area.segment().table();
+        let (owner, term) = table.ownership(placement::slot(key.name));
+        (self.inner.options.clustered && table.is_self(owner) && !self.inner.is_provisional(key)).then_some(term)
+    }
+
+    /// How much an entry is worth keeping, from 0 to [`Meta::USES_MAX`].
+    fn uses_of(&self, reference: u32) -> u8 {
+        let entry = self.area.checked_entry(reference);
+        let (value, meta) = entry.halves();
+        match meta.kind() {
+            Kind::Limit if meta.has(Meta::COUNTER) && meta.uses() != 0 => {
+                meta.uses().max(value.max(1).ilog2().min(COUNT_USES_MAX) as u8)
+            }
+            Kind::Cache | Kind::Integer | Kind::Limit => meta.uses(),
+            // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
+            Kind::Tombstone => {
+                let lived = entry.words[STAMP].load(Relaxed).abs_diff(entry.incarnation().stamp);
+                u8::from(lived >> 16 >= 1_000)
+            }
+            _ => u8::from(meta.has(Meta::DIRTY) && !meta.has(Meta::LIVE)),
+        }
+    }
+
+    /// Adds the entries of `kind` in `bucket` to the sample. If one of the bucket's entries has expired, frees it
+    /// instead and returns its bytes.
+    fn sample(
+        &mut self,
+        bucket: usize,
+        (kind, reach): (Kind, Reach),
+        ages: bool,
+        sample: &mut Sample,
+    ) -> Option<usize> {
+        let (now_ms, mut key, passed) = (self.inner.clock.now_ms(), Vec::new(), sample.passed);
+        for reference in self.entries_of(bucket) {
+            let entry = self.area.checked_entry(reference);
+            let meta = entry.meta();
+            if meta.has(Meta::LIVE) && entry.shape().expired(|| now_ms) {
+                let before = self.size_of(reference);
+                let is_freed = self.expire_entry(reference);
+                return Some(before.saturating_sub(if is_freed { 0 } else { self.size_of(reference) }));
+            }
+            if meta.kind() != kind {
+                continue;
+            }
+            sample.passed += 1;
+            let Some(eviction) = self.eviction(reference, reach, &mut key) else { continue };
+            let harm = u8::from(eviction == Eviction::DropBytes) + 2 * u8::from(eviction == Eviction::DropCopy);
+            let rank = (self.uses_of(reference), harm, entry.words[STAMP].load(Relaxed));
+            sample.unused += usize::from(rank.0 == 0 && harm == 0);
+            if sample.best.is_none_or(|best| rank < best.rank) {
+                sample.best = Some(Candidate { rank, bucket, reference, meta });
+            }
+            if ages && rank.0 != 0 {
+                self.change_pair(reference, |value, meta| Some((value, meta.with_uses(meta.uses().saturating_sub(1)))));
+            }
+        }
+        if sample.passed == passed {
+            self.tidy_bucket(bucket, kind);
+            sample.passed += 1;
+        }
+        None
+    }
+
+    /// Evicts an entry, if that is allowed, and returns the bytes that this has freed.
+    fn evict(&mut self, reference: u32, reach: Reach) -> Option<usize> {
+        let mut bytes = Vec::new();
+        self.pin(reference);
+        let Some(eviction) = self.eviction(reference, reach, &mut bytes) else {
+            self.unpin();
+            return None;
+        };
+        let (entry, size, global) = (self.area.checked_entry(reference), self.size_of(reference), self.area.global());
+        let (meta, stamp, now_ms) = (entry.meta(), entry.words[STAMP].load(Relaxed), self.inner.clock.now_ms());
+        let (key, hash) = self.key_of(reference, &mut bytes);
+        // Each is noted first, in case this process is killed.
+        match meta.kind() {
+            Kind::Limit => global.limit_evicted_ms.store(now_ms, Relaxed),
+            Kind::Tombstone => _ = global.forgotten_delete.fetch_max(stamp, Relaxed),
+            Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
+            _ => {}
+        }
+        match eviction {
+            Eviction::Delete(term) => self.delete_evicted(reference, key, hash, term).ok()?,
+            Eviction::DropBytes => self.make_placeholder(reference, key, hash).ok()?,
+            Eviction::Free => self.free_entry(reference),
+            Eviction::DropCopy => {
+                self.area.segment().table().dropped_copy();
+                self.drop_entry(reference);
+            }
+        }
+        if matches!(eviction, Eviction::Delete(_) | Eviction::Free) || meta.has(Meta::PENDING) {
+            self.inner.count_eviction(meta.kind());
+        }
+        let is_kept = matches!(eviction, Eviction::Delete(_) | Eviction::DropBytes);
+        Some(size.saturating_sub(if is_kept { self.size_of(reference) } else { 0 }))
+    }
+
+    /// The owner evicts a key by deleting it, so that no copy outlives it. The entry must be pinned.
+    fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: u64) -> Result<(), Fail> {
+        let mut item = self.load(reference);
+        let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
+        (item.kind, item.term, item.stamp) = (Kind::Evicted, term, self.inner.hlc());
+        item.flags = item.flags & Meta::OWN | Meta::DIRTY;
+        self.save(key, hash, Some(reference), &item, content, None).map(drop)
+    }
+}
+
+impl StoreCore {
+    /// Evicts one entry of `kind`, or frees one of any kind that has expired. Returns the bytes that this has freed,
+    /// which is 0 if the entry has become a tombstone of the same size. The caller holds no lock.
+    pub(crate) fn evict_one(&self, kind: Kind, reach: Reach) -> Option<usize> {
+        let (area, mut sample) = (&self.area, Sample::default());
+        let (buckets, hand, count) =
+            (area.buckets(Buckets::Of(kind)), &area.global().hands[kind as usize], area.bucket_count() as u64);
+        let is_cache = matches!(kind, Kind::Cache | Kind::Integer);
+        let start = hand.load(Relaxed) & (u64::MAX >> 1);
+        let (mut at, mut held) = (start, None::<Locked<'_>>);
+        while sample.unused < UNUSED_ENOUGH
+            && sample.passed < if is_cache && sample.best.is_some() { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
+        {
+            let bucket = buckets.next((at % count) as usize).or_else(|| buckets.next(0))?;
+            at += (bucket as u64).wrapping_sub(at) % count + 1;
+            if at - start > count {
+                break;
+            }
+            let shard = area.shard_of_bucket(bucket);
+            if held.as_ref().is_none_or(|held| held.index != shard) {
+                drop(held.take());
+                held = self.lock_if(shard, sample.best.is_none()).ok();
+            }
+            let Some(locked) = &mut held else {
+                at = at.next_multiple_of(area.bucket_mask + 1);
+                continue;
+            };
+            let ages = is_cache && (at / count + bucket as u64).is_multiple_of(ROUNDS_PER_USE);
+            if let freed @ Some(_) = locked.sample(bucket, (kind, reach), ages, &mut sample) {
+                hand.store(at - 1, Relaxed);
+                return freed;
+            }
+        }
+        hand.store(at, Relaxed);
+        let best = sample.best?;
+        let shard = area.shard_of_bucket(best.bucket);
+        let held = held.filter(|held| held.index == shard);
+        let mut locked = held.or_else(|| self.lock(shard).ok())?;
+        let is_unchanged = |at: u32| at == best.reference && area.checked_entry(at).meta().has_revision_of(best.meta);
+        if !locked.entries_of(best.bucket).any(is_unchanged) {
+            // Another process has written or evicted it.
+            return Some(0);
+        }
+        let session = (kind == Kind::Session || kind == Kind::NewSession)
+            .then(|| KeyBuf::new(locked.key_of(best.reference, &mut Vec::new()).0));
+        let freed = locked.evict(best.reference, reach);
+        let is_gone = session.as_ref().is_some_and(|key| !locked.has_live(key.as_key()));
+        drop(locked);
+        session.filter(|_| is_gone).inspect(|session| self.evict_user_of(session.as_key()));
+        freed.or(Some(0))
+    }
+
+    /// Ends the key that names the user of an evicted session. It would stay until its expiry otherwise.
+    fn evict_user_of(&self, session: Key<'_>) {
+        let name = [&session.name[..session.name.len() - 1], SESSION_USER_END].concat();
+        let key = Key { name: &name, ..session };
+        let hash = self.area.hash(key);
+        let Ok(mut locked) = self.lock(super::layout::shard_of(hash)) else { return };
+        let Some(reference) = locked.find(key, hash) else { return };
+        let item = locked.load(reference);
+        // The mark of an ended session stays: a running request must not write the session back.
+        if item.diverged.is_some() || !locked.load_bytes(reference, &item).starts_with(SESSION_USER_NAMED) {
+            return;
+        }
+        if !self.options.clustered {
+            locked.free_entry(reference);
+        } else if let Some(term) = locked.own_term(key).filter(|term| item.term <= *term) {
+            let _ = locked.delete_evicted(reference, key, hash, term);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Decides which kind of entry gives way when memory is full, and how much. `evict` chooses the entries.
+//! See `docs/design/memory.md`.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::evict::Reach;
+use crate::kind::Kind;
+use crate::segment::damage::guard;
+use crate::store::{Store, StoreCore};
+
+/// One part in this many of the memory is *slack*. Scraps are not used while less than that is free. A cluster keeps it
+/// free for copies.
+const SLACK_PARTS: u64 = 20;
+/// One call evicts at most so many entries, and one more for each [`BYTES_PER_VICTIM`] that it needs.
+const VICTIMS_MIN: usize = 8;
+const BYTES_PER_VICTIM: usize = 32;
+
+/// What a write may do for memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// A script's write. It evicts, and must leave the reserves of the other kinds.
+    Own,
+    /// A state that another host has accepted. It takes any free memory, and then evicts.
+    Copy,
+    /// Only memory that is free.
+    Free,
+}
+
+/// The memory that a write lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Need {
+    pub kind: Kind,
+    pub bytes: usize,
+    /// The kind has all the memory that it may have.
+    pub is_capped: bool,
+}
+
+/// A full host's request to an owner that has sent it copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// The kind that gives way on that host.
+    pub kind: Kind,
+    /// How many bytes of it the owner should evict.
+    pub bytes: u32,
+}
+
+impl StoreCore {
+    fn bytes_of(&self, kind: Kind) -> u64 {
+        // A killed process may leave the sum below zero.
+        (self.area.global().bytes[kind as usize].load(Relaxed) as i64).clamp(0, self.area.capacity() as i64) as u64
+    }
+
+    fn reserve_of(&self, kind: Kind) -> u64 {
+        self.area.capacity() / 1_000 * kind.reserve_per_mille()
+    }
+
+    /// How many bytes of the slack are in use.
+    pub(crate) fn slack_used(&self) -> usize {
+        (self.area.capacity() / SLACK_PARTS).saturating_sub(self.area.free_bytes()) as usize
+    }
+
+    /// Whether a kind that is never evicted may take `bytes` more. It must leave the reserves of all other kinds.
+    pub(crate) fn may_grow(&self, kind: Kind, bytes: usize) -> bool {
+        let claim = |other: Kind| match other {
+            _ if other == kind => self.bytes_of(kind) + bytes as u64,
+            _ if other.is_evictable() => self.reserve_of(other),
+            _ => self.reserve_of(other).max(self.bytes_of(other)),
+        };
+        claim(kind) <= self.reserve_of(kind) || Kind::ALL.map(claim).iter().sum::<u64>() <= self.area.capacity()
+    }
+
+    /// The bytes that a kind has for each unit of its weight.
+    fn load_of(&self, kind: Kind) -> u64 {
+        self.bytes_of(kind).checked_div(kind.weight()).unwrap_or(u64::MAX)
+    }
+
+    /// The bytes of `kind` that a write of the kind `writer` may evict.
+    fn evictable_bytes(&self, kind: Kind, writer: Option<Kind>) -> u64 {
+        // Counters and locks never give back what they take, so they take from sessions only as an equal would.
+        let outweighs = |writer: Kind| !writer.is_evictable() && self.load_of(writer) > self.load_of(kind);
+        match writer {
+            _ if !kind.is_evictable() => 0,
+            Some(writer) if writer == kind => self.bytes_of(kind),
+            Some(writer) if kind == Kind::Session && outweighs(writer) => 0,
+            _ => self.bytes_of(kind).saturating_sub(self.reserve_of(kind)),
+        }
+    }
+
+    /// The kind that gives way to `writer`, among those that `is_left` accepts.
+    fn giving_way(&self, writer: Option<Kind>, is_left: impl Fn(Kind) -> bool) -> Option<Kind> {
+        let able = Kind::ALL.into_iter().filter(|kind| is_left(*kind) && self.evictable_bytes(*kind, writer) != 0);
+        able.max_by_key(|kind| self.load_of(*kind))
+    }
+
+    /// Evicts entries until about `bytes` are freed. `next` names the kind of each; it gets the kinds that had no entry
+    /// to give. Returns the bytes that were freed, or `None` if no entry was evicted.
+    fn evict(&self, bytes: usize, reach: Reach, next: impl Fn(&[Kind]) -> Option<Kind>) -> Option<usize> {
+        let (mut freed, mut exhausted) = (None, Vec::new());
+        for _ in 0..VICTIMS_MIN + bytes / BYTES_PER_VICTIM {
+            let Some(kind) = next(&exhausted).filter(|_| freed.unwrap_or(0) < bytes) else { break };
+            match self.evict_one(kind, reach) {
+                Some(more) => freed = Some(freed.unwrap_or(0) + more),
+                None => exhausted.push(kind),
+            }
+        }
+        freed
+    }
+
+    /// Frees about `bytes` for a write that has found no room. Returns whether a retry makes sense. The caller holds no
+    /// lock.
+    pub(crate) fn make_room(&self, need: Need, bytes: usize) -> bool {
+        let writer = Some(need.kind);
+        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, writer)).sum();
+        let freed = if need.is_capped || need.bytes as u64 > evictable {
+            // Evictions would be in vain, but the sweep may not have found all that has expired.
+            let lasting = [Kind::Counter, Kind::Lock];
+            self.evict(bytes, Reach::Any, |exhausted| lasting.into_iter().find(|it| !exhausted.contains(it)))
+        } else {
+            // If it is the turn of the writer's kind, no other kind gives way in its place.
+            self.evict(bytes, Reach::Any, |exhausted| {
+                self.giving_way(writer, |kind| !exhausted.contains(&kind)).filter(|_| !exhausted.contains(&need.kind))
+            })
+        };
+        freed.is_some()
+    }
+
+    /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used. The caller holds no lock.
+    pub(crate) fn restore_slack(&self, bytes: usize) {
+        // The next kind does not give way instead: other owners evict their keys, or the node sends the tombstones.
+        let next = |exhausted: &[Kind]| self.giving_way(None, |_| exhausted.is_empty());
+        self.evict(self.slack_used().min(2 * bytes), Reach::Own, next);
+    }
+}
+
+impl Store {
+    /// Frees tombstones if `bytes` of copies have used the slack. Returns what their owner should evict besides.
+    pub fn shortage_after(&self, bytes: usize) -> Option<Shortage> {
+        let inner = &self.inner;
+        let wanted = inner.slack_used().min(2 * bytes);
+        let next = |exhausted: &[Kind]| inner.giving_way(None, |kind| !exhausted.contains(&kind));
+        let tombstones = |exhausted: &[Kind]| next(exhausted).filter(|kind| kind.is_tombstone());
+        let freed = guard(|| inner.evict(wanted, Reach::Own, tombstones)).ok()?.unwrap_or(0);
+        let kind = next(&[Kind::Evicted]).filter(|kind| freed < wanted && !kind.is_tombstone())?;
+        Some(Shortage { kind, bytes: u32::try_from(wanted - freed).unwrap_or(u32::MAX) })
+    }
+
+    /// Evicts own keys for a host that lacks memory, with bounded work. Returns the bytes that are still owed; 0 also
+    /// if this host has no such keys.
+    pub fn relieve(&self, Shortage { kind, bytes }: Shortage) -> u32 {
+        /// The most entries for one call.
+        const VICTIMS_MAX: usize = 1_024;
+        /// The bytes of the smallest entry. The other host frees it with the tombstone.
+        const ENTRY_MIN: u32 = 80;
+        let evict = || {
+            let mut owed = if kind.is_evictable() && !kind.is_tombstone() { bytes } else { 0 };
+            for _ in 0..VICTIMS_MAX {
+                let freed = if owed == 0 { None } else { self.inner.evict_one(kind, Reach::Own) };
+                let Some(freed) = freed else { return 0 };
+                owed = owed.saturating_sub(ENTRY_MIN.saturating_add(freed as u32));
+            }
+            owed
+        };
+        guard(evict).unwrap_or(0)
+    }
+}
