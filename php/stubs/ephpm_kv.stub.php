@@ -183,7 +183,7 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $k
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB); an integer as with {@see ephpm_kv_set()}
  * @param int|float $ttl seconds; 0: no expiry
  * @param string|null $kind "cache", "limit" or "lock"; null: a lock if the value is from {@see ephpm_kv_lock_token()},
- *     or has a TTL and at most 256 bytes and is not "0"; otherwise as with {@see ephpm_kv_set()}
+ *     or has a TTL and at most 256 bytes and is not "0"; otherwise a counter if it is an integer, or else cache
  * @return bool true if it was stored; false if the key exists, on a refusal (memory full), and, without a warning, when no
  *     owner answered in time: {@see ephpm_kv_degraded()} tells the last case. What such a call has stored all the same is undone
  *     within a second of an owner being reachable, unless a later write has built on it or the calling host dies first.
@@ -192,7 +192,7 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $k
 function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool {}
 
 /**
- * Adds bytes at the end of a value. A key that exists keeps its expiry and kind; one that does not begins with `$value` and no
+ * Adds bytes at the end of a value. A key that exists keeps its expiry; one that does not begins with `$value` and no
  * expiry. A result that is a canonical decimal integer can be incremented, as with {@see ephpm_kv_set()}. Decided as
  * {@see ephpm_kv_setnx()} is.
  *
@@ -211,8 +211,8 @@ function ephpm_kv_append(string $key, string $value): int|false {}
  * @param string|null $expected what {@see ephpm_kv_get()} must give now, byte for byte; null: no such key
  * @param string|null $new the new value, as with {@see ephpm_kv_set()}; null: delete the key
  * @param int|float $ttl seconds, of the new value; 0: no expiry (the old one is not kept)
- * @param string|null $kind "cache", "limit" or "lock"; null: a key that exists keeps its kind, and a new one gets that of
- *     {@see ephpm_kv_setnx()}
+ * @param string|null $kind "cache", "limit" or "lock"; null: a cached value, a limit and a lock of at most 256 bytes keep their
+ *     kind, and a new key gets that of {@see ephpm_kv_setnx()}
  * @return bool true if it was replaced; false if the value is another, on a refusal, and, without a warning, when no owner
  *     answered in time, as with {@see ephpm_kv_setnx()}
  * @throws ValueError if the key is empty or too long, a value is too long, the TTL is not in range, or the kind is unknown

@@ -17,7 +17,7 @@ final class KindsTest extends TestCase
         $this->assertSame([
             'set' => self::CACHE, 'set of an integer' => ['integers' => 1], 'and an increment' => ['counters' => 1],
             'cached and incremented' => self::CACHE, 'incr' => ['counters' => 1], 'incr of a limit' => ['limits' => 1],
-            'setnx' => self::LOCK, 'long setnx' => self::CACHE, 'setnx of 0' => ['integers' => 1], 'setnx without a TTL' => self::CACHE,
+            'setnx' => self::LOCK, 'long setnx' => self::CACHE, 'setnx of 0' => ['counters' => 1], 'setnx without a TTL' => self::CACHE,
             'token' => self::LOCK, 'cas and append' => ['limits' => 1],
         ], $this->play('defaults'));
     }

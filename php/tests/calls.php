@@ -57,6 +57,8 @@ for ($n = 0; $n < 5000; $n++) {
     } elseif (in_array($function, ['ephpm_kv_ttl', 'ephpm_kv_pttl'], true) && is_int($result) && $result > 0) {
         [$times, $result] = [[$function === 'ephpm_kv_ttl' ? $result : $result / 1000], null];
     }
-    $answer = "$function " . var_export([$arguments, $result, $warning], true);
+    // Limits are left out: a millisecond may decide whether one has an entry.
+    $entries = array_column(array_slice(ephpm_kv_info()['memory'], 0, 4), 'entries');
+    $answer = "$function " . var_export([$arguments, $result, $warning, implode(' ', $entries)], true);
     echo json_encode([$answer, $times], JSON_INVALID_UTF8_SUBSTITUTE), "\n";
 }

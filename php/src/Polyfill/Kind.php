@@ -32,13 +32,24 @@ enum Kind: string
         return str_starts_with($key, 'session:{') ? self::Sessions : self::NAMED[$named ?? ''] ?? $default;
     }
 
-    /** The default for a stored value. `$isClaim`: the write has a TTL, and only creates the key. */
-    public static function ofValue(int|string $value, bool $isClaim = false): self
+    /** The default for a `set` over a key of the kind `$old`. */
+    public static function ofSet(int|string $value, ?self $old): self
     {
         return match (true) {
-            str_starts_with((string)$value, self::TOKEN), $isClaim && $value !== 0 && strlen((string)$value) <= 256 => self::Locks,
-            is_int($value) => self::Integers,
+            self::isShort($value) && ($old === self::Locks || str_starts_with((string)$value, self::TOKEN)) => self::Locks,
+            is_int($value) => $old === self::Counters ? $old : self::Integers,
             default => self::Cache,
+        };
+    }
+
+    /** The default for a `setnx`, `cas` or `append`. A 0 is the start of a count. */
+    public static function ofChange(int|string $value, ?self $old, bool $hasTtl): self
+    {
+        $kind = self::ofSet($value, $old);
+        return match (true) {
+            $kind === self::Locks, $old === null && $hasTtl && $value !== 0 && self::isShort($value) => self::Locks,
+            $old === self::Cache, $old === self::Limits => $old,
+            default => is_int($value) ? self::Counters : self::Cache,
         };
     }
 
@@ -52,5 +63,10 @@ enum Kind: string
     public function sample(string $event): string
     {
         return "ephpm_kv_kind_{$event}_total{kind=\"$this->value\"}";
+    }
+
+    private static function isShort(int|string $value): bool
+    {
+        return strlen((string)$value) <= 256;
     }
 }

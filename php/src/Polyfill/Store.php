@@ -60,7 +60,7 @@ final class Store
     public function set(string $key, string $value, int|float|null $ttl, ?string $named): bool
     {
         $value = self::parse($value);
-        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofValue($value)));
+        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->find($key)[4] ?? null)));
         return true;
     }
 
@@ -75,7 +75,8 @@ final class Store
             return true;
         }
         $value = self::parse($new);
-        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, $this->find($key)[4] ?? Kind::ofValue($value, $ttl > 0)));
+        $default = Kind::ofChange($value, $this->find($key)[4] ?? null, $ttl > 0);
+        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, $default));
         return true;
     }
 
@@ -86,7 +87,7 @@ final class Store
         if (strlen($value) > $this->valueMax) {
             throw new Refusal('the value is longer than ephpm_kv.value_max');
         }
-        $this->put($key, self::parse($value), $expiry, $kind ?? Kind::of($key, null, Kind::ofValue(self::parse($value))));
+        $this->put($key, self::parse($value), $expiry, Kind::of($key, null, Kind::ofChange(self::parse($value), $kind, false)));
         return strlen($value);
     }
 
