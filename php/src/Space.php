@@ -106,7 +106,7 @@ final class Space
     /** Deletes the keys that begin with `$old`, except those of other caches. */
     private function deleteOwn(string $old): void
     {
-        $others = $this->cachesInside($old);
+        $others = $this->othersInside($old);
         if ($others === []) {
             Extension::deletePrefix($old);
         } elseif ($others !== null) {
@@ -120,22 +120,27 @@ final class Space
         }
     }
 
-    /** @return array<true>|null by prefix, the caches that have announced themselves under `$old`; null if some may be missing */
-    private function cachesInside(string $old): ?array
+    /** @return array<true>|null as keys, how the keys of other caches under `$old` begin; null if some may be missing */
+    private function othersInside(string $old): ?array
     {
         $keys = @ephpm_kv_keys(self::literal($this->prefix) . '*' . self::GENERATION);
         // A list has stars in place of what looks like a session id. If it lacks our own key, it may lack others too.
         if (ephpm_kv_degraded() || !in_array($this->generation, $keys, true)) {
             return null;
         }
-        $caches = [];
+        $starts = [];
         foreach (array_filter($keys, static fn(string $key): bool => str_starts_with($key, $old)) as $key) {
-            // A cached value can have such a name too, but it is rarely an integer.
-            if (str_contains($key, '***') || is_numeric(@ephpm_kv_get($key))) {
-                $caches[rtrim(explode('***', substr($key, 0, -strlen(self::GENERATION)))[0], '#')] = true;
+            $prefix = substr($key, 0, -strlen(self::GENERATION));
+            if (str_contains($prefix, '***') || str_ends_with($prefix, '#')) {
+                $starts[rtrim(explode('***', $prefix)[0], '#')] = true;
+            } elseif (is_numeric(@ephpm_kv_get($key))) {
+                // A cached value can be named like a generation key too, but it is rarely an integer.
+                foreach ([...range(0, 9), 'lock:', self::GENERATION] as $start) {
+                    $starts[$prefix . $start] = true;
+                }
             }
         }
-        return $caches;
+        return $starts;
     }
 
     /** @param array<true> $prefixes by prefix */

@@ -53,10 +53,17 @@ final class ClearTest extends TestCase
         $this->assertEqualsCanonicalizing($theirs, ephpm_kv_keys('tenant:0:*'));
     }
 
+    public function testAClearDeletesItsKeysAmongThoseOfAnotherCache(): void
+    {
+        [$cache, $other] = [new Store('among:'), new Store('among:0:')];
+        $this->assertSame([true, true, true, true], [$other->lock('k')->get(), $other->forever('k', 1), $cache->forever('k', 2), $cache->flush()]);
+        $this->assertEqualsCanonicalizing(['among:0:lock:k', 'among:0:0:k', 'among:0:generation'], ephpm_kv_keys('among:0:*'));
+    }
+
     public function testAValueNamedLikeAGenerationIsDeleted(): void
     {
         $cache = new SimpleCache('named:');
-        $cache->setMultiple(['generation' => 'Z', 'k' => 1]);
+        $cache->setMultiple(['generation' => 'Z', '5' => 1]);
         $this->assertSame([2, true, 0], [ephpm_kv_count_prefix('named:0:'), $cache->clear(), ephpm_kv_count_prefix('named:0:')]);
     }
 
