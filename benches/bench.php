@@ -8,6 +8,7 @@ declare(strict_types=1);
 require __DIR__ . '/support.php';
 require __DIR__ . '/rows.php';
 require __DIR__ . '/report.php';
+require __DIR__ . '/memory-rows.php';
 
 $module = module_argument($argv, 'bench');
 $rounds = (int)(getenv('EPHPM_KV_BENCH_ROUNDS') ?: 7);
@@ -26,14 +27,8 @@ $peers = new Servers();
 $folder = sys_get_temp_dir() . '/ephpm-kv-bench-' . getmypid();
 mkdir($folder, 0700);
 register_shutdown_function(static fn() => array_map('unlink', glob("$folder/*")) && rmdir($folder));
-/** @return array{int, int} the port and the process id */
-$startRedis = static function (string $program, string ...$more) use ($peers): array {
-    $options = ['--port', (string)($port = free_port()), '--bind', '127.0.0.1', '--save', '', '--appendonly', 'no', '--daemonize', 'no'];
-    return [$port, $peers->start([$program, ...$options, ...$more], 'Ready to accept connections')];
-};
-$conda = dirname(__DIR__) . '/target/conda';
-$newer = array_filter(['Redis 8' => "$conda/redis/bin/redis-server", 'Valkey 9' => "$conda/valkey/bin/valkey-server"], is_file(...));
-$redisServers = ['Redis' => $startRedis('redis-server', '--unixsocket', "$folder/redis")] + array_map($startRedis, $newer);
+$redisServers = ['Redis' => start_redis($peers, 'redis-server', '--unixsocket', "$folder/redis")]
+    + array_map(static fn(string $program): array => start_redis($peers, $program), newer_redis_programs());
 $redis = $redisServers['Redis'][0];
 $peers->start(['memcached', '-u', 'root', '-s', "$folder/memcached", '-a', '0777']);
 $redisOver = static fn(string $port, string ...$more): array => $peer(['igbinary', 'redis'], 'op=redis', "port=$port", ...$more);
@@ -184,10 +179,12 @@ $full = static fn(int $figure): Closure => static fn(): array => [$filled($figur
 $report->measure('64M, full of small counters', [
     new Row('full memory: increment of an old counter', 'us', $full(0), 3, 0.6),
     new Row('full memory: a refused counter', 'us', $full(1), 10, 3),
-    new Row('full memory: a refused value', 'us', $full(2), 10, 3),
+    new Row('full memory: a new value', 'us', $full(2), 10, 3),
 ], min($rounds, 3));
 
-// The cost of loading the module, and the size of a counter.
+measure_memory($report, $module);
+
+// The cost of loading the module.
 // The dirty pages of a newly built module would count as private memory.
 fsync(fopen($module, 'r+'));
 $with = ['extension' => $module];
@@ -196,9 +193,6 @@ $memory = static fn(array $settings): float => numbers([...php($settings), __DIR
 $report->measure('The module', [
     new Row("php -n -r '' takes longer by, ms", 'ms', static fn() => [$started($with) - $started([]), 1.0], 2, 0.5),
     new Row('a process has more memory of its own, MiB', 'MiB', static fn() => [$memory($with) - $memory([]), 1.0], 2, 1),
-    new Row('bytes of a counter with a name of 24 (100,000 of them)', 'B', static fn() => [
-        numbers([...php($with), __DIR__ . '/work.php', 'op=bytes', 'calls=100000'])[0], 1.0,
-    ], 160, 96),
 ]);
 
 // Instruction counts are reproducible on machines with the same instruction set.

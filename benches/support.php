@@ -38,13 +38,25 @@ function php(array $settings): array
 /** Runs a command and returns the numbers that it prints. */
 function numbers(array $command): array
 {
+    return numbers_later($command)();
+}
+
+/**
+ * Starts a command.
+ *
+ * @return Closure(): list<float> waits for the command and returns the numbers that it prints
+ */
+function numbers_later(array $command): Closure
+{
     $process = proc_open($command, [['file', '/dev/null', 'r'], ['pipe', 'w'], STDERR], $pipes);
-    $output = stream_get_contents($pipes[1]);
-    $status = proc_close($process);
-    if ($status !== 0 || trim($output) === '') {
-        throw new RuntimeException(implode(' ', $command) . " ended with $status");
-    }
-    return array_map('floatval', explode(' ', trim($output)));
+    return static function () use ($command, $process, $pipes): array {
+        $output = stream_get_contents($pipes[1]);
+        $status = proc_close($process);
+        if ($status !== 0 || trim($output) === '') {
+            throw new RuntimeException(implode(' ', $command) . " ended with $status");
+        }
+        return array_map('floatval', explode(' ', trim($output)));
+    };
 }
 
 /** The processor time that the threads of a process have used, in nanoseconds. */
@@ -92,6 +104,20 @@ final class Servers
         }
         $this->started = [];
     }
+}
+
+/** @return array<string, string> the paths of Redis 8 and Valkey 9 by name, if `make bench` could install them */
+function newer_redis_programs(): array
+{
+    $conda = dirname(__DIR__) . '/target/conda';
+    return array_filter(['Redis 8' => "$conda/redis/bin/redis-server", 'Valkey 9' => "$conda/valkey/bin/valkey-server"], is_file(...));
+}
+
+/** @return array{int, int} the port and the process id */
+function start_redis(Servers $servers, string $program, string ...$more): array
+{
+    $options = ['--port', (string)($port = free_port()), '--bind', '127.0.0.1', '--save', '', '--appendonly', 'no', '--daemonize', 'no'];
+    return [$port, $servers->start([$program, ...$options, ...$more], 'Ready to accept connections')];
 }
 
 /** The value below which this fraction of the values lies. */

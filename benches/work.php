@@ -2,8 +2,11 @@
 // One measurement in a process of its own. Arguments are NAME=VALUE:
 //   op         the operation, see below; "serve": runs a host until standard input closes; "node": its node's process;
 //              "bytes": memory of a counter; "memory": private memory of this process, in KiB;
-//              "full": fills memory with counters, then nanoseconds for an old one, a refused one and a refused value
+//              "full": fills memory with counters, then nanoseconds for an old one, a refused one and a new value
 //              "send": keeps a remote counter at the current time; "receive": at its owner, the median and p99 delay in ms
+//              "write": sets `calls` new keys, then nanoseconds of processor time for each, of this process and of `servers`,
+//              and the number of refused or degraded calls
+//              "count": the same with increments; "usage": the host's entries, used bytes and evicted cache values
 //   measure    mean: nanoseconds per call; p50: the same, and the 99th percentile; rate: calls per second of all processes;
 //              once: nothing, only calls; cpu: nanoseconds of processor time per call, of this process and of `servers`
 //   keys       number of distinct keys (1)
@@ -164,12 +167,35 @@ if ($op === 'full') {
     exit($took($operations['set'], $some($count, 9 * $count)) / 20_000 . "\n");
 }
 $ours = in_array($op, ['serve', 'incr', 'async', 'set', 'get', 'limit'], true);
-$clustered = $ours && ini_get('ephpm_kv.bind') !== '' || in_array($op, ['node', 'send', 'receive'], true);
+$clustered = $ours && ini_get('ephpm_kv.bind') !== '' || in_array($op, ['node', 'send', 'receive', 'write', 'count', 'usage'], true);
 if ($clustered) {
     ready((int)$given['members']);
 }
 if ($op === 'node') {
     exit(ephpm_kv_info()['node_pid'] . "\n");
+}
+if ($op === 'usage') {
+    $info = ephpm_kv_info();
+    exit("$info[entries] $info[memory_used] {$info['memory']['cache']['evictions']}\n");
+}
+if ($op === 'write' || $op === 'count') {
+    $names = names((int)$given['calls'], $given['where'], dechex(getmypid()));
+    $processes = [getmypid(), ...array_map(intval(...), array_filter(explode(',', $given['servers'])))];
+    $used = static fn(): int => array_sum(array_map(processor_time(...), $processes));
+    $before = $used();
+    $failures = [];
+    foreach ($names as $name) {
+        $isStored = $op === 'write' ? ephpm_kv_set($name, $value, 3600) : ephpm_kv_incr($name);
+        if (!$isStored || ephpm_kv_degraded()) {
+            $failures[] = $isStored ? ephpm_kv_degraded_reason() : 'refused';
+        }
+    }
+    foreach (array_count_values($failures) as $reason => $count) {
+        fwrite(STDERR, "$op: $count of $given[calls] calls: $reason\n");
+    }
+    // The nodes still replicate and evict after the last call.
+    usleep(100_000);
+    exit(($used() - $before) / count($names) . ' ' . count($failures) . "\n");
 }
 if ($op === 'send') {
     for ([$name] = names(1, 'others', 'delay'), ephpm_kv_del($name), $last = 0; true; usleep(mt_rand(20_000, 30_000))) {
