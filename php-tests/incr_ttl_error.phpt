@@ -38,7 +38,7 @@ ValueError: ephpm_kv_incr_ttl(): Argument #3 ($ttl) must be at most 315576000 se
 ValueError: ephpm_kv_incr_ttl(): Argument #3 ($ttl) must be at most 315576000 seconds
 ValueError: ephpm_kv_incr_ttl(): Argument #3 ($ttl) must be greater than 0
 ValueError: ephpm_kv_incr_ttl(): Argument #1 ($key) must not be empty
-ArgumentCountError: ephpm_kv_incr_ttl() expects exactly 3 arguments, 2 given
+ArgumentCountError: ephpm_kv_incr_ttl() expects at least 3 arguments, 2 given
 TypeError: ephpm_kv_incr_ttl(): Argument #3 ($ttl) must be of type int|float, string given
 TypeError: ephpm_kv_incr_ttl(): Argument #3 ($ttl) must be of type int|float, array given
 bool(false)

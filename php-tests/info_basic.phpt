@@ -33,6 +33,7 @@ members: array
 entries: int
 memory_used: int
 memory_total: int
+memory: array
 layout: int
 protocol: int
 origin: string

@@ -1,5 +1,5 @@
 --TEST--
-Memory full of live counters: new ones are refused, old ones count on
+Memory full of live counters: new ones are refused, old ones count on, and the cache has room
 --EXTENSIONS--
 ephpm_kv
 --INI--
@@ -28,7 +28,8 @@ bool(true)
 Warning: ephpm_kv_incr(): key "counter%d": memory is full (ephpm_kv.memory) in %s on line %d
 int(0)
 bool(false)
-bool(false)
-bool(false)
+bool(true)
+bool(true)
 int(1)
 int(1)
+ephpm_kv: memory is full: refused 2 writes of counters, which take %d bytes; raise ephpm_kv.memory, or give them a shorter TTL

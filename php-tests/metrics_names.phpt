@@ -46,4 +46,8 @@ ephpm_kv_snapshot_timestamp_seconds gauge
 ephpm_kv_snapshot_failures_total counter
 ephpm_ratelimit_local_rejections_total counter
 ephpm_ratelimit_degraded_windows_total counter
-incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra | local remote degraded allowed rejected
+ephpm_kv_memory_total_bytes gauge
+ephpm_kv_kind_bytes gauge
+ephpm_kv_kind_evictions_total counter
+ephpm_kv_kind_refusals_total counter
+incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra cache integers counters locks limits new_sessions sessions tombstones | local remote degraded allowed rejected

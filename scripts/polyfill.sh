@@ -15,6 +15,7 @@ rm {exec,fork,runtime,signals}*.phpt            # state that processes share
 rm {ini,namespace,secret}*.phpt                 # entries of php.ini (it reads enabled, memory and value_max)
 rm {examples,module_info,phpinfo}*.phpt         # phpinfo, and PHP processes that load the module
 rm session*.phpt                                # the native session handler
+rm memory*.phpt                                 # eviction by kind, and its log lines
 rm bailout.phpt                                 # out of memory during a copy: the polyfill copies no values
 rm {null_arguments,warning_handler}.phpt        # userland functions cannot coerce null to a string or raise E_WARNING
 

@@ -1,30 +1,36 @@
 #!/usr/bin/env bash
-# Builds the released module from the history, once: target/released/ephpm_kv.so.
-# Ends with status 75 if the history does not have the release.
+# Builds the released modules from the history, once: target/released/VERSION/ephpm_kv.so.
+# Ends with status 75 if the history does not have the releases.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
-commit=4a695ef
-dir=$PWD/target/released
-built="$commit for PHP $("${PHP_CONFIG:-php-config}" --version)"
-if [[ -f $dir/ephpm_kv.so && -f $dir/built && $(<"$dir/built") == "$built" ]]; then
-    exit
-fi
-if [[ ! -e .git ]] || ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-    echo "released: commit $commit is not in the history (a source archive or a shallow clone)" >&2
-    exit 75
-fi
-rm -rf "$dir"
-mkdir -p "$dir/source" "$dir/target/release/deps"
-git archive "$commit" | tar -x -C "$dir/source"
-# Uses a separate target folder, because both versions give their library the same name.
-today=${CARGO_TARGET_DIR:-target}/release
-if [[ -d $today/deps ]]; then
-    cp -a "$today"/{.fingerprint,build} "$dir/target/release"
-    find "$today/deps" -name 'lib*' ! -name 'libephpm_kv*' -exec cp -a -t "$dir/target/release/deps" {} +
-fi
-# The current flags and profile let cargo reuse the dependencies. The test needs no optimised module.
-CARGO_TARGET_DIR=$dir/target cargo rustc --manifest-path "$dir/source/Cargo.toml" --release --lib --crate-type cdylib --locked \
-    --config 'profile.release.lto="off"' --config profile.release.package.ephpm_kv.opt-level=0
-mv "$dir/target/release/libephpm_kv.so" "$dir/ephpm_kv.so"
-echo "$built" >"$dir/built"
-rm -rf "$dir/source" "$dir/target"
+work=$PWD/target/released/work
+
+build() { # build VERSION COMMIT
+    local dir=target/released/$1 built today=${CARGO_TARGET_DIR:-target}/release
+    built="$2 for PHP $("${PHP_CONFIG:-php-config}" --version)"
+    if [[ -f $dir/ephpm_kv.so && -f $dir/built && $(<"$dir/built") == "$built" ]]; then
+        return
+    fi
+    if [[ ! -e .git ]] || ! git cat-file -e "$2^{commit}" 2>/dev/null; then
+        echo "released: commit $2 is not in the history (a source archive or a shallow clone)" >&2
+        exit 75
+    fi
+    # Uses a separate target folder, because all versions give their library the same name.
+    if [[ ! -d $work/target && -d $today/deps ]]; then
+        mkdir -p "$work/target/release/deps"
+        cp -a "$today"/{.fingerprint,build} "$work/target/release"
+        find "$today/deps" -name 'lib*' ! -name 'libephpm_kv*' ! -name 'libkv_*' -exec cp -a -t "$work/target/release/deps" {} +
+    fi
+    mkdir -p "$work/$1" "$dir"
+    git archive "$2" | tar -x -C "$work/$1"
+    # The current flags and profile let cargo reuse the dependencies. The tests need no optimised module.
+    CARGO_TARGET_DIR=$work/target cargo rustc --manifest-path "$work/$1/Cargo.toml" --release --lib --crate-type cdylib --locked \
+        --config 'profile.release.lto="off"' --config profile.release.package.ephpm_kv.opt-level=0
+    cp "$work/target/release/libephpm_kv.so" "$dir/ephpm_kv.so"
+    echo "$built" >"$dir/built"
+}
+
+rm -rf "$work"
+build 0.1.0 4a695ef
+build 0.2.0 4ec9af8
+rm -rf "$work"

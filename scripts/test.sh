@@ -3,7 +3,7 @@
 # Usage: test.sh all|crate NAME|only WORD|check|module|simulation|chaos|soak
 # Fails if a test fails, a suite cannot start or no test runs.
 #   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
-#   target/released/ephpm_kv.so          the released module, for a cluster of two versions
+#   target/released/VERSION/ephpm_kv.so  the released modules, for a cluster of two versions
 #   target/tests/NAME.log                the output of a background suite
 set -uo pipefail
 cd -P "$(dirname "$0")/.."

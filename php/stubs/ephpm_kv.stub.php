@@ -103,7 +103,7 @@ function ephpm_kv_incr_by(string $key, int $by): int|false {}
  *
  * It is an {@see ephpm_kv_incr()} if this host owns the key or has no owner for it, if the key has more than 128 bytes
  * with its namespace, or if the buffer is full. That has 32 cells for each MiB of `ephpm_kv.memory`, at most 2,048,
- * and a key in use needs two. A host that starts with full memory has no buffer.
+ * and a key in use needs two.
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0

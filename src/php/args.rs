@@ -84,13 +84,15 @@ impl<'a> Args<'a> {
         self.int(index).map(Number::Int).or_else(|| float().map(Number::Float))
     }
 
-    /// Splits off `?string $kind = null`, the last parameter, at `index`. Returns the arguments before it, and the kind.
+    /// Parses a function whose last parameter, at `index`, is `?string $kind = null`. `parse` gets the arguments before it.
     #[inline(always)]
-    pub fn with_kind(&self, index: usize) -> Parsed<(Self, Option<Kind>)> {
-        if self.count <= index {
-            return Ok((*self, None));
+    pub fn with_kind<T>(&self, index: usize, parse: impl FnOnce(&Self) -> Parsed<T>) -> Parsed<(T, Option<Kind>)> {
+        if self.count > index + 1 {
+            // This throws the error for too many arguments.
+            self.kind(index)?;
         }
-        Ok((Self { count: index, ..*self }, self.kind(index)?))
+        let parsed = parse(&Self { count: self.count.min(index), ..*self })?;
+        Ok((parsed, if self.count > index { self.kind(index)? } else { None }))
     }
 
     #[cold]
@@ -178,7 +180,8 @@ impl<'a> Args<'a> {
     pub fn key_int_and_ttl(&self) -> Parsed<(&'a [u8], i64, u64)> {
         let (key, int, ttl) = match (self.count, self.bytes(0), self.int(1), self.number(2)) {
             (3, Some(key), Some(int), Some(ttl)) => (key, int, ttl),
-            _ => self.key_int_and_ttl_slow(c"Sln")?,
+            // With the optional part, the error for too few arguments says "at least".
+            _ => self.key_int_and_ttl_slow(c"Sln|z")?,
         };
         let key = check_key(key)?;
         Ok((key, int, ttl::milliseconds_positive(ttl).map_err(|wrong| value_error(3, wrong))?))

@@ -15,7 +15,7 @@ use kv_store::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use kv_store::store::{Op, Ttl, Value};
 
 use super::arg_info::{ARRAY, BOOL, FALSE, FLOAT, Function, INT, NULL, Parameter, STRING, VOID};
-use super::args::{Parsed, Thrown, in_namespace};
+use super::args::{Args, Parsed, Thrown, in_namespace};
 use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
@@ -129,8 +129,7 @@ pub(super) use functions;
 functions! {
     /// `ephpm_kv_incr(string $key, int $by = 1, ?string $kind = null): int|false`
     fn incr(args, result) {
-        let (args, kind) = args.with_kind(2)?;
-        let (key, by) = args.key_and_optional_int()?;
+        let ((key, by), kind) = args.with_kind(2, Args::key_and_optional_int)?;
         count_as(kind, result, key, by, None);
     }
 
@@ -151,8 +150,7 @@ functions! {
 
     /// `ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl, ?string $kind = null): int|false`
     fn incr_ttl(args, result) {
-        let (args, kind) = args.with_kind(3)?;
-        let (key, by, ttl_ms) = args.key_int_and_ttl()?;
+        let ((key, by, ttl_ms), kind) = args.with_kind(3, Args::key_int_and_ttl)?;
         count_as(kind, result, key, by, Some(ttl_ms));
     }
 
@@ -211,8 +209,7 @@ functions! {
 
     /// `ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool`
     fn set(args, result) {
-        let (args, kind) = args.with_kind(3)?;
-        let (key, value, ttl_ms) = args.key_value_and_ttl()?;
+        let ((key, value, ttl_ms), kind) = args.with_kind(3, Args::key_value_and_ttl)?;
         match host().set_as(kind, in_namespace(key), value, ttl_ms) {
             Ok(()) => result.set_bool(true),
             Err(refusal) => refuse(result, key, refusal),
@@ -221,8 +218,7 @@ functions! {
 
     /// `ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool`
     fn setnx(args, result) {
-        let (args, kind) = args.with_kind(3)?;
-        let (key, value, ttl_ms) = args.key_value_and_ttl()?;
+        let ((key, value, ttl_ms), kind) = args.with_kind(3, Args::key_value_and_ttl)?;
         decide(result, key, host().set_nx(kind, in_namespace(key), value, ttl_ms));
     }
 
@@ -237,8 +233,7 @@ functions! {
 
     /// `ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0, ?string $kind = null): bool`
     fn cas(args, result) {
-        let (args, kind) = args.with_kind(4)?;
-        let (key, expected, new, ttl_ms) = args.key_two_values_and_ttl()?;
+        let ((key, expected, new, ttl_ms), kind) = args.with_kind(4, Args::key_two_values_and_ttl)?;
         decide(result, key, host().cas_as(kind, in_namespace(key), expected, new, ttl_ms));
     }
 

@@ -43,6 +43,7 @@ pub struct Fleet {
     processes: usize,
     until: Mutex<u64>,
     pause_us: u64,
+    is_full: bool,
 }
 
 /// One host.
@@ -96,6 +97,7 @@ impl Fleet {
             processes: plan.processes,
             until: Mutex::new(0),
             pause_us: plan.pause_us,
+            is_full: plan.is_full,
         }
     }
 
@@ -140,6 +142,7 @@ impl Fleet {
             format!("kinds={}", self.kinds),
             format!("dir={}", self.dir.display()),
             format!("until={until}"),
+            format!("full={}", u8::from(self.is_full)),
             format!("pause_us={}", self.pause_us),
             "counters=20".into(),
             "large=3000".into(),
@@ -320,7 +323,7 @@ impl Slot {
             ("node_id", &name),
             ("role", "member"),
             ("secret", "chaos"),
-            ("memory", "16M"),
+            ("memory", if plan.is_full { "4M" } else { "16M" }),
             ("log", "stderr"),
             ("log_level", "info"),
             ("runtime", runtime),

@@ -206,6 +206,8 @@ pub struct Plan {
     pub processes: usize,
     /// Mean pause of a load process between two calls, microseconds.
     pub pause_us: u64,
+    /// The load also caches pages, so many that every host's memory is full throughout.
+    pub is_full: bool,
     /// What happens, in the order of time.
     pub faults: Vec<Planned>,
 }
@@ -238,6 +240,7 @@ impl Plan {
             clock_host: random.within(0, hosts as u64 - 1) as usize,
             processes: 2,
             pause_us: if hosts > 3 { 6_000 } else { 4_000 },
+            is_full: !seed.is_multiple_of(5),
             faults: Vec::new(),
         };
         if menu != Menu::Nothing {

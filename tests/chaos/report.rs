@@ -11,11 +11,12 @@ use crate::totals::accounts;
 /// The plan, before anything is done.
 pub fn plan(plan: &Plan) -> String {
     let mut out = format!(
-        "chaos: EPHPM_KV_SEED={} EPHPM_KV_CHAOS_HOSTS={} EPHPM_KV_CHAOS_SECONDS={} ({:?}; nodes of their own: {:?})\n",
+        "chaos: EPHPM_KV_SEED={} EPHPM_KV_CHAOS_HOSTS={} EPHPM_KV_CHAOS_SECONDS={} ({:?}; full memory: {}; nodes of their own: {:?})\n",
         plan.seed,
         plan.hosts,
         plan.load_ms / 1_000,
         plan.menu,
+        plan.is_full,
         plan.own_process
     );
     for planned in &plan.faults {

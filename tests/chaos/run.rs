@@ -140,6 +140,10 @@ pub fn run(plan: &Plan, dir: &Path, kinds: &str, injection: Option<&str>) -> Res
     let record = Record::read(dir);
     let mut held = Held::agreed(&fleet, &record, plan.hosts, ended);
     held.holds_lease(&fleet, plan.hosts);
+    let has_evicted = |host| fleet.metrics(host).get("ephpm_kv_evictions_total").is_some_and(|count| *count > 0.0);
+    if plan.is_full && !(0..plan.hosts).any(has_evicted) {
+        stage.problem("no host's memory was full".to_owned());
+    }
     let mut lost: BTreeMap<String, u64> = BTreeMap::new();
     for host in 0..=plan.hosts {
         for (reason, amount) in fleet.last(host).lost {

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::host::{Host, MODULE_VARIABLE};
-use support::sources::root;
+use support::host::{Host, MODULE_VARIABLE, released_module};
 use support::{now_ns, poll};
 
 const LIMIT: Duration = Duration::from_secs(15);
@@ -105,8 +104,16 @@ fn prepare(host: &mut Host, released: bool) {
 
 #[test]
 fn sessions_locks_and_counts_work_with_a_released_host() {
-    let module = root().join("target/released/ephpm_kv.so");
-    assert!(module.exists(), "{} is missing: run scripts/released.sh first", module.display());
+    work_with("0.2.0");
+}
+
+#[test]
+fn sessions_locks_and_counts_work_with_a_host_of_the_first_release() {
+    work_with("0.1.0");
+}
+
+fn work_with(version: &str) {
+    let module = released_module(version);
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
             spec.env.insert(MODULE_VARIABLE.into(), module.display().to_string());
@@ -131,5 +138,31 @@ fn sessions_locks_and_counts_work_with_a_released_host() {
     cluster.hosts.insert(0, Host::start(&upgraded));
     prepare(&mut cluster.hosts[0], false);
     visit("the released host is upgraded", &mut cluster, &mut visitors);
+    cluster.quit();
+}
+
+#[test]
+fn a_released_host_has_the_keys_of_every_kind_and_follows_evictions() {
+    let mut cluster = Cluster::with(2, |spec| {
+        if spec.name == "host0" {
+            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.2.0").display().to_string());
+        } else {
+            spec.ini.insert("memory".into(), "4M".into());
+        }
+    });
+    let write = "foreach (['cache', 'limit', 'lock'] as $kind) for ($i = 0; $i < 20; $i++) {
+        ephpm_kv_set(\"a:$kind:$i\", 'text', 600, $kind); ephpm_kv_incr(\"b:$kind:$i\", 3, $kind);
+        ephpm_kv_setnx(\"c:$kind:$i\", '1', 600, $kind); echo ephpm_kv_degraded() ? 'degraded' : ''; }";
+    assert_eq!(cluster.hosts[1].run(write), "");
+    let mut agree = |what: &str, code: &str| {
+        cluster.hosts[1].run(code);
+        poll(what, LIMIT, || {
+            let entries = [0, 1].map(|host| cluster.hosts[host].metric("ephpm_kv_entries") as u64);
+            if entries[0] == entries[1] { Ok(entries[0]) } else { Err(format!("{entries:?}")) }
+        })
+    };
+    assert_eq!(agree("both have all keys", ""), 180);
+    let fill = "for ($i = 0; $i < 6000; $i++) if (ephpm_kv_owner(\"p$i\") === 'host1') ephpm_kv_set(\"p$i\", str_repeat('p', 3000));";
+    assert!(agree("both have the same keys after evictions", fill) < 1_500);
     cluster.quit();
 }

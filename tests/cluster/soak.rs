@@ -1,4 +1,4 @@
-//! Memory, descriptors and threads stay flat during half an hour of increments (`make soak`).
+//! Memory, descriptors and threads stay flat during half an hour of increments in a full memory (`make soak`).
 
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,16 @@ const SAMPLE: Duration = Duration::from_secs(10);
 /// warm-up, in which pages are first touched.
 const SLACK_KIB: u64 = 2_048;
 
+/// Has each host cache a quarter of its memory in new pages, whose size depends on the round.
+fn cache_pages(cluster: &mut Cluster, round: usize) {
+    let len = [3_000, 600, 40_000][round % 3];
+    for host in &mut cluster.hosts {
+        let (name, count) = (&host.spec.name, (4 << 20) / len);
+        let set = format!("ephpm_kv_set(\"page:{name}:{round}:$i\", str_repeat('p', {len}))");
+        assert_eq!(host.run(&format!("for ($i = 0; $i < {count}; $i++) echo {set} ? '' : 'refused';")), "");
+    }
+}
+
 #[test]
 #[ignore = "half an hour; make soak"]
 fn memory_descriptors_and_threads_stay_flat() {
@@ -25,6 +35,7 @@ fn memory_descriptors_and_threads_stay_flat() {
         // No log: it would grow by gigabytes.
         load.start_without_log(host, index);
     }
+    (1..=3).for_each(|round| cache_pages(&mut cluster, usize::MAX - round));
     let started = Instant::now();
     let mut samples: Vec<Vec<Usage>> = Vec::new();
     println!(
@@ -33,6 +44,7 @@ fn memory_descriptors_and_threads_stay_flat() {
     );
     while started.elapsed() + SAMPLE < time {
         std::thread::sleep(SAMPLE.min(time / 20));
+        cache_pages(&mut cluster, samples.len());
         let sample: Vec<Usage> = cluster.hosts.iter_mut().flat_map(|host| host.usage()).collect();
         let used: u64 = cluster.hosts.iter_mut().map(|host| host.info().memory_used).sum();
         let most = |field: fn(&Usage) -> u64| sample.iter().map(field).max().unwrap_or(0);
@@ -68,6 +80,7 @@ fn memory_descriptors_and_threads_stay_flat() {
         let ops = |path: &str| format!("ephpm_kv_ops_total{{op=\"incr\",path=\"{path}\"}}");
         let [local, remote, degraded] = ["local", "remote", "degraded"].map(|path| host.metric(&ops(path)));
         println!("{}: {local} local, {remote} remote, {degraded} degraded increments", host.spec.name);
+        assert!(host.metric("ephpm_kv_evictions_total") > 0.0 && host.metric("ephpm_kv_memory_full_total") == 0.0);
         assert!(local > 0.0 && remote > 0.0, "{}: the load counted nothing", host.spec.name);
     }
     println!("verdict: {}", if verdict.is_empty() { "flat" } else { "not flat" });

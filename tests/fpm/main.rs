@@ -6,6 +6,7 @@
 //! without it `make test` counts those tests as skipped.
 
 mod bad_surroundings;
+mod busy_day;
 mod closed_settings;
 mod cron;
 mod daemons;

@@ -136,7 +136,7 @@ fn keys_are_found_where_each_host_has_a_part_also_over_a_leave() {
 #[test]
 fn keys_and_versions_are_found_beside_the_released_module() {
     let mut plans = plans(3);
-    plans[2].module = root().join("target/released/ephpm_kv.so");
+    plans[2].module = support::host::released_module("0.1.0");
     // That release takes the quotes as part of the secret.
     let hosts = start_all(&plans.into_iter().map(|plan| plan.set("secret", "'hush'")).collect::<Vec<_>>());
     finds_counts_and_deletes(&hosts, 2);

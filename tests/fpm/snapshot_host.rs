@@ -7,8 +7,7 @@ use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::random::Random;
 use support::fpm::{next_snapshot, plans, proc, ready, snapshot_path, standalone, unix_time};
-use support::host::module;
-use support::sources::root;
+use support::host::{module, released_module};
 use support::{number, poll, seed};
 
 /// Starts a host with counters, sessions and limits. The function fails if a host lacks any of them.
@@ -63,10 +62,11 @@ fn a_cluster_of_one_keeps_everything_over_a_restart_another_layout_and_another_s
 
 #[test]
 fn a_reload_from_the_released_module_keeps_everything() {
-    for (memory, restarts_at_once) in [("64M", false), ("64M", true), ("128M", false)] {
-        let (mut host, has_all) =
-            filled(Plan { module: root().join("target/released/ephpm_kv.so"), ..standalone() }, 100_000);
-        assert_eq!(host.client(0).eval("isset(ephpm_kv_info()['snapshot'])"), "false");
+    for (release, memory, restarts_at_once) in
+        [("0.1.0", "64M", false), ("0.1.0", "128M", true), ("0.2.0", "64M", true)]
+    {
+        let (mut host, has_all) = filled(Plan { module: released_module(release), ..standalone() }, 30_000);
+        assert_eq!(host.client(0).eval("ephpm_kv_info()['layout']"), "7");
         host.plan.module = module();
         resize(&mut host, memory);
         if !restarts_at_once {
@@ -74,6 +74,32 @@ fn a_reload_from_the_released_module_keeps_everything() {
         }
         has_all(&host.terminate().start());
     }
+}
+
+#[test]
+fn a_reload_from_the_released_module_needs_no_snapshot() {
+    for plan in [standalone(), plans(1).remove(0)] {
+        let (mut host, has_all) =
+            filled(Plan { module: released_module("0.2.0"), ..plan.set("snapshot", "off") }, 1_000);
+        host.client(0).eval("ephpm_kv_set('large', implode(',', range(1, 100000)))");
+        host.plan.module = module();
+        host.reload();
+        has_all(&host);
+        assert_eq!(host.client(0).eval("ephpm_kv_get('large') === implode(',', range(1, 100000))"), "true");
+    }
+}
+
+#[test]
+fn a_reload_back_to_the_released_module_keeps_everything() {
+    let (mut host, has_all) = filled(standalone(), 1_000);
+    let entries = host.client(0).eval("ephpm_kv_info()['entries']");
+    host.plan.module = released_module("0.2.0");
+    host.reload();
+    assert_eq!(
+        host.client(0).eval("[ephpm_kv_info()['layout'], ephpm_kv_info()['entries']]"),
+        format!("[7,{entries}]")
+    );
+    has_all(&host);
 }
 
 #[test]

@@ -6,9 +6,8 @@ use support::fpm::client::{Client, Request};
 use support::fpm::load::{Ledger, Load, Work};
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{metric_sum, plans, ready, settled, start_all};
-use support::host::module;
+use support::host::{module, released_module};
 use support::seed;
-use support::sources::root;
 
 /// Visitors with their numbers of visits, by session id. Each request goes to the next host.
 #[derive(Default)]
@@ -44,12 +43,12 @@ impl Visitors {
     }
 }
 
-fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
+fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
     let released = |plan: Plan| {
         let plan = plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"]);
         // A released owner can leave a session locked when it hands a slot over. That lock must end before a request does.
         let plan = plan.set("session_lock_ttl", "4");
-        Plan { module: root().join("target/released/ephpm_kv.so"), ..plan }
+        Plan { module: released_module(release), ..plan }
     };
     let mut hosts = start_all(&plans(3).into_iter().map(released).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
@@ -67,7 +66,7 @@ fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
         ledger.add(loads.remove(turn).stop());
         let mut host = hosts.remove(turn);
         let version = || clients[turn].eval("phpversion('ephpm_kv')");
-        assert_eq!(version(), "\"0.1.0\"");
+        assert_eq!(version(), format!("{release:?}"));
         host.plan.module = module();
         host.plan.ini.remove("session_lock_ttl");
         let others: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
@@ -92,13 +91,20 @@ fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
 
 #[test]
 fn restarts_from_the_released_module_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade(|host| host.terminate().start());
+    assert_rolling_upgrade("0.1.0", |host| host.terminate().start());
 }
 
 #[test]
 fn reloads_from_the_released_module_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade(|host| {
-        host.reload();
-        host
-    });
+    assert_rolling_upgrade("0.2.0", reloaded);
+}
+
+#[test]
+fn reloads_from_the_released_module_without_snapshots_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade("0.1.0", reloaded);
+}
+
+fn reloaded(host: Fpm) -> Fpm {
+    host.reload();
+    host
 }

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use support::fpm::master::Fpm;
 use support::fpm::{becomes, plans, standalone, start_all};
-use support::sources::root;
 
 /// Each host waits for each kind of change, and all must report the same. Returns the last version.
 fn all_follow(hosts: &[Fpm], key: &str) -> String {
@@ -85,7 +84,7 @@ fn a_change_wakes_hosts_without_a_copy() {
 #[test]
 fn a_change_wakes_a_host_beside_the_released_module() {
     let mut plans = plans(2);
-    plans[1].module = root().join("target/released/ephpm_kv.so");
+    plans[1].module = support::host::released_module("0.1.0");
     let hosts = start_all(&plans);
     all_follow(&hosts[..1], &hosts[0].client(0).keys_owned_by(&plans[1].name, "k", 1)[0]);
 }

@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, Policy, Rule};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
 use kv_store::segment::damage::guard;
 use kv_store::segment::{MEMORY_MIN, Segment};
-use kv_store::store::{Drained, Inherited, Op, RequestId, Store, StoreOptions, Value, WriteRole};
+use kv_store::store::{Drained, Inherited, Op, RequestId, Shortage, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: 7 };
 
@@ -112,7 +113,7 @@ fn work(store: &Store, round: u64) -> Seen {
         }
     }
     // Only the node runs these operations. It exits if one of them detects damage.
-    let node: [&dyn Fn(); 8] = [
+    let node: [&dyn Fn(); 9] = [
         &|| {
             let request = RequestId { stream: 9, id: round + 1 };
             let _ =
@@ -146,6 +147,9 @@ fn work(store: &Store, round: u64) -> Seen {
         },
         &|| {
             store.sweep(10_000);
+        },
+        &|| {
+            store.relieve(Shortage { kind: Kind::Cache, bytes: 1 });
         },
         &|| {
             store.rescan_dirty();

@@ -19,7 +19,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/store/src",
         &[
-            &["clock", "error", "placement", "ratelimit", "reason"],
+            &["clock", "error", "kind", "placement", "ratelimit", "reason"],
             &["log_throttle", "metrics", "record"],
             &["config"],
             &["segment"],

@@ -102,8 +102,8 @@ function mixed(array $option, string $host, int $first): void
     $pid = getmypid();
     $kinds = [];
     foreach (explode(',', $option['kinds']) as $weighed) {
-        [$kind, $weight] = explode(':', $weighed);
-        array_push($kinds, ...array_fill(0, (int)$weight, $kind));
+        [$name, $weight] = explode(':', $weighed);
+        array_push($kinds, ...array_fill(0, (int)$weight, $name));
     }
     $log = fopen("{$option['dir']}/mixed-$host-$pid.log", 'w');
     $until = (int)$option['until'];
@@ -111,6 +111,8 @@ function mixed(array $option, string $host, int $first): void
     $parent = parent_pid();
     $born = hrtime(true);
     $seen = $held = [];
+    // In a full memory the checked values must not be evicted.
+    $kind = empty($option['full']) ? null : 'lock';
     $call = static function (string $op, string $key, mixed $argument, float $ttl, callable $function) use ($log, $pid): mixed {
         $named = rawurlencode($key);
         $text = is_array($argument) ? implode('>', array_map('shown', $argument)) : shown($argument);
@@ -126,6 +128,9 @@ function mixed(array $option, string $host, int $first): void
         return $result;
     };
     for ($number = 0; !$stop && hrtime(true) < $until && ($number % 64 !== 0 || parent_pid() === $parent); $number++) {
+        if ($kind !== null && ($number < 100 || $number % 16 === 0)) {
+            ephpm_kv_set("page:$host:$pid:$number", str_repeat('p', mt_rand(100, 30000)));
+        }
         $age = (hrtime(true) - $born) / 1e9;
         [$op, $key, $argument, $ttl] = drawn($kinds[mt_rand(0, count($kinds) - 1)], $option, $host, $pid, $number, $age);
         switch ($op) {
@@ -142,7 +147,7 @@ function mixed(array $option, string $host, int $first): void
                 $call($op, $key, 0, 0.0, static fn() => ephpm_kv_get($key));
                 break;
             case 'set':
-                $call($op, $key, $argument, (float)$ttl, static fn() => ephpm_kv_set($key, $argument, $ttl));
+                $call($op, $key, $argument, (float)$ttl, static fn() => ephpm_kv_set($key, $argument, $ttl, $kind));
                 break;
             case 'del':
                 $call($op, $key, 0, 0.0, static fn() => ephpm_kv_del($key));
@@ -155,7 +160,7 @@ function mixed(array $option, string $host, int $first): void
                     $token = $held[$key];
                     unset($held[$key]);
                     $call('cas', $key, [$token, null], 0.0, static fn() => ephpm_kv_cas($key, $token, null));
-                } elseif ($call($op, $key, $argument, $ttl, static fn() => ephpm_kv_setnx($key, $argument, $ttl))) {
+                } elseif ($call($op, $key, $argument, $ttl, static fn() => ephpm_kv_setnx($key, $argument, $ttl, $kind))) {
                     $held[$key] = $argument;
                 }
                 break;
@@ -163,7 +168,7 @@ function mixed(array $option, string $host, int $first): void
                 $old = $seen[$key] ?? null;
                 // Avoid integers: they are counters, and the counts of both sides of a partition are summed.
                 $new = 'v' . ((int)substr($old ?? 'v0', 1) + 1);
-                if ($call($op, $key, [$old, $new], 0.0, static fn() => ephpm_kv_cas($key, $old, $new))) {
+                if ($call($op, $key, [$old, $new], 0.0, static fn() => ephpm_kv_cas($key, $old, $new, 0, $kind))) {
                     $seen[$key] = $new;
                 } else {
                     $seen[$key] = $call('get', $key, 0, 0.0, static fn() => ephpm_kv_get($key));

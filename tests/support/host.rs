@@ -107,6 +107,13 @@ pub fn module() -> PathBuf {
     path
 }
 
+/// The module of a release, such as "0.2.0". `scripts/released.sh` builds it.
+pub fn released_module(version: &str) -> PathBuf {
+    let module = crate::sources::root().join(format!("target/released/{version}/ephpm_kv.so"));
+    assert!(module.exists(), "{} is missing: run scripts/released.sh first", module.display());
+    module
+}
+
 /// `php` with this host's module and settings, ready for a script's name.
 pub fn php(spec: &Spec) -> Command {
     let mut command = Command::new(std::env::var("PHP").unwrap_or_else(|_| "php".into()));

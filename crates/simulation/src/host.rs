@@ -34,8 +34,8 @@ use super::gossip::{Gossips, SimulatedHandle};
 use super::injection::{FaultyHandler, Injection};
 use super::network::{Arrival, At, ConnId, HostIndex, Life, Network, Packet, Way};
 
-/// Memory of a simulated segment.
-const MEMORY: u64 = 4 << 20;
+/// Memory of a simulated segment: the least, so that it fills soon.
+const MEMORY: u64 = 2 << 20;
 
 /// Rounds of gossip in which the others hear of a departure.
 const ROUNDS_TO_SAY_GOODBYE: u64 = 2;

@@ -22,6 +22,7 @@ mod host;
 mod injection;
 mod invariants;
 mod network;
+mod pages;
 mod php;
 mod random;
 mod run;
@@ -206,6 +207,15 @@ fn buffered_increments_are_exact_while_nodes_die() {
     all_runs_hold(|seed, traced| {
         let mut run = Run::with(seed, plan, Injection::Nothing, traced);
         run.workload.buffers = true;
+        run
+    });
+}
+
+#[test]
+fn whatever_breaks_in_a_full_memory_the_sums_are_exact() {
+    all_runs_hold(|seed, traced| {
+        let mut run = Run::new(seed, Injection::Nothing, traced);
+        run.pages = Some(pages::Pages::new(random::Random::new(seed)));
         run
     });
 }

@@ -19,6 +19,7 @@ use super::host::{Host, Machine, World};
 use super::injection::Injection;
 use super::invariants::{Invariant, Watcher};
 use super::network::{Arrival, HostIndex, Life, Network};
+use super::pages::Pages;
 use super::php::{Thread, Workload, key_of};
 use super::random::Random;
 use super::trace::Trace;
@@ -87,6 +88,8 @@ pub struct Run {
     next_fault: usize,
     /// Each host writes a snapshot this often, in milliseconds, and when it has left. `None`: never.
     pub snapshot_every_ms: Option<u64>,
+    /// With these, the memory of every host is full throughout.
+    pub pages: Option<Pages>,
     watcher: Watcher,
     watched: Option<KeyBuf>,
     shown: Vec<String>,
@@ -168,6 +171,7 @@ impl Run {
             digest: seed,
             next_fault: 0,
             snapshot_every_ms: None,
+            pages: None,
             watcher: Watcher::default(),
             watched,
             shown: vec![String::new(); plan.places],
@@ -232,6 +236,10 @@ impl Run {
         self.visit_once_more();
         let mut verdict = check::sums(self);
         super::visits::check(self, &mut verdict);
+        let is_full = |stats: kv_store::store::Stats| stats.bytes_used > stats.bytes_total / 4 * 3;
+        if self.pages.is_some() && !self.running().any(|(_, machine, _)| is_full(machine.store.stats())) {
+            verdict.violations.push("no host's memory is full".to_owned());
+        }
         if verdict.violations.is_empty() { self.delete_all(verdict) } else { verdict }
     }
 
@@ -336,6 +344,10 @@ impl Run {
                 visitor.begin(now, &self.hosts, &self.world.config, self.world.injection);
             }
             visitor.step(now, &mut self.hosts, &self.stopped_hosts, &mut self.workload);
+        }
+        if let Some(pages) = self.pages.as_mut().filter(|_| now < self.workload.until) {
+            let running = self.hosts.iter().filter(|host| now >= self.stopped_hosts[host.place]);
+            running.filter_map(|host| host.machine.as_ref()).for_each(|it| pages.step(now, it, &self.workload.keys));
         }
         let awake: Vec<bool> = (0..self.hosts.len()).map(|place| self.is_awake(place)).collect();
         self.gossips.step(now, &awake);

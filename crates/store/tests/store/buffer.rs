@@ -51,7 +51,7 @@ fn it_refuses_what_no_node_would_send_and_what_does_not_fit() {
     host.store.take_buffered(|_| true).iter().for_each(|buffered| host.store.free_buffered(buffered));
     assert!(host.store.buffer(KEY, 1, None));
     host.store.segment().table().generation.store(8, Ordering::Release);
-    assert!(!host.store.buffer(KEY, 1, None), "the next node may be of release 0.1.0");
+    assert!(!host.store.buffer(KEY, 1, None), "the next node has not opened it");
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod buffer;
 mod compaction;
 mod expiry;
 mod figures;
+mod full_memory;
 mod model;
 mod one_key;
 mod ops;

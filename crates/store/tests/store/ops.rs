@@ -224,9 +224,8 @@ fn full_of_live_counters_every_one_still_counts() {
     };
     assert_eq!(refusal, Refusal::MemoryFull);
     assert!(made > 5_000, "{made}");
-    assert_eq!(store.set(key(b"value"), &[b'x'; 2_000], None, OWNER), Err(Refusal::MemoryFull));
-    assert!(store.segment().metrics().memory_full.load(Ordering::Relaxed) >= 2);
-    // One shard is full; others may still have room, but no counter is ever given up.
+    assert_eq!(store.set(key(b"value"), &[b'x'; 2_000], None, OWNER), Ok(()), "the cache has its reserve");
+    assert_eq!(store.segment().metrics().memory_full.load(Ordering::Relaxed), 1);
     for i in 0..made {
         assert_eq!(store.incr(key(&i.to_le_bytes()), 1, None, OWNER).unwrap().value, 2);
     }
@@ -448,16 +447,10 @@ fn without_a_cluster_nothing_is_marked() {
 fn values_that_were_set_without_an_owner_give_way_once_there_is_one_however_full_it_is() {
     let (store, _) = store(4 << 20, true);
     let value = [b'x'; 3_000];
-    let mut names = Vec::new();
-    loop {
-        let name = format!("cache:{}", names.len()).into_bytes();
-        if store.set(key(&name), &value, None, WriteRole::Degraded) == Err(Refusal::MemoryFull) {
-            break;
-        }
-        names.push(name);
-    }
-    assert!(names.len() > 500, "{}", names.len());
-    assert_eq!(store.set(key(b"a name of another length"), &value, None, OWNER), Err(Refusal::MemoryFull));
+    let mut names: Vec<Vec<u8>> = (0..2_000).map(|number| format!("cache:{number}").into_bytes()).collect();
+    names.iter().for_each(|name| store.set(key(name), &value, None, WriteRole::Degraded).unwrap());
+    names.retain(|name| get(&store, name).is_some());
+    assert!((500..1_500).contains(&names.len()), "{}", names.len());
     for name in &names {
         assert!(store.adopt_as_owner(key(name), 1 << 32, true));
     }

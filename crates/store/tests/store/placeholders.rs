@@ -432,23 +432,20 @@ fn a_copy_dropped_for_room_says_so() {
 }
 
 #[test]
-fn the_bytes_of_a_copy_make_nothing_else_go() {
+fn a_host_without_own_values_makes_room_for_a_copy_with_placeholders() {
     let host = Host::new();
-    own(&host, |slot| slot.is_multiple_of(2));
+    own(&host, |_| false);
     let peer = Host::new();
-    let mut refused = None;
-    for number in 0..3_000 {
+    for number in 0..2_000 {
         let name = name(number);
         peer.store.set(key(&name), &[b'o'; 2_000], None, OWNER).unwrap();
         let copy = KeyState { key: KeyBuf::new(key(&name)), state: peer.store.state(key(&name)).unwrap() };
         peer.store.del(key(&name), OWNER).unwrap();
-        if host.store.apply_copy(&copy, true) == Applied::Full {
-            refused = Some(number);
-            break;
-        }
+        assert_eq!(host.store.apply_copy(&copy, true), Applied::Stored);
     }
-    let refused = refused.expect("it is full at last");
-    assert!((0..refused).all(|number| host.read(key(&name(number))) == Read::Bytes(vec![b'o'; 2_000])));
+    let count = |read: Read| (0..2_000).filter(|number| host.read(key(&name(*number))) == read).count();
+    let (whole, placeholders) = (count(Read::Bytes(vec![b'o'; 2_000])), count(Read::Placeholder(2_000)));
+    assert!(whole > 300 && whole + placeholders == 2_000, "{whole} values, {placeholders} placeholders");
     host.store.verify().unwrap();
 }
 

@@ -82,7 +82,7 @@ fn fill(world: &World) {
     for name in fillers() {
         world.store.set(filler(&name), &FILLER, None, OWNER).unwrap();
         if evictions() > 0 {
-            let (before, there) = (GossipState::of(segment), evictions());
+            let (before, there) = (SavedArea::of(segment), evictions());
             world.store.set(KEY, &BIG, None, OWNER).unwrap();
             let evicts = evictions() > there;
             before.restore(segment);
@@ -92,6 +92,24 @@ fn fill(world: &World) {
         }
     }
     panic!("nothing had to be evicted");
+}
+
+/// Leaves a tenth of the memory free, in blocks that are too small for the entry of `KEY`.
+fn leave_scraps(world: &World) {
+    let store = &world.store;
+    store.flush(b"n", &|_| true, OWNER);
+    let name = |number: u64| format!("{number}");
+    let count = store.stats().bytes_total / 80;
+    (0..count).for_each(|number| store.set(filler(&name(number)), b"1", None, OWNER).unwrap());
+    (0..count).step_by(8).for_each(|number| _ = store.del(filler(&name(number)), OWNER));
+    // Some of those were neighbours. Longer keys take such blocks, until one has to lie apart from its entry.
+    for number in 0.. {
+        let used = store.stats().bytes_used;
+        store.set(filler(&format!("a longer name {number:05}")), b"1", None, OWNER).unwrap();
+        if store.stats().bytes_used > used + 96 {
+            return;
+        }
+    }
 }
 
 fn own_everything(world: &World) {
@@ -259,7 +277,7 @@ fn cases() -> Vec<Case> {
             name: "evict",
             clustered: false,
             prepare: |world| {
-                // A counter: it has its place and needs no page yet.
+                // The value will replace an entry, so that the eviction is for its bytes.
                 world.store.set(KEY, b"5", None, OWNER).unwrap();
                 fill(world);
             },
@@ -298,6 +316,38 @@ fn cases() -> Vec<Case> {
                 }
                 either(world, Some(b"5"), Some(&BIG))
             },
+        },
+        Case {
+            name: "key and value in scraps",
+            clustered: false,
+            prepare: leave_scraps,
+            act: |world| {
+                let _ = world.store.set(KEY, &OTHER[..150], None, OWNER);
+            },
+            happened: |world| either(world, None, Some(&OTHER[..150])),
+        },
+        Case {
+            name: "delete from scraps",
+            clustered: false,
+            prepare: |world| {
+                leave_scraps(world);
+                world.store.set(KEY, &OTHER[..150], None, OWNER).unwrap();
+            },
+            act: |world| {
+                let _ = world.store.del(KEY, OWNER);
+            },
+            happened: |world| either(world, Some(&OTHER[..150]), None),
+        },
+        Case {
+            name: "copy of a counter",
+            clustered: true,
+            prepare: |world| {
+                world.store.drop_copy(KEY);
+            },
+            act: |world| {
+                let _ = world.store.apply_copy(&foreign(world, 4), true);
+            },
+            happened: |world| either(world, None, Some(b"4")),
         },
         Case {
             name: "let bytes go",
@@ -352,12 +402,12 @@ fn cases() -> Vec<Case> {
 }
 
 /// What the store's part of the segment holds.
-struct GossipState {
+struct SavedArea {
     memory: Vec<u8>,
     sweep_cursor: u64,
 }
 
-impl GossipState {
+impl SavedArea {
     fn of(segment: &Segment) -> Self {
         let (start, len) = segment.area();
         // SAFETY: mapped, and nobody changes it: the children that use it are gone.
@@ -387,13 +437,13 @@ fn killed_after_each_instruction(name: &str) {
     let segment = Segment::create(2 << 20).unwrap();
     let options = StoreOptions { clustered: case.clustered, value_max: 1 << 20 };
     let mut world = World { store: Store::open(segment.clone(), clock, options), hand, round: 1 };
-    // The pages are there already, as in a store that has been used for a while.
+    // The memory is touched already, as in a store that has been used for a while.
     (case.prepare)(&world);
     (case.act)(&world);
     world.round += 1;
     (case.prepare)(&world);
     // Every child finds exactly this, so that all take the same path.
-    let start = GossipState::of(&segment);
+    let start = SavedArea::of(&segment);
     let path = Traced::new(|| (case.act)(&world)).record();
     assert_eq!((case.happened)(&world), Ok(true));
     let (total, kills) = (path.len(), kills(&path));
@@ -457,6 +507,9 @@ each_killed! {
     killed_in_a_sweep_that_leaves_a_tombstone: "sweep in a cluster";
     killed_in_an_eviction: "evict";
     killed_in_an_owners_eviction: "evict in a cluster";
+    killed_writing_into_scraps: "key and value in scraps";
+    killed_freeing_scraps: "delete from scraps";
+    killed_storing_a_counters_copy: "copy of a counter";
     killed_letting_bytes_go: "let bytes go";
     killed_in_another_hosts_request: "another host's request";
     killed_in_a_share_coming_home: "share coming home";
@@ -497,4 +550,45 @@ fn an_increment_that_came_in_before_the_kill_is_kept() {
         kept += usize::from(counted);
     }
     assert!(kept > 0 && kept < kills.len(), "{kept} of {}: both must have happened", kills.len());
+}
+
+#[test]
+fn a_paused_increment_counts_once_in_its_own_key_whatever_its_memory_holds_by_then() {
+    let (clock, hand) = Clock::manual(1_000_000);
+    let segment = Segment::create(2 << 20).unwrap();
+    let options = StoreOptions { clustered: false, value_max: 1 << 20 };
+    let world = World { store: Store::open(segment.clone(), clock, options), hand, round: 1 };
+    let store = &world.store;
+    store.incr(KEY, 5, None, OWNER).unwrap();
+    let (start, act) = (SavedArea::of(&segment), || assert!(store.incr(KEY, 1, None, OWNER).is_ok()));
+    let path = Traced::new(act).record();
+    let names = || (0..200).map(|number| format!("the key under {number:04}"));
+    let mut late = 0;
+    for (steps, holds_counters) in
+        (0..path.len()).step_by(path.len() / 400 + 1).flat_map(|at| [(at, true), (at, false)])
+    {
+        start.restore(&segment);
+        let mut child = Traced::new(act);
+        if child.run(&path, steps) == Stop::Ended {
+            continue;
+        }
+        let was_counted = world.get().as_deref() == Some(b"6");
+        store.del(KEY, OWNER).unwrap();
+        // The entry's block becomes a counter with the same value, or a part of a value that looks like one.
+        let value = if holds_counters { b"5".to_vec() } else { 5_u64.to_le_bytes().repeat(40) };
+        for name in names() {
+            store.set(filler(&name), &value, None, OWNER).unwrap();
+            let _ = store.incr(filler(&name), 0, None, OWNER);
+        }
+        child.finish();
+        assert_eq!(world.get(), (!was_counted).then(|| b"1".to_vec()), "after {steps} instructions");
+        let intact = if holds_counters { Value::Int(5) } else { Value::Bytes(value[..].into()) };
+        assert!(
+            names().all(|name| store.read(filler(&name), |read| read == intact) == Ok(Some(true))),
+            "after {steps}"
+        );
+        store.verify().unwrap();
+        late += usize::from(!was_counted);
+    }
+    assert!(late > 50, "{late} children were paused before their swap");
 }

@@ -201,6 +201,11 @@ impl Traced {
         self.go(libc::PTRACE_SINGLESTEP)
     }
 
+    /// Lets a child that has not ended run to its end.
+    pub fn finish(mut self) {
+        assert_eq!(self.go(libc::PTRACE_CONT), Stop::Ended);
+    }
+
     /// Runs to the end, instruction by instruction.
     pub fn record(mut self) -> Path {
         let mut path = Path { addresses: Vec::new(), before: Vec::new(), states: vec![0] };

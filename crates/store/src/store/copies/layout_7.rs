@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::saved::SavedEntry;
 use crate::error::Refusal;
-use crate::kind::{Kind, Write};
+use crate::kind::Kind;
 use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX};
 use crate::segment::Segment;
 use crate::segment::mutex::RobustMutex;
 use crate::store::memory::bitfields::split;
 use crate::store::memory::item::{Form, Item, SHARE_LEN, SHARES_MAX, decode_records, sort_records};
 use crate::store::memory::layout::{Meta, SHARDS};
+use crate::store::ops::kinds::Write;
 
 /// How long the reader waits for a shard that a script holds, in milliseconds. Then it reads without the lock.
 const LOCK_MS: u64 = 1_000;

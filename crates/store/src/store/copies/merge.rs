@@ -17,12 +17,13 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::kind::{Kind, Write};
+use crate::kind::Kind;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
+use crate::store::ops::kinds::Write;
 use crate::store::ops::session::{is_version, kind_after_use};
 use crate::store::{Applied, Fail, Joined, Store};
 

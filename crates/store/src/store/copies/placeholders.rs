@@ -1,11 +1,11 @@
 //! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
 
-use crate::kind::Write;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
 use crate::store::memory::buckets::{Found, Stuck};
 use crate::store::memory::item::{Content, Form};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
+use crate::store::ops::kinds::Write;
 use crate::store::{Fail, Store, WriteRole};
 
 /// About so many entries does one call of [`Store::values`] look at.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::error::Refusal;
-use crate::kind::{Kind, Write};
+use crate::kind::Kind;
 use crate::placement;
 use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Share};
 use crate::segment::damage::guard;
@@ -16,6 +16,7 @@ use crate::store::memory::item::{Content, Form, Item, SHARES_MAX};
 use crate::store::memory::layout::{Meta, SHAPE, SHARDS, Shape};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
+use crate::store::ops::kinds::Write;
 use crate::store::{Fail, Store, TOMBSTONE_GRACE_MS};
 
 /// An export releases the shard's lock after this much work. A bucket counts 1, an entry 8, and 64 bytes 1.

@@ -12,7 +12,8 @@ use crate::kind::Kind;
 use crate::placement;
 use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED};
 use crate::segment::table::Owner;
-use crate::store::{Fail, StoreCore};
+use crate::store::ops::change::Change;
+use crate::store::{Fail, StoreCore, WriteRole};
 
 /// A sample ends with so many entries that were not used again.
 const UNUSED_ENOUGH: usize = 4;
@@ -44,6 +45,8 @@ enum Eviction {
     DropBytes,
     /// The copy is freed. Afterwards this host must ask the owners about keys that it lacks.
     DropCopy,
+    /// A diverged write of a cached value becomes a diverged delete, so that its base ends at the owner.
+    DeleteDiverged,
 }
 
 /// An entry of a sample.
@@ -63,32 +66,44 @@ struct Sample {
     unused: usize,
 }
 
+impl Sample {
+    fn is_complete(&self, is_cache: bool) -> bool {
+        let has_harmless = self.best.is_some_and(|best| best.rank.1 < 2);
+        self.unused >= UNUSED_ENOUGH
+            || self.passed >= if is_cache && has_harmless { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
+    }
+}
+
 impl Locked<'_> {
     /// How the entry may be evicted now; `None`: not at all. `key` is scratch space.
     fn eviction(&self, reference: u32, reach: Reach, key: &mut Vec<u8>) -> Option<Eviction> {
         let entry = self.area.checked_entry(reference);
         let (meta, kind) = (entry.meta(), entry.meta().kind());
-        // A diverged write or a share stays until an owner has seen it. But a limit must work during a long fault too.
         if meta.has(Meta::PENDING) || entry.shape().has(Shape::DIVERGED) {
-            return (kind == Kind::Limit && reach == Reach::Any).then_some(Eviction::DropCopy);
+            // These wait for an owner. But a long fault must not let them take all memory.
+            let has_base = entry.words[STAMP].load(Relaxed) != 0;
+            return match kind {
+                _ if reach == Reach::Own || !kind.is_evictable() || self.is_session_part(reference, key) => None,
+                _ if kind == Kind::Limit || !has_base => Some(Eviction::DropCopy),
+                Kind::Cache if meta.has_bytes() => Some(Eviction::DeleteDiverged),
+                _ => None,
+            };
         }
         if kind.is_tombstone() {
             return (!meta.has(Meta::DIRTY) || kind == Kind::Evicted && reach == Reach::Any).then_some(Eviction::Free);
         }
-        if !kind.is_evictable() || !self.inner.options.clustered && kind != Kind::Session {
-            return kind.is_evictable().then_some(Eviction::Free);
+        if !kind.is_evictable() || self.is_session_part(reference, key) {
+            return None;
+        }
+        if !self.inner.options.clustered {
+            return Some(Eviction::Free);
         }
         let namespace_len = self.area.read_key(reference, key);
         let (namespace, name) = key.split_at(namespace_len);
         let key = Key { namespace, name };
-        // Evicting a session's lock would release it. A session without its user would escape a logout.
-        if kind == Kind::Session && !key.is_session() {
-            return None;
-        }
         let table = self.area.segment().table();
         let own_term = self.own_term(key).filter(|term| entry.words[STAMP + 1].load(Relaxed) <= *term);
         match (own_term, table.ownership(placement::slot(name)).0) {
-            _ if !self.inner.options.clustered => Some(Eviction::Free),
             (Some(term), _) => Some(Eviction::Delete(term)),
             _ if reach == Reach::Own => None,
             (_, Owner::Frozen) => None,
@@ -96,6 +111,11 @@ impl Locked<'_> {
             _ if meta.has_bytes() && kind != Kind::Limit => Some(Eviction::DropBytes),
             _ => Some(Eviction::DropCopy),
         }
+    }
+
+    /// Whether the entry is the lock or the user of a session. Without its user, a session would escape a logout.
+    fn is_session_part(&self, reference: u32, key: &mut Vec<u8>) -> bool {
+        self.area.checked_entry(reference).meta().kind() == Kind::Session && !self.key_of(reference, key).0.is_session()
     }
 
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
@@ -147,8 +167,14 @@ impl Locked<'_> {
             }
             sample.passed += 1;
             let Some(eviction) = self.eviction(reference, reach, &mut key) else { continue };
-            let harm = u8::from(eviction == Eviction::DropBytes) + 2 * u8::from(eviction == Eviction::DropCopy);
-            let rank = (self.uses_of(reference), harm, entry.words[STAMP].load(Relaxed));
+            let harm = match eviction {
+                Eviction::Delete(_) | Eviction::Free => 0,
+                Eviction::DropBytes => 1,
+                Eviction::DropCopy | Eviction::DeleteDiverged => 2,
+            };
+            // A key that was made without an owner has no stamp. Its incarnation has a time, unless it is a session.
+            let stamp = Some(entry.words[STAMP].load(Relaxed)).filter(|stamp| *stamp != 0);
+            let rank = (self.uses_of(reference), harm, stamp.unwrap_or(entry.incarnation().stamp));
             sample.unused += usize::from(rank.0 == 0 && harm == 0);
             if sample.best.is_none_or(|best| rank < best.rank) {
                 sample.best = Some(Candidate { rank, bucket, reference, meta });
@@ -186,6 +212,9 @@ impl Locked<'_> {
             Eviction::Delete(term) => self.delete_evicted(reference, key, hash, term).ok()?,
             Eviction::DropBytes => self.make_placeholder(reference, key, hash).ok()?,
             Eviction::Free => self.free_entry(reference),
+            Eviction::DeleteDiverged => {
+                _ = self.remove(&Change { key, hash, role: WriteRole::Degraded, request: None, kind: None }).ok()?;
+            }
             Eviction::DropCopy => {
                 self.area.segment().table().dropped_copy();
                 self.drop_entry(reference);
@@ -194,7 +223,7 @@ impl Locked<'_> {
         if matches!(eviction, Eviction::Delete(_) | Eviction::Free) || meta.has(Meta::PENDING) {
             self.inner.count_eviction(meta.kind());
         }
-        let is_kept = matches!(eviction, Eviction::Delete(_) | Eviction::DropBytes);
+        let is_kept = !matches!(eviction, Eviction::Free | Eviction::DropCopy);
         Some(size.saturating_sub(if is_kept { self.size_of(reference) } else { 0 }))
     }
 
@@ -218,9 +247,7 @@ impl StoreCore {
         let is_cache = matches!(kind, Kind::Cache | Kind::Integer);
         let start = hand.load(Relaxed) & (u64::MAX >> 1);
         let (mut at, mut held) = (start, None::<Locked<'_>>);
-        while sample.unused < UNUSED_ENOUGH
-            && sample.passed < if is_cache && sample.best.is_some() { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
-        {
+        while !sample.is_complete(is_cache) {
             let bucket = buckets.next((at % count) as usize).or_else(|| buckets.next(0))?;
             at += (bucket as u64).wrapping_sub(at) % count + 1;
             if at - start > count {

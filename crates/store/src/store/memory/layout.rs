@@ -121,6 +121,8 @@ pub(crate) struct Global {
     pub limit_evicted_ms: AtomicU64,
     /// The same for the last tombstone of an eviction that was freed before it was sent.
     pub unsent_eviction_ms: AtomicU64,
+    /// The same for the last search for expired counters and locks that found none.
+    pub searched_in_vain_ms: AtomicU64,
     /// The stamp of the latest delete whose tombstone was evicted.
     pub forgotten_delete: AtomicU64,
 }

@@ -14,6 +14,8 @@ const SLACK_PARTS: u64 = 20;
 /// One call evicts at most so many entries, and one more for each [`BYTES_PER_VICTIM`] that it needs.
 const VICTIMS_MIN: usize = 8;
 const BYTES_PER_VICTIM: usize = 32;
+/// An eviction that frees fewer bytes has left most of the entry's memory in its tombstone.
+const WORTH_A_TOMBSTONE: usize = 128;
 
 /// What a write may do for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,10 +100,15 @@ impl StoreCore {
         let (mut freed, mut exhausted) = (None, Vec::new());
         for _ in 0..VICTIMS_MIN + bytes / BYTES_PER_VICTIM {
             let Some(kind) = next(&exhausted).filter(|_| freed.unwrap_or(0) < bytes) else { break };
-            match self.evict_one(kind, reach) {
-                Some(more) => freed = Some(freed.unwrap_or(0) + more),
-                None => exhausted.push(kind),
+            let Some(mut more) = self.evict_one(kind, if kind == Kind::Evicted { Reach::Own } else { reach }) else {
+                exhausted.push(kind);
+                continue;
+            };
+            // The node has not sent the tombstones yet, and more evictions would only add to them.
+            if more < WORTH_A_TOMBSTONE && reach == Reach::Any && exhausted.contains(&Kind::Evicted) {
+                more += self.evict_one(Kind::Evicted, reach).unwrap_or(0);
             }
+            freed = Some(freed.unwrap_or(0) + more);
         }
         freed
     }
@@ -111,17 +118,27 @@ impl StoreCore {
     pub(crate) fn make_room(&self, need: Need, bytes: usize) -> bool {
         let writer = Some(need.kind);
         let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, writer)).sum();
-        let freed = if need.is_capped || need.bytes as u64 > evictable {
+        if need.is_capped || need.bytes as u64 > evictable {
             // Evictions would be in vain, but the sweep may not have found all that has expired.
-            let lasting = [Kind::Counter, Kind::Lock];
-            self.evict(bytes, Reach::Any, |exhausted| lasting.into_iter().find(|it| !exhausted.contains(it)))
-        } else {
-            // If it is the turn of the writer's kind, no other kind gives way in its place.
-            self.evict(bytes, Reach::Any, |exhausted| {
-                self.giving_way(writer, |kind| !exhausted.contains(&kind)).filter(|_| !exhausted.contains(&need.kind))
-            })
+            return self.free_expired(bytes);
+        }
+        // If it is the turn of the writer's kind, no other kind gives way in its place.
+        let next = |exhausted: &[Kind]| {
+            self.giving_way(writer, |kind| !exhausted.contains(&kind)).filter(|_| !exhausted.contains(&need.kind))
         };
-        freed.is_some()
+        self.evict(bytes, Reach::Any, next).is_some()
+    }
+
+    /// Frees about `bytes` of expired counters and locks, and returns whether it found any. After a search in vain it
+    /// makes none until the coarse clock moves, so that a flood of refused writes stays cheap.
+    fn free_expired(&self, bytes: usize) -> bool {
+        let (in_vain_ms, now_ms) = (&self.area.global().searched_in_vain_ms, self.clock.now_ms());
+        let next = |exhausted: &[Kind]| [Kind::Counter, Kind::Lock].into_iter().find(|it| !exhausted.contains(it));
+        let has_freed = in_vain_ms.load(Relaxed) != now_ms && self.evict(bytes, Reach::Any, next).is_some();
+        if !has_freed {
+            in_vain_ms.store(now_ms, Relaxed);
+        }
+        has_freed
     }
 
     /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used. The caller holds no lock.

@@ -135,7 +135,8 @@ impl Store {
     /// the buffer is closed or full, the key is too long, or the sum would overflow.
     #[inline]
     pub fn buffer(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> bool {
-        if self.buffer_status().open_for.load(Acquire) != self.segment().table().generation.load(Relaxed) {
+        let open_for = self.buffer_status().open_for.load(Acquire);
+        if open_for == 0 || open_for != self.segment().table().generation.load(Relaxed) {
             return false;
         }
         let (hash, ttl_ms) = (self.inner.area.hash(key), ttl_ms.unwrap_or(0));

@@ -3,10 +3,11 @@
 use std::mem::MaybeUninit;
 use std::sync::atomic::Ordering;
 
+use super::kinds::Write;
 use super::lock_free::{Quick, count_use};
 use super::session;
 use crate::error::Refusal;
-use crate::kind::{Kind, Write};
+use crate::kind::Kind;
 use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
 use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item, clamped};
@@ -386,11 +387,11 @@ impl Store {
             };
             tried += 1;
             // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
-            let may_evict = takes_scraps || room == Room::Own && self.inner.slack_used() != 0;
+            let may_evict = takes_scraps || need.is_capped || room == Room::Own && self.inner.slack_used() != 0;
             // Other writers may take what it frees, so it frees more each time.
             let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
             let has_room = may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes);
-            if !has_room && (takes_scraps || need.is_capped && may_evict) {
+            if !has_room && (takes_scraps || need.is_capped) {
                 self.inner.count_refusal(need.kind);
                 return Err(Fail::Refused(Refusal::MemoryFull));
             }

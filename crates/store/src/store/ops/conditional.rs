@@ -1,8 +1,8 @@
 //! Operations whose effect depends on the stored value. Only an owner can decide them.
 
 use super::change::Change;
+use super::kinds::Write;
 use crate::error::Refusal;
-use crate::kind::Write;
 use crate::record::{Incarnation, Key};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;

@@ -4,8 +4,8 @@
 //! value, which has one writer: the owner.
 
 use super::change::Change;
+use super::kinds::Write;
 use crate::error::Refusal;
-use crate::kind::Write;
 use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
 use crate::store::memory::item::{Form, Item};

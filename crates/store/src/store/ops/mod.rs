@@ -5,6 +5,7 @@ pub(super) mod buffer;
 pub(super) mod change;
 pub(super) mod conditional;
 pub(super) mod denied;
+pub(super) mod kinds;
 pub(super) mod limit;
 pub(super) mod lock_free;
 pub(super) mod op;

@@ -1,0 +1,126 @@
+//! A site's busy day on three hosts whose memory is full: the cache shifts, a crawler and a flood come, a host restarts.
+
+use std::time::Duration;
+
+use support::fpm::client::{Client, Request};
+use support::fpm::master::Plan;
+use support::fpm::{metric_sum, plans, ready, start_all};
+use support::{number, poll};
+
+const VISITORS: usize = 30;
+const LOCKS: usize = 20;
+/// The window of the flood's clients, in seconds.
+const FLOOD_WINDOW_S: u64 = 25;
+/// The bytes of a limit's entry in a cluster.
+const LIMIT_BYTES: u64 = 112;
+
+/// The hosts, and what their users must find.
+struct Site {
+    clients: Vec<Client>,
+    /// `memory_total` of each host.
+    memory: u64,
+    visits: u64,
+}
+
+fn run(client: &Client, code: &str) -> String {
+    client.body(Request::new("busy_day.php").arg("code", code))
+}
+
+impl Site {
+    /// Runs the code that `code` gives for each host's number, on all hosts at once.
+    fn on_all(&self, code: impl Fn(usize) -> String + Sync) -> Vec<String> {
+        std::thread::scope(|scope| {
+            let code = &code;
+            let hosts = self.clients.iter().enumerate();
+            let running: Vec<_> = hosts.map(|(host, client)| scope.spawn(move || run(client, &code(host)))).collect();
+            running.into_iter().map(|host| host.join().expect("a request")).collect()
+        })
+    }
+
+    /// Writes three times the memory in pages of `length` bytes. Returns how many the cluster holds then.
+    fn cache(&self, prefix: &str, length: u64) -> u64 {
+        let count = self.memory / (length + 100);
+        assert_eq!(self.on_all(|host| format!("cache('{prefix}:{host}', {count}, {length})")), ["0"; 3], "refused");
+        run(&self.clients[0], &format!("ephpm_kv_count_prefix('{prefix}:')")).parse().expect("a count")
+    }
+
+    /// Every visitor makes a request, on another host than before.
+    fn visit(&mut self, stage: &str) {
+        self.visits += 1;
+        for visitor in 0..VISITORS {
+            let client = &self.clients[(visitor + self.visits as usize) % 3];
+            assert_eq!(run(client, &format!("visit('visitor{visitor}')")), self.visits.to_string(), "{stage}");
+        }
+    }
+
+    fn assert_promises_hold(&mut self, stage: &str) {
+        self.visit(stage);
+        for client in &self.clients {
+            assert_eq!(run(client, &format!("lock('job', {LOCKS})")), "0", "{stage}: locks were granted twice");
+            assert_eq!(run(client, "hit('heavy', 2)"), "[0,0,0]", "{stage}: the heavy client passed");
+        }
+        let (client, new) = (&self.clients[self.visits as usize % 3], self.visits);
+        assert_eq!(run(client, &format!("hit('new{new}', 8)")), "[5,5,5]", "{stage}: a new client");
+        assert_eq!(run(client, &format!("lock('job{new}', 2)")), "2", "{stage}: a new lock");
+    }
+
+    fn by_kind(&self, metric: &str, kind: &str) -> f64 {
+        self.clients.iter().map(|client| client.metric(&format!("ephpm_kv_kind_{metric}{{kind=\"{kind}\"}}"))).sum()
+    }
+}
+
+#[test]
+fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
+    let memory = format!("{}M", number("EPHPM_KV_DAY_MEGABYTES", 4));
+    // The flood takes both cores of a small machine, and a call that is late would count as degraded.
+    let plan = |plan: Plan| plan.set("memory", &memory).set("timeout_ms", "2000").set("sweep_interval", "1");
+    let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
+    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0).within(Duration::from_secs(120))).collect();
+    let memory = run(&clients[0], "ephpm_kv_info()['memory_total']").parse().expect("bytes");
+    let mut site = Site { clients, memory, visits: 0 };
+
+    (0..2).for_each(|_| site.visit("logins"));
+    assert_eq!(run(&site.clients[0], &format!("lock('job', {LOCKS})")), LOCKS.to_string());
+    assert_eq!(run(&site.clients[1], "hit('heavy', 6)"), "[5,5,5]");
+    let held_at_first = site.cache("morning", 3_000);
+    assert!(held_at_first * 3_000 > memory * 3 / 4, "{held_at_first} pages");
+    for length in [200, 40_000] {
+        site.cache(&format!("size{length}"), length);
+        site.assert_promises_hold(&format!("pages of {length} bytes"));
+    }
+
+    site.on_all(|host| format!("crawl('bot{host}', {})", memory / 3_000));
+    site.assert_promises_hold("a crawler");
+    let (rounds, mut flagged) = (10, 0);
+    for round in 0..rounds {
+        let clients = memory / LIMIT_BYTES / 3 + 1;
+        for answer in site.on_all(|host| format!("flood('{round}.{host}', {clients}, {FLOOD_WINDOW_S})")) {
+            let more = answer.strip_prefix("[0,").and_then(|rest| rest.strip_suffix(']')?.parse::<u64>().ok());
+            flagged += more.unwrap_or_else(|| panic!("one-time clients were refused: {answer}"));
+        }
+        site.assert_promises_hold(&format!("round {round} of the flood"));
+    }
+    assert!(flagged > 0 && site.by_kind("evictions_total", "limits") > 0.0, "the flood is flagged and counted");
+    assert!(hosts.iter().any(|host| host.log().contains("memory is full: evicted")), "the operator is told");
+
+    let restarted = hosts.remove(1).terminate().start();
+    hosts.insert(1, restarted);
+    ready(&site.clients, 3);
+    site.assert_promises_hold("a restart");
+
+    poll("the flood's windows end", Duration::from_secs(FLOOD_WINDOW_S + 20), || {
+        let bytes = site.by_kind("bytes", "limits");
+        if bytes < memory as f64 / 20.0 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+    });
+    run(
+        &site.clients[0],
+        "array_map(fn($i) => ephpm_kv_del(\"session:{bot\" . $i % 3 . '-' . intdiv($i, 3) . '}'), range(0, 9999))",
+    );
+    let held = site.cache("evening", 3_000);
+    site.assert_promises_hold("the evening");
+    println!("{held_at_first} pages at first, {held} at the end; {flagged} hits were flagged");
+    assert!(held * 10 >= held_at_first * 9, "the cache holds {held} pages, and held {held_at_first} at first");
+    assert_eq!(site.by_kind("evictions_total", "sessions"), 0.0);
+    assert_eq!(metric_sum(&site.clients, "ephpm_kv_kind_refusals_total"), 0.0);
+    hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));
+}
