@@ -1,4 +1,4 @@
-# PHP's official php-fpm image with ephpm_kv. On Alpine: docker build --build-arg OS=alpine .
+# PHP's official php-fpm image with ephpm_kv.
 ARG PHP=8.2
 ARG OS=trixie
 

@@ -8,12 +8,14 @@ use super::{host, log};
 /// Logs the evictions and refusals since the last report, at most once a minute for the host.
 pub fn report() {
     let Some(report) = host().memory_report() else { return };
-    let warn = |text: std::fmt::Arguments<'_>| log(libc::LOG_WARNING, text);
     let evicted = |kind: Kind| report[kind as usize].evictions;
     let (once, used) = (evicted(Kind::NewSession), evicted(Kind::Session));
     if once != 0 || used != 0 {
         let remedy = "raise ephpm_kv.memory, or lower session.gc_maxlifetime";
-        warn(format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"));
+        log(
+            libc::LOG_WARNING,
+            format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"),
+        );
     }
     for (kind, effect) in [
         (Kind::Limit, "so some clients get more hits than their limit"),
@@ -22,13 +24,19 @@ pub fn report() {
     ] {
         let (count, label) = (evicted(kind), kind.label());
         if count != 0 {
-            warn(format_args!("memory is full: evicted {count} {label}, {effect}; raise ephpm_kv.memory"));
+            log(
+                libc::LOG_WARNING,
+                format_args!("memory is full: evicted {count} {label}, {effect}; raise ephpm_kv.memory"),
+            );
         }
     }
     for (kind, KindUsage { refusals, bytes, .. }) in Kind::SHOWN.iter().zip(report).filter(|(_, it)| it.refusals != 0) {
         let (label, or) = (kind.label(), if kind.is_evictable() { "" } else { ", or give them a shorter TTL" });
-        warn(format_args!(
-            "memory is full: refused {refusals} writes of {label}, which take {bytes} bytes; raise ephpm_kv.memory{or}"
-        ));
+        log(
+            libc::LOG_WARNING,
+            format_args!(
+                "memory is full: refused {refusals} writes of {label}, which take {bytes} bytes; raise ephpm_kv.memory{or}"
+            ),
+        );
     }
 }

@@ -125,3 +125,40 @@ fn pausing_the_whole_cluster_loses_nothing() {
     }
     cluster.quit();
 }
+
+#[test]
+fn a_host_that_was_away_while_tombstones_were_evicted_brings_no_key_back() {
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("memory".into(), "4M".into()));
+    let gone: Vec<String> = (0..60).map(|number| format!("gone:{number}")).collect();
+    for key in gone.iter().map(String::as_str).chain(["kept"]) {
+        assert_eq!(cluster.hosts[2].incr(key, 10), (10, false));
+        cluster.wait_value(key, 10, Duration::from_secs(5));
+    }
+    cluster.hosts[2].stop();
+    cluster.hosts[..2].iter_mut().for_each(|host| host.wait_ready(2));
+    for key in &gone {
+        poll(&format!("{key} is deleted"), Duration::from_secs(5), || {
+            let answer = cluster.hosts[0].call("ephpm_kv_del", &[Value::text(key)]);
+            if answer.degraded { Err(format!("{answer:?}")) } else { Ok(()) }
+        });
+    }
+    // Tombstones of sessions rank with those of the keys above, and a session's needs no second of life for that.
+    let logouts =
+        "$me = ephpm_kv_info()['node_id']; for ($i = 0; $i < 5000; $i++) { $k = 'session:{' . uniqid('', true) . '}';
+        if (ephpm_kv_owner($k) === $me) ephpm_kv_set($k, 'x') && ephpm_kv_del($k); }";
+    poll("the first tombstones are evicted", Duration::from_secs(60), || {
+        cluster.hosts[..2].iter_mut().for_each(|host| drop(host.run(logouts)));
+        let evicted = cluster.hosts[0].metric("ephpm_kv_kind_evictions_total{kind=\"tombstones\"}");
+        if evicted > 30_000.0 { Ok(()) } else { Err(format!("{evicted}")) }
+    });
+    cluster.hosts[2].signal(libc::SIGCONT);
+    poll("the host drops its copies", Duration::from_secs(15), || {
+        let log = cluster.hosts[2].spec.stderr();
+        if log.contains("dropping all copies") { Ok(()) } else { Err(log) }
+    });
+    cluster.wait_ready();
+    none_left(&mut cluster, &gone).unwrap_or_else(|reason| panic!("{reason}"));
+    assert_eq!(cluster.hosts[2].incr("kept", 1), (11, false));
+    assert_eq!(cluster.hosts[2].spec.stderr().matches("dropping all copies").count(), 1);
+    cluster.quit();
+}

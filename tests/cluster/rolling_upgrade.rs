@@ -85,7 +85,7 @@ fn a_live_host_two_protocols_away_is_refused_and_makes_answers_degraded() {
         poll(&format!("{} says why", host.spec.name), Duration::from_secs(15), || {
             stranger.call("ephpm_kv_get", &[Value::text("warm")]);
             let (info, (_, degraded)) = (host.info(), host.incr("meanwhile", 1));
-            if degraded && info.reason.contains("host2 is live and speaks protocol 3") {
+            if degraded && info.reason.contains(&format!("host2 is live and speaks protocol {}", PROTOCOLS[1] + 1)) {
                 Ok(())
             } else {
                 Err(format!("{degraded} {info:?}"))

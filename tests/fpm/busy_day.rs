@@ -1,5 +1,6 @@
 //! A site's busy day on three hosts whose memory is full: the cache shifts, a crawler and a flood come, a host restarts.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
@@ -14,6 +15,9 @@ const FLOOD_WINDOW_S: u64 = 25;
 /// The bytes of a limit's entry in a cluster.
 const LIMIT_BYTES: u64 = 112;
 
+/// The requests that have logged evictions.
+static REPORTS: AtomicUsize = AtomicUsize::new(0);
+
 /// The hosts, and what their users must find.
 struct Site {
     clients: Vec<Client>,
@@ -23,7 +27,11 @@ struct Site {
 }
 
 fn run(client: &Client, code: &str) -> String {
-    client.body(Request::new("busy_day.php").arg("code", code))
+    let reply = client.send(Request::new("busy_day.php").arg("code", code)).expect("a reply");
+    let is_report = |message: &str| message.starts_with("ephpm_kv: memory is full: evicted ");
+    assert!(reply.status == 200 && reply.errors.split("PHP message: ").skip(1).all(is_report), "{code}: {reply:?}");
+    REPORTS.fetch_add(usize::from(!reply.errors.is_empty()), Ordering::Relaxed);
+    reply.body
 }
 
 impl Site {
@@ -101,7 +109,7 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
         site.assert_promises_hold(&format!("round {round} of the flood"));
     }
     assert!(flagged > 0 && site.by_kind("evictions_total", "limits") > 0.0, "the flood is flagged and counted");
-    assert!(hosts.iter().any(|host| host.log().contains("memory is full: evicted")), "the operator is told");
+    assert!(REPORTS.load(Ordering::Relaxed) > 0, "the operator is told");
 
     let restarted = hosts.remove(1).terminate().start();
     hosts.insert(1, restarted);

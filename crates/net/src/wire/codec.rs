@@ -337,7 +337,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::Acked { position, full, vouches, shortage } => encode_frame(kind::ACKED, id, out, |out| {
             out.put_u64_le(*position);
             put_list(out, full, |out, place| out.put_u32_le(*place));
-            out.put_u8((*vouches).into());
+            out.put_u8(u8::from(*vouches) | u8::from(shortage.is_some()) << 1);
             if let Some(Shortage { kind, bytes }) = shortage {
                 out.put_u8(*kind as u8);
                 out.put_u32_le(*bytes);
@@ -391,12 +391,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         }
         kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.u64()? },
         kind::VOIDED => Response::Voided,
-        kind::ACKED => Response::Acked {
-            position: r.u64()?,
-            full: r.list(4, Reader::u32)?,
-            vouches: r.flag()?,
-            shortage: shortage(r)?,
-        },
+        kind::ACKED => acked(r)?,
         kind::PAGE => Response::Page { copies: r.list(COPY_LEN_MIN, Reader::copy)?, next: r.option(Reader::u64)? },
         kind::CLAIMED => Response::Claimed { term: r.u64()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
         kind::ANNOUNCED => Response::Announced { contested: slots(r)? },
@@ -458,12 +453,15 @@ fn undo(r: &mut Reader) -> Result<Request, WireError> {
     }
 }
 
-/// Reads the end of an acknowledgement, which protocol 1 lacks.
-fn shortage(r: &mut Reader) -> Result<Option<Shortage>, WireError> {
-    if r.left() == 0 {
-        return Ok(None);
-    }
-    Ok(Some(Shortage { kind: Kind::from_code(r.u8()?).ok_or_else(|| r.invalid("kind"))?, bytes: r.u32()? }))
+/// Reads an acknowledgement. One byte says whether the receiver vouches (bit 0), and whether a shortage follows (bit 1).
+fn acked(r: &mut Reader) -> Result<Response, WireError> {
+    let (position, full, flags) = (r.u64()?, r.list(4, Reader::u32)?, r.u8()?);
+    let shortage = match flags >> 1 {
+        0 => None,
+        1 => Some(Shortage { kind: Kind::from_code(r.u8()?).ok_or_else(|| r.invalid("kind"))?, bytes: r.u32()? }),
+        _ => return Err(r.invalid("flag")),
+    };
+    Ok(Response::Acked { position, full, vouches: flags & 1 != 0, shortage })
 }
 
 fn slot_digest(r: &mut Reader) -> Result<(u16, u64), WireError> {

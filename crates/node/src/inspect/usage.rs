@@ -22,7 +22,7 @@ pub struct Group {
     pub bytes: u64,
 }
 
-/// The groups of this host's live entries, largest first. It takes no lock. Error: Damaged.
+/// The groups of this host's live entries, largest first. Errors: Busy, Damaged.
 pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
     let (mut groups, mut name) = (BTreeMap::<Vec<u8>, Group>::new(), Vec::new());
     store.walk_keys(0, usize::MAX, |entry| {

@@ -210,8 +210,13 @@ fn counters_take_no_memory_from_visitors_who_have_half_of_it() {
         host.write(Kind::Session, &number.to_string()).is_ok() && host.percent(Kind::Session) < 50
     });
     let visitors = visitors.count() as u64 + 1;
-    assert!(host.flood(Kind::Counter) > 0 && host.usage(Kind::Counter).refusals > 0);
-    assert_eq!(host.usage(Kind::Session).entries, visitors);
+    host.flood(Kind::Cache);
+    for number in 0..20_000 {
+        let _ = host.write(Kind::Counter, &format!("count {number}"));
+        host.write(Kind::Cache, &format!("page {number}")).unwrap();
+    }
+    assert!(host.usage(Kind::Counter).refusals > 0 && host.percent(Kind::Counter) > 35);
+    assert!(host.usage(Kind::Session).entries >= visitors, "{:?} of {visitors}", host.usage(Kind::Session));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::super::frame::{HEADER_LEN, decode_frame};
+use super::super::protocol_1::{request_for, response_for};
 use super::*;
 
 /// The second range of request types.
@@ -36,6 +37,14 @@ fn arb_shares() -> impl Strategy<Value = Vec<Share>> {
     vec(share, 0..4)
 }
 
+fn arb_kind() -> impl Strategy<Value = Kind> {
+    proptest::sample::select(&Kind::ALL[..])
+}
+
+fn arb_ttl_and_kind() -> impl Strategy<Value = (Option<u64>, Option<Kind>)> {
+    (any::<Option<u64>>(), option::of(arb_kind()))
+}
+
 fn arb_state() -> impl Strategy<Value = State> {
     let body = prop_oneof![
         arb_shares().prop_map(Body::Counter),
@@ -44,15 +53,15 @@ fn arb_state() -> impl Strategy<Value = State> {
         any::<u32>().prop_map(|len| Body::Placeholder { len }),
     ];
     let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged { at, amount, sets }));
-    (any::<u64>(), any::<u64>(), arb_incarnation(), any::<Option<u64>>(), diverged, body).prop_map(
-        |(term, stamp, incarnation, ttl_ms, diverged, body)| State {
+    (any::<u64>(), any::<u64>(), arb_incarnation(), arb_ttl_and_kind(), diverged, body).prop_map(
+        |(term, stamp, incarnation, (ttl_ms, kind), diverged, body)| State {
             term,
             stamp,
             incarnation,
             ttl_ms,
             diverged,
             body,
-            kind: None,
+            kind,
         },
     )
 }
@@ -89,16 +98,16 @@ fn arb_slots() -> impl Strategy<Value = Vec<SlotRange>> {
 
 fn arb_op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        (vec(any::<i64>(), 1..6), any::<Option<u64>>()).prop_map(|(deltas, ttl_ms)| Op::Incr {
+        (vec(any::<i64>(), 1..6), arb_ttl_and_kind()).prop_map(|(deltas, (ttl_ms, kind))| Op::Incr {
             deltas,
             ttl_ms,
-            kind: None
+            kind
         }),
-        (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::Set { value, ttl_ms, kind: None }),
-        (arb_bytes(60), any::<Option<u64>>()).prop_map(|(value, ttl_ms)| Op::SetNx { value, ttl_ms, kind: None }),
+        (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::Set { value, ttl_ms, kind }),
+        (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::SetNx { value, ttl_ms, kind }),
         arb_bytes(60).prop_map(|value| Op::Append { value }),
-        (option::of(arb_bytes(60)), option::of(arb_bytes(60)), any::<Option<u64>>())
-            .prop_map(|(expected, new, ttl_ms)| Op::Cas { expected, new, ttl_ms, kind: None }),
+        (option::of(arb_bytes(60)), option::of(arb_bytes(60)), arb_ttl_and_kind())
+            .prop_map(|(expected, new, (ttl_ms, kind))| Op::Cas { expected, new, ttl_ms, kind }),
         arb_limit().prop_map(|(rule, hit)| Op::Limit { rule, hit }),
         vec((arb_key(), arb_limit()).prop_map(|(key, (rule, hit))| Limited { key, rule, hit }), 0..4)
             .prop_map(Op::LimitAll),
@@ -170,12 +179,12 @@ fn arb_response() -> impl Strategy<Value = Response> {
             .prop_map(|(outcome, state, degraded)| Response::Reply(Reply { outcome, state, degraded })),
         (option::of(".{0,20}"), any::<u64>()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         Just(Response::Voided),
-        (any::<u64>(), vec(any::<u32>(), 0..4), any::<bool>()).prop_map(|(position, full, vouches)| Response::Acked {
-            position,
-            full,
-            vouches,
-            shortage: None
-        }),
+        (any::<(u64, bool)>(), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
+            |((position, vouches), full, shortage)| {
+                let shortage = shortage.map(|(kind, bytes)| Shortage { kind, bytes });
+                Response::Acked { position, full, vouches, shortage }
+            }
+        ),
         (arb_copies(), any::<Option<u64>>()).prop_map(|(copies, next)| Response::Page { copies, next }),
         (any::<u64>(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
             term,
@@ -247,6 +256,13 @@ proptest! {
         let long = resized(&frame, frame.body.len() + 1);
         prop_assert_eq!(decode_response(long), Err(WireError::Trailing { kind: frame.kind, left: 1 }));
         prop_assert_eq!(decode_response(frame), Ok((id, response)));
+    }
+
+    #[test]
+    fn a_peer_of_protocol_1_gets_no_kind_and_no_shortage(request in arb_request(), response in arb_response()) {
+        let shown = format!("{:?} {:?}", request_for(1, &request), response_for(1, &response));
+        prop_assert!(!shown.contains("kind: Some") && !shown.contains("shortage: Some"), "{}", shown);
+        prop_assert_eq!((&*request_for(2, &request), &*response_for(2, &response)), (&request, &response));
     }
 
     #[test]

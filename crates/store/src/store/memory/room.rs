@@ -78,14 +78,18 @@ impl StoreCore {
 
     /// The bytes of `kind` that a write of the kind `writer` may evict.
     fn evictable_bytes(&self, kind: Kind, writer: Option<Kind>) -> u64 {
-        // Counters and locks never give back what they take, so they take from sessions only as an equal would.
-        let outweighs = |writer: Kind| !writer.is_evictable() && self.load_of(writer) > self.load_of(kind);
-        match writer {
-            _ if !kind.is_evictable() => 0,
-            Some(writer) if writer == kind => self.bytes_of(kind),
-            Some(writer) if kind == Kind::Session && outweighs(writer) => 0,
-            _ => self.bytes_of(kind).saturating_sub(self.reserve_of(kind)),
-        }
+        let session_load = self.load_of(Kind::Session);
+        let kept = match writer {
+            _ if !kind.is_evictable() => return 0,
+            Some(writer) if writer == kind => 0,
+            // Counters and locks never give back what they take. So beyond their weight they take nothing from sessions
+            // in use, and nothing that its kind would win back from those. The eighth more is for the size of a victim.
+            Some(writer) if !writer.is_evictable() && self.load_of(writer) > session_load => {
+                self.reserve_of(kind).max((session_load + session_load / 8 + 1) * kind.weight())
+            }
+            _ => self.reserve_of(kind),
+        };
+        self.bytes_of(kind).saturating_sub(kept)
     }
 
     /// The kind that gives way to `writer`, among those that `is_left` accepts.

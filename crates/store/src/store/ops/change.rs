@@ -392,7 +392,10 @@ impl Store {
             let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
             let has_room = may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes);
             if !has_room && (takes_scraps || need.is_capped) {
-                self.inner.count_refusal(need.kind);
+                // A load reports what it has left out by itself.
+                if room != Room::Free {
+                    self.inner.count_refusal(need.kind);
+                }
                 return Err(Fail::Refused(Refusal::MemoryFull));
             }
             takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;

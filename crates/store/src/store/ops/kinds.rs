@@ -37,6 +37,7 @@ impl Kind {
     pub(crate) fn for_key(self, key: Key<'_>) -> Self {
         match self {
             _ if key.is_limit() => Self::Limit,
+            Self::Counter => Self::Counter,
             _ if key.is_session_lock() || key.is_session_user() => Self::Session,
             Self::Session if key.is_session() => Self::Session,
             _ if key.is_session() => Self::NewSession,
