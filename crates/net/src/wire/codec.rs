@@ -369,8 +369,13 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
                 });
             });
         }),
-        Response::WasConnected { connected } => {
-            encode_frame(kind::WAS_CONNECTED_REPLY, id, out, |out| out.put_u8((*connected).into()))
+        Response::WasConnected { connected, forgotten_delete } => {
+            encode_frame(kind::WAS_CONNECTED_REPLY, id, out, |out| {
+                out.put_u8(u8::from(*connected) | u8::from(*forgotten_delete != 0) << 1);
+                if *forgotten_delete != 0 {
+                    out.put_u64_le(*forgotten_delete);
+                }
+            })
         }
         Response::Inspected(answer) => encode_frame(kind::INSPECTED, id, out, |out| put_blob(out, answer)),
         Response::Error(text) => encode_frame(kind::ERROR, id, out, |out| put_text(out, text)),
@@ -413,7 +418,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
             })?;
             Response::Results { results, left }
         }
-        kind::WAS_CONNECTED_REPLY => Response::WasConnected { connected: r.flag()? },
+        kind::WAS_CONNECTED_REPLY => was_connected(r)?,
         kind::INSPECTED => Response::Inspected(r.blob()?),
         kind::ERROR => Response::Error(r.text()?),
         kind => return Err(WireError::UnknownType(kind)),
@@ -462,6 +467,16 @@ fn acked(r: &mut Reader) -> Result<Response, WireError> {
         _ => return Err(r.invalid("flag")),
     };
     Ok(Response::Acked { position, full, vouches: flags & 1 != 0, shortage })
+}
+
+fn was_connected(r: &mut Reader) -> Result<Response, WireError> {
+    let flags = r.u8()?;
+    let forgotten_delete = match flags >> 1 {
+        0 => 0,
+        1 => Some(r.u64()?).filter(|stamp| *stamp != 0).ok_or_else(|| r.invalid("stamp"))?,
+        _ => return Err(r.invalid("flag")),
+    };
+    Ok(Response::WasConnected { connected: flags & 1 != 0, forgotten_delete })
 }
 
 fn slot_digest(r: &mut Reader) -> Result<(u16, u64), WireError> {

@@ -273,6 +273,8 @@ pub enum Response {
     WasConnected {
         /// The receiver has stayed with its cluster.
         connected: bool,
+        /// The stamp of the latest delete whose tombstone the receiver has evicted. 0: none.
+        forgotten_delete: u64,
     },
     /// To Inspect: an encoded `inspect::Answer`.
     Inspected(Bytes),

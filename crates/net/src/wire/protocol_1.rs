@@ -1,7 +1,7 @@
 //! Turns messages into those of protocol 1, for a peer of release 0.1.0 or 0.2.0.
 //!
-//! Protocol 2 adds the kinds of keys, and a full host's request to evict. A message without these has the same bytes in
-//! both. So the decoder needs no version.
+//! Protocol 2 adds the kinds of keys, a full host's request to evict, and the stamp of an evicted tombstone. A message
+//! without these has the same bytes in both. So the decoder needs no version.
 
 use std::borrow::Cow;
 
@@ -48,6 +48,7 @@ pub fn response_for(version: u16, response: &Response) -> Cow<'_, Response> {
     match &mut response {
         Response::Reply(Reply { state: Some(state), .. }) => state.kind = None,
         Response::Acked { shortage, .. } => *shortage = None,
+        Response::WasConnected { forgotten_delete, .. } => *forgotten_delete = 0,
         Response::Page { copies, .. } => drop_kinds(copies),
         Response::Shares(results) => {
             for result in results {

@@ -19,12 +19,6 @@ const MINORITY: &str = "minority";
 /// Gossip key: 1 while the node misses a default voter. A new host has no other way to learn that one is away.
 const MISSES: &str = "misses";
 
-/// Gossip key: the time of the latest delete whose tombstone the host has evicted, in seconds of the stamps' clock.
-const FORGOT: &str = "forgot";
-
-/// The other members may go on for so long after a host's lease has ended, without a quorum. In milliseconds.
-const LEASES_APART_MS: u64 = 1_500;
-
 /// The number that the view's generation of `node_id` publishes under `name`.
 pub(super) fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
     peer_of(gossip_state, view, node_id)?.numbers.get(name).copied()
@@ -39,7 +33,6 @@ fn peer_of<'a>(gossip_state: &'a GossipState, view: &View, node_id: &str) -> Opt
 #[derive(Default)]
 pub(super) struct PublishedNumbers {
     position: u64,
-    forgot_s: u64,
     isolated: bool,
     minority: bool,
     misses: bool,
@@ -60,10 +53,6 @@ impl PublishedNumbers {
                 *published = is_so;
                 gossip.set_number(name, is_so.into()).await;
             }
-        }
-        let forgot_s = (node.store.forgotten_delete() >> 16) / 1_000;
-        if std::mem::replace(&mut self.forgot_s, forgot_s) != forgot_s {
-            gossip.set_number(FORGOT, forgot_s).await;
         }
         let (position, now) = (node.replicator.position(), node.now_ms());
         if position != self.position && now >= self.at_ms + POSITION_EVERY_MS {
@@ -100,14 +89,6 @@ pub(super) fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState)
         misses |= number_of(gossip_state, view, &member.info.node_id, MISSES) == Some(1);
     }
     node.peers.others_miss(misses);
-}
-
-/// Whether a member has evicted the tombstone of a delete that came after `leased_at`, the stamp at which this host last
-/// held the lease (0: never).
-pub(super) fn has_forgotten_since(gossip_state: &GossipState, view: &View, leased_at: u64) -> bool {
-    let forgot_s = |node_id: &str| number_of(gossip_state, view, node_id, FORGOT).unwrap_or(0);
-    let latest_s = view.members.iter().filter(|member| !member.is_me).map(|it| forgot_s(&it.info.node_id)).max();
-    leased_at != 0 && latest_s.unwrap_or(0).saturating_mul(1_000) > (leased_at >> 16) + LEASES_APART_MS
 }
 
 /// Returns a test for whether a member reports that it is isolated.

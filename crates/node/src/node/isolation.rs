@@ -5,8 +5,7 @@
 //! (no slots, no pulls from it) and asks whether they stayed connected. If one did, the host drops its copies. If none
 //! did, as after a whole cluster was suspended, no delete was missed and all keep their copies.
 //!
-//! A full memory shortens that time: a member that has evicted tombstones says so, and a host that was away during these
-//! deletes is isolated at once.
+//! A full memory shortens that time: see [`super::missed_deletes`].
 //!
 //! *Companions* are members that stayed with the isolated host or newly joined it. It asks only the other members, the
 //! *strangers*.
@@ -27,10 +26,7 @@ use super::Node;
 use super::gossip_numbers::ISOLATED;
 
 /// How long a member may take to say whether it was away.
-const ASK_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// A host without a quorum for less than this many milliseconds is still in the others' view, and gets their batches.
-const AWAY_MIN_MS: u64 = 1_000;
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Tracks the absence of this host and of other members.
 pub(super) struct Isolation {
@@ -50,8 +46,6 @@ pub(super) struct Isolation {
     quarantined: bool,
     /// The shares that [`drop_copies`] kept still await [`confirm`].
     confirming: bool,
-    /// The host has dropped its copies, and has heard no quorum since. So it has none that a delete has missed.
-    is_pulling_again: bool,
 }
 
 impl Isolation {
@@ -69,7 +63,6 @@ impl Isolation {
             epoch: 0,
             quarantined: false,
             confirming: false,
-            is_pulling_again: false,
         }
     }
 
@@ -82,13 +75,6 @@ impl Isolation {
         if quiet_ms < self.grace_short_ms { self.grace_long_ms } else { self.grace_short_ms }
     }
 
-    /// Marks the host as isolated if it is away. Call it if a member has evicted tombstones since.
-    pub(super) fn note_missed_deletes(&mut self, table: &Table, since_boot_ms: u64) {
-        if !self.is_pulling_again && is_away(table, AWAY_MIN_MS, since_boot_ms) && table.set_isolated(true) {
-            self.companions.clear();
-        }
-    }
-
     /// Marks the host as isolated if it was away too long. Returns the strangers, which it must ask before it exchanges
     /// data with them.
     pub(super) fn check(&mut self, table: &Table, view: &View, since_boot_ms: u64) -> Vec<String> {
@@ -99,6 +85,7 @@ impl Isolation {
             self.companions = others().map(|member| member.info.node_id.clone()).collect();
         }
         if !table.is_isolated() {
+            self.companions.clear();
             return Vec::new();
         }
         if !self.quarantined {
@@ -133,7 +120,6 @@ impl Isolation {
     /// Records that this host hears a quorum, unless it is isolated.
     pub(super) fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         if !table.is_isolated() {
-            self.is_pulling_again = false;
             table.connected_ms.store(since_boot_ms, Ordering::Release);
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
@@ -153,7 +139,8 @@ impl Isolation {
     }
 }
 
-fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
+/// Whether this host once had a quorum, and has had none for `away_max_ms`.
+pub(super) fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
     let connected_ms = table.connected_ms.load(Ordering::Acquire);
     connected_ms != 0 && since_boot_ms.saturating_sub(connected_ms) >= away_max_ms
 }
@@ -206,10 +193,10 @@ pub(super) async fn rejoin(
     let mut all_isolated = true;
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok((_, Ok(Response::WasConnected { connected: true }))) => {
+            Ok((_, Ok(Response::WasConnected { connected: true, .. }))) => {
                 return drop_copies(node, gossip, isolation).await;
             }
-            Ok((node_id, Ok(Response::WasConnected { connected: false }))) => {
+            Ok((node_id, Ok(Response::WasConnected { connected: false, .. }))) => {
                 isolation.companions.insert(node_id);
             }
             _ => all_isolated = false,
@@ -255,7 +242,8 @@ async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mu
 
     forget_copies(node, &Inherited::default()).await;
     isolation.companions.clear();
-    (isolation.quarantined, isolation.confirming, isolation.is_pulling_again) = (false, true, true);
+    (isolation.quarantined, isolation.confirming) = (false, true);
+    node.is_pulling_again.store(true, Ordering::Relaxed);
     table.connected_ms.store(node.store.clock().since_boot_ms(), Ordering::Release);
     table.set_isolated(false);
     gossip.set_number(ISOLATED, 0).await;

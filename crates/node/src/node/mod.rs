@@ -12,6 +12,7 @@ mod isolation;
 mod leave;
 mod lifecycle;
 mod log;
+mod missed_deletes;
 mod position;
 mod rest;
 mod serve;
@@ -87,6 +88,8 @@ pub struct Node {
     rest: Rest,
     /// The node takes no more calls.
     pub closing: AtomicBool,
+    /// The host has dropped its copies, and has heard no quorum since. So it has none that a delete has missed.
+    is_pulling_again: AtomicBool,
     /// Why the node does not join yet, after a stop of the whole cluster.
     waits_for: Mutex<Option<WaitsFor>>,
     /// What is wrong with each seed, while the node has not joined.
@@ -137,6 +140,7 @@ impl Node {
             leaving: watch::channel(false).0,
             rest: Rest::default(),
             closing: AtomicBool::new(false),
+            is_pulling_again: AtomicBool::new(false),
             waits_for: Mutex::default(),
             seed_faults: Mutex::default(),
             config,

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::isolation::was_connected;
+use super::missed_deletes::{self, Copies};
 use super::{inspect, wake};
 
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
@@ -52,6 +53,15 @@ impl PeerHandler {
             }
             Request::Call(call) => Answer::Now(node.router.serve(peer, id, &call).response),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
+            Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
+                let (node, node_id) = (node.clone(), peer.node_id.clone());
+                Answer::Later(Box::pin(async move {
+                    match missed_deletes::ask(&node, &node_id).await {
+                        Copies::Usable => node.replicator.page(&node_id, cursor, &slots, owned, wants),
+                        _ => Response::Error("this node was away and may have missed deletes".to_string()),
+                    }
+                }))
+            }
             Request::Sync { cursor, slots, owned, wants } => {
                 Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
             }
@@ -65,6 +75,7 @@ impl PeerHandler {
                 let results = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
                 Answer::Now(Response::Results { results, left: node.peers.has_left(&node_id, origin) })
             }
+            Request::Digest { .. } if missed_deletes::are_possible(node) => Answer::Now(Response::Done),
             Request::Digest { small_max, slots } => {
                 node.replicator.take_digest(peer, small_max, slots);
                 Answer::Now(Response::Done)
@@ -85,7 +96,10 @@ impl PeerHandler {
                 Answer::Now(Response::Error("not a request of a peer".to_string()))
             }
             Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::answer(node.clone(), origin, query))),
-            Request::WasConnected => Answer::Now(Response::WasConnected { connected: was_connected(node) }),
+            Request::WasConnected => Answer::Now(Response::WasConnected {
+                connected: was_connected(node),
+                forgotten_delete: node.store.forgotten_delete(),
+            }),
             Request::Flush { namespace } => {
                 let (node, caller) = (node.clone(), peer.node_id.clone());
                 Answer::Later(Box::pin(async move {

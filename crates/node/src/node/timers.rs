@@ -11,7 +11,6 @@ use kv_store::config::Config;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
-use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -20,13 +19,11 @@ use tokio::time::MissedTickBehavior;
 
 use super::Node;
 use super::diagnosis::{Diagnosis, Fault};
-use super::gossip_numbers::{
-    PublishedNumbers, has_forgotten_since, is_in_minority, is_isolated, is_outvoted, read_numbers,
-};
+use super::gossip_numbers::{PublishedNumbers, is_in_minority, is_isolated, is_outvoted, read_numbers};
 use super::isolation::{self, Isolation, grace_short_ms};
 use super::position::{Recorder, reports};
 use super::status::{awaited, hears_quorum, in_sync_as_of, may_lease_until, publish, ready_others, slots_are_owned};
-use super::wake;
+use super::{missed_deletes, wake};
 use crate::inspect;
 use crate::peers::PeerEvent;
 
@@ -296,12 +293,6 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         let anyone_away = view.misses_anyone() || node.peers.misses_anyone() || node.replicator.is_any_peer_behind();
         table.tombstone_grace_ms.store(isolation.grace_ms(anyone_away, now), Ordering::Relaxed);
         let since_boot_ms = node.store.clock().since_boot_ms();
-        let position = node.position();
-        if position.wake() == WakeState::Awake
-            && has_forgotten_since(&gossip_state, &view, position.leased_at.load(Ordering::Relaxed))
-        {
-            isolation.note_missed_deletes(table, since_boot_ms);
-        }
         let strangers = isolation.check(table, &view, since_boot_ms);
         if !*node.leaving.borrow() && (!strangers.is_empty() || isolation.is_quarantined()) {
             isolation::rejoin(&node, gossip.as_ref(), &mut isolation, strangers).await;
@@ -376,7 +367,12 @@ async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         let is_settled = now - settled_since >= timing.founding_ms;
         diagnosis.in_minority =
             others.iter().filter(|it| is_settled && lacks_quorum(it.node_id)).map(|it| it.node_id.to_owned()).collect();
+        let is_back = !table.is_isolated() && hears_quorum(&node, &view, now) && missed_deletes::are_possible(&node);
+        if is_back && !missed_deletes::are_ruled_out(&node, &view).await {
+            continue;
+        }
         if publish(&node, &mut diagnosis, &view, let_in, now, now - member_since) {
+            node.is_pulling_again.store(false, Ordering::Relaxed);
             isolation.note_connected(table, &view, since_boot_ms);
         }
     }

@@ -195,7 +195,8 @@ fn arb_response() -> impl Strategy<Value = Response> {
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),
         (vec(result, 0..6), any::<bool>()).prop_map(|(results, left)| Response::Results { results, left }),
-        any::<bool>().prop_map(|connected| Response::WasConnected { connected }),
+        any::<(bool, Option<u64>)>()
+            .prop_map(|(connected, stamp)| Response::WasConnected { connected, forgotten_delete: stamp.unwrap_or(0) }),
         ".{0,40}".prop_map(Response::Error),
     ]
 }
@@ -262,6 +263,7 @@ proptest! {
     fn a_peer_of_protocol_1_gets_no_kind_and_no_shortage(request in arb_request(), response in arb_response()) {
         let shown = format!("{:?} {:?}", request_for(1, &request), response_for(1, &response));
         prop_assert!(!shown.contains("kind: Some") && !shown.contains("shortage: Some"), "{}", shown);
+        prop_assert!(!shown.contains("forgotten_delete") || shown.contains("forgotten_delete: 0 "), "{}", shown);
         prop_assert_eq!((&*request_for(2, &request), &*response_for(2, &response)), (&request, &response));
     }
 
