@@ -10,7 +10,7 @@ use support::{number, poll};
 
 const VISITORS: usize = 30;
 const LOCKS: usize = 20;
-/// The window of the flood's clients, in seconds.
+/// The window of the flood's clients and the life of the crawler's sessions, in seconds.
 const FLOOD_WINDOW_S: u64 = 25;
 /// The bytes of a limit's entry in a cluster.
 const LIMIT_BYTES: u64 = 112;
@@ -97,7 +97,7 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
         site.assert_promises_hold(&format!("pages of {length} bytes"));
     }
 
-    site.on_all(|host| format!("crawl('bot{host}', {})", memory / 3_000));
+    site.on_all(|host| format!("crawl('bot{host}', {}, {FLOOD_WINDOW_S})", memory / 3_000));
     site.assert_promises_hold("a crawler");
     let (rounds, mut flagged) = (10, 0);
     for round in 0..rounds {
@@ -116,18 +116,15 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
     ready(&site.clients, 3);
     site.assert_promises_hold("a restart");
 
-    poll("the flood's windows end", Duration::from_secs(FLOOD_WINDOW_S + 20), || {
-        let bytes = site.by_kind("bytes", "limits");
+    poll("the flood's windows and the crawler's sessions end", Duration::from_secs(FLOOD_WINDOW_S + 20), || {
+        let bytes = site.by_kind("bytes", "limits") + site.by_kind("bytes", "new_sessions");
         if bytes < memory as f64 / 20.0 { Ok(()) } else { Err(format!("{bytes} bytes")) }
     });
-    run(
-        &site.clients[0],
-        "array_map(fn($i) => ephpm_kv_del(\"session:{bot\" . $i % 3 . '-' . intdiv($i, 3) . '}'), range(0, 9999))",
-    );
     let held = site.cache("evening", 3_000);
     site.assert_promises_hold("the evening");
     println!("{held_at_first} pages at first, {held} at the end; {flagged} hits were flagged");
-    assert!(held * 10 >= held_at_first * 9, "the cache holds {held} pages, and held {held_at_first} at first");
+    let info = run(&site.clients[0], "ephpm_kv_info()['memory']");
+    assert!(held * 10 >= held_at_first * 9, "the cache holds {held} pages, and held {held_at_first} at first: {info}");
     assert_eq!(site.by_kind("evictions_total", "sessions"), 0.0);
     assert_eq!(metric_sum(&site.clients, "ephpm_kv_kind_refusals_total"), 0.0);
     hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));

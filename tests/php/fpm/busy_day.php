@@ -14,19 +14,19 @@ function cache(string $prefix, int $count, int $length): int
 }
 
 /** A request of a visitor. Returns how many the session has seen. */
-function visit(string $id): int
+function visit(string $id, int $lifetime = 3600): int
 {
     session_id($id);
-    session_start(['save_handler' => 'ephpm_kv', 'use_cookies' => 0, 'cache_limiter' => '']);
+    session_start(['save_handler' => 'ephpm_kv', 'use_cookies' => 0, 'cache_limiter' => '', 'gc_maxlifetime' => $lifetime]);
     $_SESSION['cart'] = str_repeat('c', 1500);
     return $_SESSION['visits'] = ($_SESSION['visits'] ?? 0) + 1;
 }
 
 /** Opens a session for each request, as a crawler without cookies does. */
-function crawl(string $prefix, int $count): bool
+function crawl(string $prefix, int $count, int $lifetime): bool
 {
     for ($i = 0; $i < $count; $i++) {
-        visit("$prefix-$i");
+        visit("$prefix-$i", $lifetime);
         session_write_close();
     }
     return true;

@@ -367,6 +367,23 @@ fn an_owner_evicts_for_a_smaller_host_and_both_keep_the_same_keys() {
 }
 
 #[test]
+fn an_owner_that_is_asked_for_too_much_keeps_a_share_of_its_keys() {
+    let even: fn(u16) -> bool = |slot| slot % 2 == 0;
+    let (owner, other) = (Host::with(1, 2 << 20, Some(even)), Host::with(2, 2 << 20, Some(|slot| slot % 2 == 1)));
+    for name in (0..8_000).map(|number| format!("ip {number}")) {
+        if even(kv_store::placement::slot(name.as_bytes())) { &owner } else { &other }
+            .write(Kind::Limit, &name)
+            .unwrap();
+    }
+    other.drain().iter().for_each(|copy| assert_eq!(owner.store.apply_copy(copy, true), Applied::Stored));
+    for _ in 0..200 {
+        owner.store.relieve(kv_store::store::Shortage { kind: Kind::Limit, bytes: 100_000 });
+    }
+    let own = owner.store.stats().entries - other.store.stats().entries;
+    assert!((200..3_000).contains(&own), "{own} of about 4,000");
+}
+
+#[test]
 fn tombstones_of_short_lived_keys_go_first() {
     let host = Host::owner();
     host.write(Kind::Session, "anne").unwrap();

@@ -64,6 +64,9 @@ struct Sample {
     best: Option<Candidate>,
     passed: usize,
     unused: usize,
+    /// How many entries were within the reach, and how many beyond it.
+    within: usize,
+    beyond: usize,
 }
 
 impl Sample {
@@ -71,6 +74,13 @@ impl Sample {
         let has_harmless = self.best.is_some_and(|best| best.rank.1 < 2);
         self.unused >= UNUSED_ENOUGH
             || self.passed >= if is_cache && has_harmless { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
+    }
+
+    /// Whether one of so many `owners` should leave the eviction to the others. An owner that went on with less than half
+    /// of its share would come to evict its newest and most used keys, while the others keep their useless ones.
+    fn is_others_turn(&self, kind: Kind, owners: usize) -> bool {
+        let is_at_limit = kind == Kind::Limit && self.best.is_some_and(|best| best.rank.0 == Meta::USES_MAX);
+        self.beyond != 0 && (is_at_limit || 2 * owners * self.within < self.within + self.beyond)
     }
 }
 
@@ -166,7 +176,11 @@ impl Locked<'_> {
                 continue;
             }
             sample.passed += 1;
-            let Some(eviction) = self.eviction(reference, reach, &mut key) else { continue };
+            let Some(eviction) = self.eviction(reference, reach, &mut key) else {
+                sample.beyond += usize::from(!self.is_session_part(reference, &mut key));
+                continue;
+            };
+            sample.within += 1;
             let harm = match eviction {
                 Eviction::Delete(_) | Eviction::Free => 0,
                 Eviction::DropBytes => 1,
@@ -269,7 +283,10 @@ impl StoreCore {
             }
         }
         hand.store(at, Relaxed);
-        let best = sample.best?;
+        let owners = area.segment().table().members_live.load(Relaxed).max(2) as usize;
+        let best = sample
+            .best
+            .filter(|_| reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(kind, owners))?;
         let shard = area.shard_of_bucket(best.bucket);
         let held = held.filter(|held| held.index == shard);
         let mut locked = held.or_else(|| self.lock(shard).ok())?;
