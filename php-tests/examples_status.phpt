@@ -90,7 +90,7 @@ has '><script>alert(1)</script>
 has in use, 0 entries
 has incr0 0 0
 int(0)
-int(6)
+int(7)
 no secret
 int(200)
 bool(false)

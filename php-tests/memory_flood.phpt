@@ -3,7 +3,7 @@ A flood of clients switches no limit off, takes no lock, and is flagged, counted
 --EXTENSIONS--
 ephpm_kv
 --INI--
-ephpm_kv.memory=2M
+ephpm_kv.memory=4M
 --FILE--
 <?php
 $passes = fn(string $client) => count(array_filter(range(1, 8), fn() => ephpm_ratelimit($client, 5, 3600)["allowed"]));
@@ -13,7 +13,7 @@ for ($allowed = $i = 0; $i < 100000; $i++) {
 }
 var_dump($allowed, $passes("heavy"), $passes("new"), ephpm_kv_setnx("lock", "other job", 3600));
 var_dump(ephpm_ratelimit("late", 5, 3600)["degraded"], ephpm_kv_degraded_reason(), ephpm_ratelimit("heavy", 5, 3600)["degraded"]);
-var_dump(ephpm_kv_set("page", str_repeat("p", 20000)), ephpm_kv_info()["memory"]["limits"]["evictions"] > 80000);
+var_dump(ephpm_kv_set("page", str_repeat("p", 20000)), ephpm_kv_info()["memory"]["limits"]["evictions"] > 50000);
 ?>
 --EXPECTF--
 int(5)

@@ -16,7 +16,8 @@ var_dump(ephpm_kv_exists("short0"));
 for ($until = microtime(true) + 15; microtime(true) < $until && @ephpm_kv_incr("late") === false; usleep(10000));
 var_dump(ephpm_kv_get("late"));
 ?>
---EXPECT--
+--EXPECTF--
 bool(true)
 bool(false)
 string(1) "1"
+ephpm_kv: memory is full: refused %d writes of counters, which take %d bytes; raise ephpm_kv.memory, or give them a shorter TTL

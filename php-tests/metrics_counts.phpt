@@ -4,6 +4,7 @@ ephpm_kv_metrics(): every operation counts under its name, refusals for want of 
 ephpm_kv
 --INI--
 ephpm_kv.memory=4M
+error_log=/dev/null
 --FILE--
 <?php
 function metric(string $name): string

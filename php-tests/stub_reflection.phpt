@@ -38,4 +38,4 @@ echo describe("ephpm_kv_incr_multi", "multi"), "\n", describe("ephpm_kv_incr", "
 not in the extension: 
 not in the stub: 
 multi(array $deltas, int|float|null $ttl = NULL): array [1]
-incr(string $key, int $by = 1): int|false [1]
+incr(string $key, int $by = 1, ?string $kind = NULL): int|false [1]

@@ -165,7 +165,12 @@ only)
     build
     build_released
     use_namespaces
-    rust "test(~$2) + binary_id(/$2/)" "${own[@]}"
+    # nextest refuses a filter that names no test program.
+    filter="test(~$2)"
+    if [ -f "tests/$2/main.rs" ] || [ -f "tests/$2.rs" ] || [ -d "crates/$2" ]; then
+        filter+=" + binary_id(/$2/)"
+    fi
+    rust "$filter" "${own[@]}"
     ;;
 check)
     # The simulation takes longer than all the rest.

@@ -1,10 +1,10 @@
 //! A site's busy day on three hosts whose memory is full: the cache shifts, a crawler and a flood come, a host restarts.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
-use support::fpm::master::Plan;
+use support::fpm::master::{Plan, Pool};
 use support::fpm::{metric_sum, plans, ready, start_all};
 use support::{number, poll};
 
@@ -14,9 +14,6 @@ const LOCKS: usize = 20;
 const FLOOD_WINDOW_S: u64 = 25;
 /// The bytes of a limit's entry in a cluster.
 const LIMIT_BYTES: u64 = 112;
-
-/// The requests that have logged evictions.
-static REPORTS: AtomicUsize = AtomicUsize::new(0);
 
 /// The hosts, and what their users must find.
 struct Site {
@@ -28,9 +25,7 @@ struct Site {
 
 fn run(client: &Client, code: &str) -> String {
     let reply = client.send(Request::new("busy_day.php").arg("code", code)).expect("a reply");
-    let is_report = |message: &str| message.starts_with("ephpm_kv: memory is full: evicted ");
-    assert!(reply.status == 200 && reply.errors.split("PHP message: ").skip(1).all(is_report), "{code}: {reply:?}");
-    REPORTS.fetch_add(usize::from(!reply.errors.is_empty()), Ordering::Relaxed);
+    assert!(reply.status == 200 && reply.errors.is_empty(), "{code}: {reply:?}");
     reply.body
 }
 
@@ -82,6 +77,13 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
     let memory = format!("{}M", number("EPHPM_KV_DAY_MEGABYTES", 4));
     // The flood takes both cores of a small machine, and a call that is late would count as degraded.
     let plan = |plan: Plan| plan.set("memory", &memory).set("timeout_ms", "2000").set("sweep_interval", "1");
+    let log = tempfile::NamedTempFile::new().unwrap();
+    log.as_file().set_permissions(PermissionsExt::from_mode(0o666)).unwrap();
+    let plan = |it: Plan| plan(it).php(&[&format!("error_log={}", log.path().display())]);
+    // The day is short, and so is the life of its tombstones.
+    let pools = || [Pool::new("www", 4, "www-data").line("clear_env = no")];
+    let env = || ["EPHPM_KV_TEST_GRACE_MS", "EPHPM_KV_TEST_REMEMBER_MS"].map(|name| (name, "15000".into())).into();
+    let plan = |it: Plan| Plan { env: env(), ..plan(it).set("snapshot_interval", "5").pools(pools()) };
     let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0).within(Duration::from_secs(120))).collect();
     let memory = run(&clients[0], "ephpm_kv_info()['memory_total']").parse().expect("bytes");
@@ -109,15 +111,15 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
         site.assert_promises_hold(&format!("round {round} of the flood"));
     }
     assert!(flagged > 0 && site.by_kind("evictions_total", "limits") > 0.0, "the flood is flagged and counted");
-    assert!(REPORTS.load(Ordering::Relaxed) > 0, "the operator is told");
 
     let restarted = hosts.remove(1).terminate().start();
     hosts.insert(1, restarted);
     ready(&site.clients, 3);
     site.assert_promises_hold("a restart");
 
-    poll("the flood's windows and the crawler's sessions end", Duration::from_secs(FLOOD_WINDOW_S + 20), || {
-        let bytes = site.by_kind("bytes", "limits") + site.by_kind("bytes", "new_sessions");
+    poll("what the flood and the crawler have left expires", Duration::from_secs(FLOOD_WINDOW_S + 35), || {
+        let bytes =
+            ["limits", "new_sessions", "tombstones"].map(|kind| site.by_kind("bytes", kind)).iter().sum::<f64>();
         if bytes < memory as f64 / 20.0 { Ok(()) } else { Err(format!("{bytes} bytes")) }
     });
     let held = site.cache("evening", 3_000);
@@ -127,5 +129,7 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
     assert!(held * 10 >= held_at_first * 9, "the cache holds {held} pages, and held {held_at_first} at first: {info}");
     assert_eq!(site.by_kind("evictions_total", "sessions"), 0.0);
     assert_eq!(metric_sum(&site.clients, "ephpm_kv_kind_refusals_total"), 0.0);
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    assert!(!log.is_empty() && log.lines().all(|line| line.contains("] ephpm_kv: memory is full: evicted ")), "{log}");
     hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));
 }

@@ -1,7 +1,5 @@
 //! Keeps every host's memory full of cached pages, as on a real site.
 
-use std::sync::atomic::Ordering;
-
 use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::store::WriteRole;
@@ -10,7 +8,7 @@ use super::history::KeyUse;
 use super::host::Machine;
 use super::random::Random;
 
-/// Time between two pages of a host, in milliseconds: until it has evicted one, and from then on.
+/// Time between two pages of a host, in milliseconds: while it has room, and while it is full.
 const FILLING_MS: u64 = 2;
 const FULL_MS: u64 = 50;
 
@@ -27,7 +25,8 @@ impl Pages {
 
     /// Caches a page on `machine` if one is due. The checked `keys` are read meanwhile, so eviction must spare them.
     pub fn step(&mut self, now: u64, machine: &Machine, keys: &[KeyUse]) {
-        let is_full = machine.segment.metrics().evictions.load(Ordering::Relaxed) != 0;
+        let stats = machine.store.stats();
+        let is_full = stats.bytes_used > stats.bytes_total / 10 * 9;
         if !now.is_multiple_of(if is_full { FULL_MS } else { FILLING_MS }) || !machine.holds_lease_at(now) {
             return;
         }

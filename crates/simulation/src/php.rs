@@ -346,7 +346,8 @@ impl Workload {
             },
             Use::Once => {
                 let value = Bytes::from(format!("{}-once", self.records.len()));
-                Op::SetNx { value, ttl_ms: None, kind: None }
+                // Without a TTL it would be a cached value, which a full memory may evict.
+                Op::SetNx { value, ttl_ms: None, kind: Some(kv_store::kind::Kind::Lock) }
             }
             Use::Text if self.records.iter().filter(|record| record.key == key).count() >= WORDS_MAX => return None,
             Use::Text => Op::Append { value: Bytes::from(format!("{},", self.records.len())) },
