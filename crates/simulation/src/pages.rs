@@ -16,11 +16,13 @@ const FULL_MS: u64 = 50;
 pub struct Pages {
     random: Random,
     written: u64,
+    /// How many pages were written to a host whose memory was full.
+    pub written_when_full: u64,
 }
 
 impl Pages {
     pub fn new(random: Random) -> Self {
-        Self { random, written: 0 }
+        Self { random, written: 0, written_when_full: 0 }
     }
 
     /// Caches a page on `machine` if one is due. The checked `keys` are read meanwhile, so eviction must spare them.
@@ -38,6 +40,7 @@ impl Pages {
                 let page = vec![b'p'; self.random.between(2_000, 20_000) as usize];
                 let key = Key { namespace: b"", name: name.as_bytes() };
                 machine.store.set(key, &page, None, WriteRole::Owner { term }).expect("a cache has room");
+                self.written_when_full += u64::from(is_full);
                 return;
             }
         }

@@ -236,9 +236,9 @@ impl Run {
         self.visit_once_more();
         let mut verdict = check::sums(self);
         super::visits::check(self, &mut verdict);
-        let is_full = |stats: kv_store::store::Stats| stats.bytes_used > stats.bytes_total / 4 * 3;
-        if self.pages.is_some() && !self.running().any(|(_, machine, _)| is_full(machine.store.stats())) {
-            verdict.violations.push("no host's memory is full".to_owned());
+        // The end state does not show it: hosts that join after the last write take over some of the pages.
+        if self.pages.as_ref().is_some_and(|pages| pages.written_when_full < 20) {
+            verdict.violations.push("the memory was hardly ever full".to_owned());
         }
         if verdict.violations.is_empty() { self.delete_all(verdict) } else { verdict }
     }
