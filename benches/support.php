@@ -19,8 +19,12 @@ function module_argument(array $argv, string $target): string
 
 function free_port(): int
 {
-    $tcp = stream_socket_server('tcp://127.0.0.1:0');
-    return (int)substr(strrchr(stream_socket_get_name($tcp, false), ':'), 1);
+    // Below the ephemeral range, so that no outgoing connection takes the port before its server binds it.
+    static $port = null;
+    do {
+        $port = ($port ?? random_int(10_000, 25_000)) + 1;
+    } while (!@stream_socket_server("tcp://127.0.0.1:$port") || !@stream_socket_server("udp://127.0.0.1:$port", flags: STREAM_SERVER_BIND));
+    return $port;
 }
 
 /** `php -n` with these settings. */
