@@ -20,8 +20,8 @@
 // If a process stalls for longer than the TTL, it loses the lock unnoticed. Extend the lock before each step that must not
 // happen twice. Where you can, make writes to other systems conditional.
 //
-// ephpm_kv_get() reads this host's copy, which may be some milliseconds behind. Read what the lock guards with
-// ephpm_kv_get_fresh(). Full memory never evicts a lock. If there is no room for a new one, take() fails with a warning.
+// The holder reads at the keys' owners, so it sees what earlier holders wrote. Full memory never evicts a lock. If there is
+// no room for a new one, take() fails with a warning.
 
 declare(strict_types=1);
 

@@ -25,6 +25,7 @@ echo implode(" ", array_unique($labels[2])), " | ", implode(" ", array_filter(ar
 ephpm_kv_ops_total counter
 ephpm_kv_remote_seconds histogram
 ephpm_kv_lost_total counter
+ephpm_kv_dropped_total counter
 ephpm_kv_degraded_reasons_total counter
 ephpm_kv_refused_total counter
 ephpm_ratelimit_decisions_total counter

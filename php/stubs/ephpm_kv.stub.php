@@ -127,7 +127,7 @@ function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void
 function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array {}
 
 /**
- * Reads a value from this host's copy. Under a lock, use {@see ephpm_kv_get_fresh()}.
+ * Reads a value from this host's copy, or at its owner while this process holds a lock.
  *
  * @param string $key 1 to 1,024 bytes
  * @return string|null the bytes, a counter in decimal; null if there is no such key, and on a refusal
@@ -291,7 +291,7 @@ function ephpm_kv_owner(string $key): string {}
  *     node_pid: int,
  *     clustered: bool,
  *     epoch: int,
- *     members: list<array{node_id: string, address: string, live: bool, owner_slots: int, client: bool}>,
+ *     members: list<array{node_id: string, address: string, live: bool, owner_slots: int, client: bool, left: bool}>,
  *     entries: int,
  *     memory_used: int,
  *     memory_total: int,
@@ -304,7 +304,8 @@ function ephpm_kv_owner(string $key): string {}
  *     snapshot_error: string
  * } `state` is disabled, alone, joining, ready or leaving, and `reason` says why in words. `node_pid` is the process
  *     that runs the node, 0 if none does. `clustered` says whether a cluster is configured. `epoch` counts changes of
- *     the view. `owner_slots` is how many of the 16,384 slots a member owns. Memory is in bytes. `layout` and
+ *     the view. `owner_slots` is how many of the 16,384 slots a member owns, and `left` says that it
+ *     has stopped in order. Memory is in bytes. `layout` and
  *     `protocol` are versions, `origin` names the host's segment. Where the Composer package stands in for the extension,
  *     `version` is "polyfill", and nothing is shared: each PHP process counts alone. `snapshot` is the path of the snapshot
  *     file, `snapshot_time` the Unix time at which it was last current, and `snapshot_error` why its last write failed.

@@ -17,7 +17,7 @@ use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
 use kv_store::store::{Store, StoreOptions};
 
-use super::calls::thread_stats;
+use super::calls::{held_locks, thread_stats};
 use super::lifecycle::family::Family;
 use super::lifecycle::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
 use super::lifecycle::follow::{Follower, is_in_cluster};
@@ -222,6 +222,7 @@ impl Host {
 
     /// At the end of a request.
     pub fn request_end(&self) {
+        held_locks::forget();
         if let Ok(access) = self.current() {
             if access.is_orphan() {
                 self.follow(access);

@@ -63,6 +63,7 @@ fn member_array(member: &MemberInfo) -> Result<ZBox<ZendHashTable>> {
     array.insert("live", member.live)?;
     array.insert("owner_slots", i64::from(member.owner_slots))?;
     array.insert("client", member.client)?;
+    array.insert("left", member.left)?;
     Ok(array)
 }
 
@@ -80,7 +81,13 @@ pub fn print(info: &Info, module: *mut ModuleEntry) {
     row(c"Node", format_args!("{}", info.node_id));
     row(c"Node process", format_args!("{}", info.node_pid));
     for member in &info.members {
-        let state = if member.live { "live" } else { "dead" };
+        let state = if member.live {
+            "live"
+        } else if member.left {
+            "left"
+        } else {
+            "dead"
+        };
         let role = if member.client { "client" } else { "member" };
         let MemberInfo { node_id, address, owner_slots, .. } = member;
         row(c"Member", format_args!("{node_id} at {address}: {state}, {role}, owns {owner_slots} slots"));

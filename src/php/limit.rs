@@ -9,7 +9,7 @@ use ext_php_rs::boxed::ZBox;
 use ext_php_rs::ffi::{HashTable, IS_FALSE, IS_TRUE, zend_array_dup, zend_hash_add_new};
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
-use kv_store::ratelimit::{Decision, Hit, Rule};
+use kv_store::ratelimit::{Decision, Hit, RULES_MAX, Rule};
 use kv_store::record::{Key, KeyBuf, Limited};
 
 use super::args::{Args, Parsed, Thrown, checked_rule, key_error};
@@ -107,9 +107,6 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
         Ok(())
     });
 }
-
-/// Most rules in one call.
-const RULES_MAX: usize = 64;
 
 /// Parses one element of `$rules`: the arguments of `ephpm_ratelimit`, by position or by name.
 fn parse_rule(item: &ArrayElement<'_>) -> Parsed<Limited> {

@@ -1,5 +1,5 @@
-//! A host keeps counting when a peer sends malformed frames, uses another protocol version or stops reading, and when
-//! the host cannot write its log.
+//! A host keeps counting when a peer sends malformed frames or extreme numbers, uses another protocol version or stops
+//! reading, and when the host cannot write its log.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
 use kv_net::wire::frame::time_of;
-use kv_net::wire::hello::{HelloAnswer, LocalHello, PROTOCOL, Settings, decode_answer, encode_hello};
+use kv_net::wire::hello::{Hello, HelloAnswer, LocalHello, PROTOCOL, Settings, decode_answer, encode_hello};
 use kv_net::wire::message::{Call, Request, Response};
 use kv_net::wire::{decode_frame, decode_response, encode_request};
 use kv_store::record::{Key, KeyBuf};
@@ -16,9 +16,11 @@ use support::cluster::Cluster;
 use support::host::Value;
 use support::{poll, seed};
 
+use crate::extreme_requests::Extremes;
+
 const FRAME_MAX: usize = 4 << 20;
 
-/// A raw connection that has made the handshake as a client.
+/// A raw connection that has made the handshake.
 struct Peer {
     stream: TcpStream,
     read: BytesMut,
@@ -38,11 +40,15 @@ impl Peer {
         };
         let mut hello = hello.hello(99, false);
         [hello.version_oldest, hello.version] = versions;
+        Self::connect_as(port, &hello)
+    }
+
+    fn connect_as(port: u16, hello: &Hello) -> (Self, HelloAnswer) {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
         let mut peer = Self { stream, read: BytesMut::new() };
         let mut out = BytesMut::new();
-        encode_hello(&hello, &mut out);
+        encode_hello(hello, &mut out);
         peer.stream.write_all(&out).expect("hello");
         let frame = peer.frame().expect("an answer to hello");
         let answer = decode_answer(frame).expect("an answer to hello");
@@ -124,6 +130,37 @@ fn malformed_peer_messages_are_harmless() {
     assert!(survived > 0, "no frame reached the decoder");
     assert_healthy(&mut cluster, "malformed");
     cluster.quit();
+}
+
+/// A faulty member can spoil keys and slots. But the node must not panic, run out of memory or stop answering.
+#[test]
+fn well_formed_requests_with_extreme_fields_end_no_task() {
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "20".into()));
+    let port = cluster.hosts[0].spec.port;
+    let member = Peer::connect(cluster.hosts[1].spec.port, [PROTOCOL, PROTOCOL]).1.expect("the hello of host1");
+    let keys = [cluster.keys_owned_by("host0", "own", 2), cluster.keys_owned_by("host1", "copy", 2)].concat();
+    let (mut extremes, before) = (Extremes::new(seed(), keys), cluster.hosts[0].usage()[0].rss_kib);
+    let (mut answered, mut peer) = ([0; Extremes::KINDS], None);
+    // The last kinds spoil the ownership of slots, which the others need to reach the store.
+    let kinds = (0..300).flat_map(|_| 0..Extremes::KINDS - 2).chain((0..60).flat_map(|_| 0..Extremes::KINDS));
+    for (id, kind) in (1..).zip(kinds) {
+        let connection = peer.get_or_insert_with(|| Peer::connect_as(port, &Hello { stream: id, ..member.clone() }).0);
+        match connection.ask(id, &extremes.request(kind)) {
+            Some(_) => answered[kind] += 1,
+            None => peer = None,
+        }
+    }
+    assert!(answered.iter().all(|count| *count >= 3), "some kinds never decode: {answered:?}");
+    let own = Peer::connect(port, [PROTOCOL, PROTOCOL]).0.ask(1, &Request::Ping);
+    assert_eq!(own, Some(Response::Pong { vouches: false }));
+    let after = cluster.hosts[0].usage()[0].rss_kib;
+    assert!(after < before + 64 * 1_024, "{before} KiB before, {after} KiB after");
+    for host in &cluster.hosts {
+        let log = host.spec.stderr();
+        let bad: Vec<&str> = log.lines().filter(|line| line.contains("panicked") || line.contains("damaged")).collect();
+        assert!(bad.is_empty(), "{}: {bad:#?}", host.spec.name);
+    }
+    support::host::Host::kill_all(std::mem::take(&mut cluster.hosts));
 }
 
 #[test]

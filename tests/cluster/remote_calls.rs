@@ -548,3 +548,15 @@ fn a_large_value_is_read_at_once_by_its_writer() {
     }
     cluster.quit();
 }
+
+#[test]
+fn a_flush_waits_longer_than_a_call_also_through_the_host_socket() {
+    let mut cluster = Cluster::with(3, |spec| {
+        spec.ini.extend([("runtime".into(), "process".into()), ("timeout_ms".into(), "100".into())]);
+    });
+    // An owner that takes a quarter of a second, as one with many keys does.
+    let node = cluster.hosts[1].run("echo ephpm_kv_info()['node_pid'];");
+    let slow = format!("exec('kill -STOP {node}; (sleep 0.25; kill -CONT {node}) >/dev/null 2>&1 &');");
+    assert_eq!(cluster.hosts[0].run(&format!("{slow} var_export(ephpm_kv_flush_all());")), "true");
+    cluster.quit();
+}

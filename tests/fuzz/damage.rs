@@ -119,7 +119,7 @@ fn work(store: &Store, round: u64) -> Seen {
             let _ =
                 store.call(key(b"key 0"), &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None }, OWNER, request);
             let _ = store.resolve(9, round + 9);
-            store.merge_applied(11, &[1, 3, round + 70]);
+            let _ = store.merge_applied(11, &[1, 3, round + 70]);
             store.applied_lately(64);
         },
         &|| {
@@ -142,8 +142,8 @@ fn work(store: &Store, round: u64) -> Seen {
             store.drain(1_000, &mut Drained::default());
         },
         &|| {
-            store.scan(0, 1 << 20, &|_| true);
-            store.values(0, 100);
+            let _ = store.scan(0, 1 << 20, &|_| true);
+            let _ = store.values(0, 100);
         },
         &|| {
             store.sweep(10_000);
@@ -159,9 +159,9 @@ fn work(store: &Store, round: u64) -> Seen {
         },
         &|| {
             if round == 2 {
-                store.forget_copies(0, &Inherited::default());
-                store.end_unconfirmed(0);
-                store.flush(b"app", &|_| true, OWNER);
+                let _ = store.forget_copies(0, &Inherited::default());
+                let _ = store.end_unconfirmed(0);
+                let _ = store.flush(b"app", &|_| true, OWNER);
             }
         },
     ];

@@ -3,6 +3,7 @@
 //! [`run`] starts the parts: `router` decides calls, `ownership` moves slots, `replicator` spreads copies, and
 //! `hinted_handoff` delivers what was counted without an owner. PHP threads run [`caller`], [`session`] and [`inspect`].
 
+mod busy;
 pub mod caller;
 mod hinted_handoff;
 pub mod inspect;
@@ -14,8 +15,8 @@ mod router;
 pub mod session;
 
 pub use node::{
-    INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address, host_address, run,
-    seals_of, settings_of, stop_signals,
+    FLUSH_TIMEOUTS, INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address,
+    host_address, run, seals_of, settings_of, stop_signals, watch_panics,
 };
 #[cfg(feature = "testing")]
 pub use node::{fault_injection, internals};

@@ -133,9 +133,11 @@ impl Peers {
     /// Takes a new view: publishes its members and makes, keeps or closes links. Must run on the node's runtime.
     pub fn set_view(&self, view: Arc<View>) {
         let table = self.table();
+        self.inner.lock().note_departures(&view);
         for cell in &table.members {
-            if cell.presence.load(Ordering::Acquire) == 1 && view.member(&cell.node_id.get()).is_none() {
-                cell.presence.store(2, Ordering::Release);
+            if cell.is_present() && view.member(&cell.node_id.get()).is_none() {
+                let has_left = self.has_left(&cell.node_id.get(), cell.origin.load(Ordering::Acquire));
+                cell.presence.store(if has_left { 3 } else { 2 }, Ordering::Release);
             }
         }
         let indices: BTreeMap<String, u16> = view
@@ -146,7 +148,6 @@ impl Peers {
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
         let mut inner = self.inner.lock();
-        inner.note_departures(&view);
         let mut links = std::mem::take(&mut inner.links);
         for member in view.members.iter().filter(|member| !member.is_me) {
             let Some(index) = indices.get(&member.info.node_id) else { continue };

@@ -99,7 +99,7 @@ fn seen(state: Option<&State>) -> (Seen, Option<u64>) {
 }
 
 fn read(machine: &Machine, run: &Run, key: usize) -> (Seen, Option<u64>) {
-    seen(machine.store.state(run.workload.keys[key].key.as_key()).as_ref())
+    seen(machine.store.state(run.workload.keys[key].key.as_key()).unwrap().as_ref())
 }
 
 /// What a key is on a host that has all of it; if there is none, on any.

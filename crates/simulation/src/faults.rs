@@ -18,6 +18,8 @@ pub enum Fault {
     StopNode { place: HostIndex, until: u64 },
     /// Nor does anything else of its host.
     StopHost { place: HostIndex, until: u64 },
+    /// A thread is paused inside the locks of the shards of these keys of the workload. None: it runs again.
+    PauseInShards { place: HostIndex, keys: std::ops::Range<usize> },
     /// The node's process is killed; the segment lives on.
     KillNode(HostIndex),
     /// The machine is gone, and the segment with it.
@@ -189,6 +191,23 @@ impl Plan {
         plan.cut_between(|a, b| a == cut_off || b == cut_off, (true, false), begin, until - random.between(0, 1_000));
         plan.faults.push((at, Fault::StopHost { place: stopped, until }));
         plan.troubles.push((stopped, at, until));
+        plan
+    }
+
+    /// A thread of one host is paused inside shards' locks. Meanwhile a host joins, and another one may leave.
+    pub fn of_a_paused_thread(random: &mut Random) -> Self {
+        let (hosts, begin) = (random.between(3, 4) as usize, FOUNDED_MS + random.between(700, 1_200));
+        let mut plan = Self::between(hosts, begin, begin + 5_000, random);
+        (plan.places, plan.weather) = (hosts + 1, Weather::Stops);
+        let (place, first) = (random.below(hosts), random.below(4));
+        let until = plan.heal - random.between(0, 1_500);
+        plan.faults.push((begin, Fault::PauseInShards { place, keys: first..first + 12 }));
+        plan.faults.push((until, Fault::PauseInShards { place, keys: 0..0 }));
+        plan.troubles.push((place, begin, until));
+        plan.faults.push((begin + random.between(0, 1_000), Fault::Start(hosts)));
+        if hosts > 3 && place != 3 {
+            plan.faults.push((random.between(begin, until), Fault::Leave(3)));
+        }
         plan
     }
 

@@ -176,7 +176,7 @@ impl FaultyHandler {
                 }
             }
             Injection::DropBytes => {
-                let (values, _) = node.store.values(0, node.config.small_value_max);
+                let (values, _) = node.store.values(0, node.config.small_value_max).unwrap();
                 values.iter().for_each(|held| _ = node.store.drop_bytes(held));
             }
             _ => {}
@@ -191,7 +191,7 @@ impl FaultyHandler {
         }
         let wants_tombstone = self.injection == Injection::RewindDelete;
         for first in former.values().filter(|first| matches!(first.state.body, Body::Counter(_))) {
-            if store.state(first.key.as_key()).is_some_and(|state| state.is_tombstone() == wants_tombstone) {
+            if store.state(first.key.as_key()).unwrap().is_some_and(|state| state.is_tombstone() == wants_tombstone) {
                 store.drop_copy(first.key.as_key());
                 store.apply_copy(first, true);
             }

@@ -221,6 +221,11 @@ fn whatever_breaks_in_a_full_memory_the_sums_are_exact() {
 }
 
 #[test]
+fn a_thread_that_is_paused_inside_a_lock_loses_no_key() {
+    all_hold(Plan::of_a_paused_thread);
+}
+
+#[test]
 fn a_takeover_with_old_copies_overwrites_no_newer_one() {
     all_hold(Plan::of_old_copies);
 }

@@ -257,7 +257,7 @@ impl Thread {
         workload: &mut Workload,
     ) {
         let outcome = store.execute(call.key.as_key(), &call.op, role);
-        let state = store.state(call.key.as_key());
+        let state = store.state(call.key.as_key()).ok().flatten();
         let reply = Reply { outcome, state, degraded: !holds_lease };
         if let WriteRole::Owner { term } = role {
             workload.note(now, record, term, &reply, machine);

@@ -80,6 +80,8 @@ pub struct Run {
     now: u64,
     lives: Life,
     stopped_hosts: Vec<u64>,
+    /// By host: the keys in whose shards a thread is paused.
+    paused_in: Vec<std::ops::Range<usize>>,
     random: Random,
     /// Events, if they are wanted.
     trace: Option<Trace>,
@@ -165,6 +167,7 @@ impl Run {
             now: 0,
             lives: 0,
             stopped_hosts: vec![0; plan.places],
+            paused_in: vec![0..0; plan.places],
             random: random.fork(),
             visitors: (0..VISITORS).map(|_| Visitor::new(random.fork())).collect(),
             trace: traced.then(Trace::begin),
@@ -333,6 +336,7 @@ impl Run {
         assert!(self.world.network.lock().sent < SENT_MAX, "seed {}: a storm of messages at {now} ms", self.seed);
         self.world.log.lock().now = now;
         self.fail();
+        self.hold_shards(true);
         for at in 0..self.threads.len() {
             let place = self.threads[at].place;
             if now >= self.stopped_hosts[place] {
@@ -365,6 +369,7 @@ impl Run {
                 }
             }
         }
+        self.hold_shards(false);
         self.meet();
         let mut watcher = std::mem::take(&mut self.watcher);
         watcher.check(self);
@@ -372,6 +377,14 @@ impl Run {
         self.now = end;
         self.part();
         self.watch();
+    }
+
+    /// Holds the shards of paused threads, or frees them: the checks must see every key.
+    fn hold_shards(&self, is_held: bool) {
+        for (host, paused_in) in self.hosts.iter().zip(&self.paused_in) {
+            let keys = paused_in.clone().filter_map(|at| self.workload.keys.get(at).filter(|_| is_held));
+            host.machine.iter().for_each(|machine| machine.store.pause_in(keys.clone().map(|it| it.key.as_key())));
+        }
     }
 
     /// Records which nodes know each other.
@@ -422,7 +435,7 @@ impl Run {
             let Some(machine) = &host.machine else { continue };
             let slot = kv_store::placement::slot(key.as_bytes());
             let (owner, term) = machine.segment.table().ownership(slot);
-            let state = machine.store.state(key.as_key());
+            let state = machine.store.state(key.as_key()).unwrap();
             let owner = match owner {
                 Owner::Member(index) => format!("of {}", machine.segment.table().member(index).node_id.get()),
                 other => format!("of {other:?}"),
@@ -545,6 +558,7 @@ impl Run {
             Fault::StopHost { place, until } => {
                 self.stopped_hosts[place] = until;
             }
+            Fault::PauseInShards { place, keys } => self.paused_in[place] = keys,
             Fault::KillNode(place) => self.kill(place, false),
             Fault::KillHost(place) => self.kill(place, true),
             Fault::Start(place) => self.start(place),

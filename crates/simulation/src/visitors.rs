@@ -250,15 +250,15 @@ impl SessionHost for Thread {
     }
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
-        let is_placeholder = self.store.held(key).is_some_and(|held| !held.whole);
+        let is_placeholder = self.store.lacks_bytes(key)?;
         let state = match caller::route_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
             ReadRoute::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
                 self.degraded.set(!holds_lease || is_placeholder);
-                self.store.state(key)
+                self.store.state(key)?
             }
             _ => {
                 let reply = self.ask_node(&Call { key: KeyBuf::new(key), op: Op::Get { bytes: true } }).await;
-                reply.state.or_else(|| self.store.state(key).filter(|_| reply.degraded))
+                if reply.state.is_none() && reply.degraded { self.store.state(key)? } else { reply.state }
             }
         };
         Ok(state.and_then(|state| if let Body::Bytes(bytes) = state.body { Some(bytes) } else { None }))

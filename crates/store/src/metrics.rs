@@ -136,6 +136,27 @@ pub struct KindUsage {
     pub refusals: u64,
 }
 
+/// What a bound drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dropped {
+    /// A request to undo a conditional call whose caller got `false`. Its write may stay.
+    Undo,
+    /// The watch over a lock. If its holder is gone, the lock stays until it expires.
+    LockWatch,
+    /// The id of an applied request, before it was sent to the peers.
+    RequestId,
+}
+
+impl Dropped {
+    /// Every variant, in the order of their numbers.
+    pub const ALL: [Self; 3] = [Self::Undo, Self::LockWatch, Self::RequestId];
+
+    /// Its label in `ephpm_kv_dropped_total`.
+    fn label(self) -> &'static str {
+        ["undo", "lock_watch", "request_id"][self as usize]
+    }
+}
+
 /// Values that are sampled when the metrics are rendered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gauges {
@@ -147,6 +168,8 @@ pub struct Gauges {
     pub memory_total_bytes: u64,
     /// By [`Kind::SHOWN`].
     pub kinds: [KindUsage; Kind::SHOWN.len()],
+    /// By [`Dropped::ALL`].
+    pub dropped: [u64; Dropped::ALL.len()],
     /// Live members in the view.
     pub members: u64,
     /// Shares that no owner has acknowledged.
@@ -242,6 +265,10 @@ impl Metrics {
         header(&mut out, "ephpm_kv_lost_total", "counter", "Increments that are in no count, by reason.");
         for (cell, reason) in self.lost.iter().zip(LOST) {
             let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"{reason}\"}} {}", load(cell));
+        }
+        header(&mut out, "ephpm_kv_dropped_total", "counter", "Work that a full queue has dropped.");
+        for (count, what) in gauges.dropped.iter().zip(Dropped::ALL) {
+            let _ = writeln!(out, "ephpm_kv_dropped_total{{what=\"{}\"}} {count}", what.label());
         }
         header(&mut out, "ephpm_kv_degraded_reasons_total", "counter", "Degraded answers, by reason.");
         for (count, reason) in gauges.degraded.iter().zip(Reason::ALL) {

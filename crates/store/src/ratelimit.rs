@@ -3,6 +3,10 @@
 //! The module uses no clock and no store. Every time is relative to the expiry of the stored state, so it means the
 //! same on hosts with different clocks. See `docs/design/limits.md`.
 
+mod several;
+
+pub use several::Counts;
+
 /// How hits are counted against the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -46,6 +50,9 @@ pub const LIMIT_MAX: u64 = u32::MAX as u64;
 
 /// Longest window in milliseconds: ten years of 365.25 days.
 pub const WINDOW_MS_MAX: u64 = 315_576_000_000;
+
+/// Most rules in one call.
+pub const RULES_MAX: usize = 64;
 
 /// Allows `limit` hits per window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,13 +148,22 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms, retry_ms: 0 }, delta)
     }
 
-    /// Decides by the sliding or GCRA policy. `held` is the key's stored state and its remaining TTL. Also returns the
-    /// new state; `None`: unchanged.
+    /// Decides by the rule's policy. `held` is the stored state of this policy and window, and its remaining TTL. Also
+    /// returns the new state; `None`: unchanged.
     pub fn weigh(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
         match self.policy {
-            Policy::Fixed | Policy::Sliding => self.decide_sliding(hit, held),
+            Policy::Fixed => self.decide_fixed(hit, held),
+            Policy::Sliding => self.decide_sliding(hit, held),
             Policy::Gcra => self.decide_gcra(hit, held),
         }
+    }
+
+    /// A fixed window beside other rules. Alone it is a counter.
+    fn decide_fixed(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
+        let count = held.and_then(|(bytes, _)| decode(FIXED, bytes)).map_or(0, |[_, count, _]| count.min(LIMIT_MAX));
+        let (decision, delta) = self.count(hit, count as i64, held.map(|(_, left_ms)| left_ms));
+        let state = || encode(FIXED, [self.window_ms, count.saturating_add_signed(delta), 0]);
+        (decision, (delta != 0).then(|| (state(), decision.reset_ms)))
     }
 
     fn decide_sliding(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
@@ -181,17 +197,11 @@ impl Rule {
         let (owed, same_rule) = owed(held, self);
         let mut owed = owed.min(whole);
         let free = |owed: u128| (whole - owed) / window;
-        let memory = |owed: u128| {
-            // A TTL must be at least 1 ms.
-            let left_ms = parts_over(owed, 0, limit).max(1);
-            let early = u128::from(left_ms) * u128::from(limit) - owed;
-            (encode(GCRA, [self.window_ms, limit, early as u64]), left_ms)
-        };
         if cost > 0 && owed + cost > whole {
             let retry = || parts_over(owed + cost, whole, limit);
             let decision = self.refuse(hit, free(owed) as u64, parts_over(owed, 0, limit), retry);
             // If the rule has changed, rewrites the state so that it drains at the new rate.
-            return (decision, (hit.counts && !same_rule).then(|| memory(owed)));
+            return (decision, (hit.counts && !same_rule).then(|| self.gcra_state(owed)));
         }
         let changes = hit.counts && (cost > 0 || hit.cost < 0 && owed > 0);
         if changes {
@@ -199,10 +209,23 @@ impl Rule {
         }
         let decision =
             Decision { allowed: true, remaining: free(owed) as u64, reset_ms: parts_over(owed, 0, limit), retry_ms: 0 };
-        (decision, changes.then(|| memory(owed)))
+        (decision, changes.then(|| self.gcra_state(owed)))
+    }
+
+    /// The state of a bucket with the level `owed`, which is cut to its size.
+    fn gcra_state(&self, owed: u128) -> StoredState {
+        let owed = owed.min(u128::from(self.limit) * u128::from(self.window_ms));
+        // A TTL must be at least 1 ms.
+        let left_ms = parts_over(owed, 0, self.limit).max(1);
+        let early = u128::from(left_ms) * u128::from(self.limit) - owed;
+        (encode(GCRA, [self.window_ms, self.limit, early as u64]), left_ms)
     }
 }
 
+/// Bytes of the state of one rule.
+const STATE_LEN: usize = 1 + 3 * 8;
+
+const FIXED: u8 = b'f';
 const SLIDING: u8 = b's';
 const GCRA: u8 = b'g';
 
@@ -231,6 +254,7 @@ impl Buckets {
     fn of(held: Option<(&[u8], u64)>, window: u64) -> Option<Self> {
         let (bytes, left_ms) = held?;
         let [of, current, previous] = decode(SLIDING, bytes)?;
+        let [current, previous] = [current, previous].map(|count| count.min(LIMIT_MAX));
         let elapsed_ms = (2 * window).checked_sub(left_ms).filter(|_| of == window)?;
         Some(match elapsed_ms.checked_sub(window) {
             None => Self { previous, current, elapsed_ms },
@@ -272,7 +296,7 @@ impl Buckets {
 fn owed(held: Option<(&[u8], u64)>, rule: &Rule) -> (u128, bool) {
     let parts = |(bytes, left_ms): (&[u8], u64)| {
         let [window, limit, early] = decode(GCRA, bytes)?;
-        let owed = (u128::from(left_ms) * u128::from(limit)).saturating_sub(early.into());
+        let owed = (u128::from(left_ms) * u128::from(limit.min(LIMIT_MAX))).saturating_sub(early.into());
         if window == rule.window_ms {
             return Some((owed, limit == rule.limit));
         }

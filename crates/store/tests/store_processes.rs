@@ -289,7 +289,7 @@ fn killed_at_any_moment(clustered: bool) {
         return;
     }
     // Nothing has leaked: what was not a counter goes, and its memory with it.
-    store.flush(b"", &|key| !key.name.starts_with(b"counter"), OWNER);
+    store.flush(b"", &|key| !key.name.starts_with(b"counter"), OWNER).unwrap();
     while !store.sweep(10_000).round_ended {}
     while !store.sweep(10_000).round_ended {}
     let stats = store.stats();

@@ -21,4 +21,17 @@ final class FixedWindow extends Rule
         $left = $held === null ? $this->window : $left;
         return new Decision(true, max(0, $this->limit - $after), $left, memory: [$after], left: $left);
     }
+
+    public function hitsAndAge(array $held, int $left): array
+    {
+        return [$held[0], $this->window - $left];
+    }
+
+    /** A longer window keeps its start. A shorter one ends within its own length. */
+    public function continue(Rule $old, array $held, int $left): array
+    {
+        return $old instanceof self
+            ? [$held, min($this->window, $left + max(0, $this->window - $old->window))]
+            : parent::continue($old, $held, $left);
+    }
 }

@@ -29,6 +29,19 @@ final class Gcra extends Rule
         return new Decision(true, $room, $this->drainsIn($owed), 0, ...$this->memory($owed));
     }
 
+    public function hitsAndAge(array $held, int $left): array
+    {
+        $hits = (int)self::parts($this->owed($held, $left) + $this->window - 1, $this->window);
+        return [$hits, (int)self::parts($hits * $this->window, $this->limit) - $left];
+    }
+
+    public function continue(Rule $old, array $held, int $left): array
+    {
+        return $old instanceof self
+            ? $this->memory(min($this->limit * $this->window, $this->owed($held, $left)))
+            : parent::continue($old, $held, $left);
+    }
+
     /** What is owed now. If another rule has counted it, it is as many hits. */
     private function owed(?array $held, int $left): int|float
     {

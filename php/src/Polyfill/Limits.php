@@ -13,7 +13,7 @@ final class Limits
     /** @return array<string, mixed> */
     public static function one(Call $call, string $key, Rule $rule, int $cost = 1, bool $counts = true): array
     {
-        $decide = static fn(Store $keys, Store $limits): Decision => self::decide($limits, $key, $rule, $cost, $counts);
+        $decide = static fn(Store $keys, Store $limits): Decision => (new Counts($limits, $key))->decide($rule, $cost, $counts);
         $decision = $call->run('ratelimit', null, $decide);
         if ($counts) {
             self::count($key, $rule, $decision);
@@ -47,18 +47,6 @@ final class Limits
         return $strictest + ['rules' => $said];
     }
 
-    private static function decide(Store $limits, string $key, Rule $rule, int $cost, bool $counts): Decision
-    {
-        [$memory, $left] = $limits->recall($key) ?? [[], 0];
-        // What another policy remembers is nothing to this one.
-        $held = $memory[$rule::class] ?? null;
-        $decision = $rule->decide($cost, $counts, $held, $held === null ? 0 : $left);
-        if ($decision->memory !== null) {
-            $limits->remember($key, [$rule::class => $decision->memory], $decision->left);
-        }
-        return $decision;
-    }
-
     /**
      * Counts every hit or none.
      *
@@ -69,7 +57,7 @@ final class Limits
     {
         $said = [];
         foreach ($hits as $name => [$key, $rule, $cost]) {
-            $said[$name] = self::decide($limits, $key, $rule, $cost, false);
+            $said[$name] = (new Counts($limits, $key))->decide($rule, $cost, false);
         }
         if (in_array(false, array_column($said, 'allowed'), true)) {
             return $said;
@@ -78,7 +66,7 @@ final class Limits
         $after = clone $limits;
         $counted = [];
         foreach ($hits as $name => [$key, $rule, $cost]) {
-            $counted[$name] = self::decide($after, $key, $rule, $cost, true);
+            $counted[$name] = (new Counts($after, $key))->decide($rule, $cost, true);
             if (!$counted[$name]->allowed) {
                 return [$name => $counted[$name]] + $said;
             }

@@ -4,7 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Polyfill;
 
-/** So many hits in so long. The arithmetic is that of the extension (src/ratelimit.rs). */
+/** So many hits in so long. The arithmetic is that of the extension (ratelimit.rs). */
 abstract class Rule
 {
     public const POLICIES = ['fixed' => FixedWindow::class, 'sliding' => SlidingWindow::class, 'gcra' => Gcra::class];
@@ -26,6 +26,22 @@ abstract class Rule
      * @param int $left milliseconds until nothing of that counts any more
      */
     abstract public function decide(int $cost, bool $counts, ?array $held, int $left): Decision;
+
+    /**
+     * @param list<int> $held
+     * @return array{int, int} the hits that count now, rounded up, and the milliseconds since the first of them if they came at once
+     */
+    abstract public function hitsAndAge(array $held, int $left): array;
+
+    /**
+     * @param list<int> $held the memory of another rule, which has hits
+     * @return array{list<int>, int} this rule's memory of those hits, and its milliseconds
+     */
+    public function continue(self $old, array $held, int $left): array
+    {
+        $counted = $this->decide(min($this->limit, $old->hitsAndAge($held, $left)[0]), true, null, 0);
+        return [$counted->memory, $counted->left];
+    }
 
     /** Whole parts of an amount. Products of very large limits and windows are floats, and rounded. */
     protected static function parts(int|float $amount, int $of): int|float

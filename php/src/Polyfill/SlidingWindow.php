@@ -27,31 +27,35 @@ final class SlidingWindow extends Rule
             true,
             $this->room($current, $previous, $elapsed),
             $this->goneIn($current, $previous, $elapsed),
-            memory: [$this->window, $current, $previous],
+            memory: [$current, $previous],
             left: 2 * $this->window - $elapsed,
         );
     }
 
-    /**
-     * Windows of another length do not count.
-     *
-     * @return array{int, int, int} hits in this window and in the one before, and the time since this one began
-     */
+    public function hitsAndAge(array $held, int $left): array
+    {
+        return [$this->used(...$this->now($held, $left)), 2 * $this->window - $left];
+    }
+
+    /** @return array{int, int, int} hits in this window and in the one before, and the time since this one began */
     private function now(?array $held, int $left): array
     {
-        [$window, $current, $previous] = $held ?? [0, 0, 0];
         $elapsed = 2 * $this->window - $left;
         return match (true) {
-            $window !== $this->window => [0, 0, 0],
-            $elapsed < $window => [$current, $previous, $elapsed],
-            default => [0, $current, $elapsed - $window],
+            $held === null => [0, 0, 0],
+            $elapsed < $this->window => [...$held, $elapsed],
+            default => [0, $held[0], $elapsed - $this->window],
         };
+    }
+
+    private function used(int $current, int $previous, int $elapsed): int
+    {
+        return $current + (int)self::parts($previous * ($this->window - $elapsed) + $this->window - 1, $this->window);
     }
 
     private function room(int $current, int $previous, int $elapsed): int
     {
-        $covered = self::parts($previous * ($this->window - $elapsed) + $this->window - 1, $this->window);
-        return max(0, $this->limit - $current - (int)$covered);
+        return max(0, $this->limit - $this->used($current, $previous, $elapsed));
     }
 
     private function goneIn(int $current, int $previous, int $elapsed): int

@@ -56,6 +56,7 @@ impl Backlog {
     /// Repeats the writes in the host's current segment.
     pub(crate) fn repeat(&self, host: &Host) {
         let keys = self.0.lock().take().and_then(OfProcess::into_inner).unwrap_or_default();
+        let mut refused = None;
         for (key, Writes { replaced, added, kind, has_expiry, expires_at }) in keys {
             let ttl_ms = expires_at.map(|at| at.saturating_sub(Clock::System.now_ms()));
             let steps = if ttl_ms == Some(0) {
@@ -69,8 +70,15 @@ impl Backlog {
                     has_expiry.then_some(Op::Expire { ttl_ms }),
                 ]
             };
-            steps.into_iter().flatten().for_each(|op| drop(host.call(key.as_key(), op)));
+            for op in steps.into_iter().flatten() {
+                refused = match host.call(key.as_key(), op) {
+                    Outcome::Refused(refusal) => Some(refusal),
+                    Outcome::Values(values) => values.into_iter().find_map(Result::err).or(refused),
+                    _ => refused,
+                };
+            }
         }
+        refused.inspect(|refusal| host.log_not_moved(*refusal));
     }
 }
 

@@ -1,6 +1,7 @@
 //! The calls of a script: keys, limits, sessions and waits. Start with `ops`.
 
 pub(super) mod backlog;
+pub(super) mod held_locks;
 pub(super) mod limit;
 pub(super) mod ops;
 pub(super) mod session;

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply, Request, Response};
-use kv_node::Job;
 use kv_node::caller::{
     ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
     route_read, still_holds_lease,
 };
+use kv_node::{FLUSH_TIMEOUTS, Job};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
 use kv_store::kind::Kind;
@@ -17,17 +17,13 @@ use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
-use kv_store::segment::damage::guard;
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
 
-use super::thread_stats;
+use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::launcher::NodeLauncher;
-
-/// How long a flush of all owners may take, in deadlines of one operation.
-const FLUSH_TIMEOUTS: u32 = 20;
 
 thread_local! {
     static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: 0, origin: 0 }) };
@@ -86,8 +82,12 @@ impl Host {
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
     pub fn set_nx(&self, kind: Option<Kind>, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        Ok(self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind }).into_bool()?
-            || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?)
+        let is_set = self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind }).into_bool()?
+            || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?;
+        if is_set && Kind::takes_lock(kind, true, value) {
+            self.access()?.note_lock(key, ttl_ms);
+        }
+        Ok(is_set)
     }
 
     /// Replaces the value (`None`: deletes it) if it is the expected one (`None`: absent); whether it was. Without an
@@ -112,11 +112,19 @@ impl Host {
         ttl_ms: Option<u64>,
     ) -> Result<bool, Refusal> {
         let (expected, new) = (expected.map(Bytes::copy_from_slice), new.map(Bytes::copy_from_slice));
-        self.call(key, Op::Cas { expected, new, ttl_ms, kind }).into_bool()
+        let takes_lock = new.as_ref().map(|new| Kind::takes_lock(kind, expected.is_none(), new));
+        let is_swapped = self.call(key, Op::Cas { expected, new, ttl_ms, kind }).into_bool()?;
+        match takes_lock.filter(|_| is_swapped) {
+            Some(true) => self.access()?.note_lock(key, ttl_ms),
+            None if is_swapped => held_locks::release(key),
+            Some(false) | None => {}
+        }
+        Ok(is_swapped)
     }
 
     /// Deletes the key; whether it was there.
     pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        held_locks::release(key);
         let inline = |store: &Store, role| store.del(key, role);
         let asked = |reply: Reply, was_there: Option<bool>| {
             reply.outcome.into_bool().map(|there| there || was_there == Some(true))
@@ -134,7 +142,7 @@ impl Host {
         self.read(key, false, f)
     }
 
-    /// Like [`Self::get`]. A `fresh` read asks the owner although this host has a copy.
+    /// Like [`Self::get`]. A `fresh` read asks the owner although this host has a copy, as every read under a lock does.
     #[inline]
     pub(crate) fn read<R>(
         &self,
@@ -149,7 +157,7 @@ impl Host {
             value => f.take().map(|f| f(value)),
         };
         if let ReadRoute::Here { holds_lease } = access.route_read(key)
-            && !(fresh && access.clustered && matches!(access.route(key), Route::Node))
+            && !access.must_ask_owner(key, fresh)
         {
             match access.store.read(key, &mut whole)? {
                 Some(None) if access.can_ask() => {}
@@ -180,7 +188,9 @@ impl Host {
     /// The remaining time to live.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
         let access = self.access()?;
-        if let ReadRoute::Here { holds_lease } = access.route_read(key) {
+        if let ReadRoute::Here { holds_lease } = access.route_read(key)
+            && !access.must_ask_owner(key, false)
+        {
             access.record(Some(key), OpKind::Get, holds_lease);
             return access.store.ttl(key);
         }
@@ -194,12 +204,12 @@ impl Host {
     }
 
     /// Ends every incarnation of `namespace` on the whole cluster; `false`: an owner was out of reach and kept its keys.
+    /// Errors (some keys may be deleted): Busy, Damaged.
     pub fn flush_all(&self, namespace: &[u8]) -> Result<bool, Refusal> {
         let access = self.access()?;
         if !access.clustered && !access.is_orphan() {
             access.record(None, OpKind::Del, true);
-            let flushed = guard(|| access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }));
-            return if flushed.is_err() || access.segment.is_damaged() { Err(Refusal::Damaged) } else { Ok(true) };
+            return access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }).map(|_| true);
         }
         let now = access.store.clock().now_ms();
         if !access.segment.table().holds_lease(now) {
@@ -258,7 +268,12 @@ impl SegmentAccess {
         };
         let Some(role) = owner else {
             let route = slot.map_or(Route::Node, |slot| self.route_slot(slot));
-            if may_buffer && slot.is_some() && route == Route::Node && self.store.buffer(key, by, ttl_ms) {
+            if may_buffer
+                && slot.is_some()
+                && route == Route::Node
+                && !self.holds_lock()
+                && self.store.buffer(key, by, ttl_ms)
+            {
                 self.record(Some(key), OpKind::Incr, true);
                 return Ok(0);
             }
@@ -340,6 +355,24 @@ impl SegmentAccess {
             self.ensure_node(now);
         }
         route_read(table, placement::slot(key.name), now)
+    }
+
+    /// Notes a lock that this thread has taken. A session's lock guards only the session, which has its own rules.
+    fn note_lock(&self, key: Key<'_>, ttl_ms: Option<u64>) {
+        if self.clustered && !key.is_session_lock() {
+            held_locks::take(key, ttl_ms, self.store.clock().now_ms());
+        }
+    }
+
+    #[inline]
+    fn holds_lock(&self) -> bool {
+        held_locks::any(|| self.store.clock().now_ms())
+    }
+
+    /// Whether a read must go to another host although this host has a copy.
+    #[inline]
+    fn must_ask_owner(&self, key: Key<'_>, fresh: bool) -> bool {
+        self.clustered && (fresh || self.holds_lock()) && self.route(key) == Route::Node
     }
 
     /// Whether a node runs that can fetch a value from another host.

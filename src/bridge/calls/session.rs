@@ -36,9 +36,10 @@ impl Host {
     /// Reads at the key's owner. During a fault it asks the other members for a session, too.
     pub fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let owners = self.read(key, true, bytes_of)?;
-        Ok(match key.is_session().then(|| self.run_session(async |calls| Ok(newer_version(calls, key).await))) {
-            Some(Ok(Some(Body::Bytes(bytes)))) => Some(bytes),
-            Some(Ok(Some(Body::Tombstone(_)))) => None,
+        let newer = key.is_session().then(|| self.run_session(async |calls| Ok(newer_version(calls, key).await)));
+        Ok(match newer.and_then(Result::ok).transpose()?.flatten() {
+            Some(Body::Bytes(bytes)) => Some(bytes),
+            Some(Body::Tombstone(_)) => None,
             _ => owners,
         })
     }

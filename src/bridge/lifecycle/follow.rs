@@ -7,7 +7,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use kv_node::LogSink;
 use kv_node::inspect;
+use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::reason::Reason;
 use kv_store::record::Body;
@@ -138,12 +140,21 @@ impl Host {
         self.current().unwrap_or(access)
     }
 
+    /// Logs that writes of this process have not reached the current segment.
+    pub(crate) fn log_not_moved(&self, refusal: Refusal) {
+        let _here = self.current().ok().and_then(|access| access.log.as_ref()).map(LogSink::install);
+        tracing::error!(%refusal, "cannot move earlier writes into the server's shared memory");
+    }
+
     /// Moves the keys of a segment that only this family has used into the current one. Counters add up. Of two
     /// values, that of the current segment stays.
     pub(crate) fn move_keys(&self, from: &Store) {
         let mut cursor = Some(0);
         while let Some(at) = cursor {
-            let (copies, next) = from.scan(at, 256 * 1024, &|_| true);
+            let (copies, next) = match from.scan(at, 256 * 1024, &|_| true) {
+                Ok(page) => page,
+                Err(refusal) => return self.log_not_moved(refusal),
+            };
             for copy in copies {
                 let key = copy.key.as_key();
                 if let Body::Bytes(value) = &copy.state.body

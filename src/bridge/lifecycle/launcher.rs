@@ -65,6 +65,7 @@ impl NodeLauncher {
         log: LogSink,
         snapshots: Option<Snapshots>,
     ) -> Self {
+        kv_node::watch_panics();
         Self {
             snapshots,
             local_sockets: local_sockets(&config, sapi),

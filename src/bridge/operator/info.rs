@@ -19,6 +19,8 @@ pub struct MemberInfo {
     pub address: String,
     /// In the view.
     pub live: bool,
+    /// It is gone, and has handed its slots over.
+    pub left: bool,
     /// Slots it owns, as this host knows it.
     pub owner_slots: u32,
     /// Owns nothing by its role.
@@ -124,6 +126,7 @@ impl Host {
                 node_id: cell.node_id.get(),
                 address: cell.address.get(),
                 live: cell.presence.load(Ordering::Acquire) == 1,
+                left: cell.presence.load(Ordering::Acquire) == 3,
                 owner_slots,
                 client: cell.client.load(Ordering::Acquire) != 0,
             })
@@ -169,6 +172,7 @@ impl Host {
             entries: stats.entries,
             memory_bytes: stats.bytes_used,
             memory_total_bytes: stats.bytes_total,
+            dropped: access.segment.annex().dropped(),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),
             shares_pending: table.shares_pending.load(Ordering::Relaxed),

@@ -11,6 +11,9 @@ use super::frame::Frame;
 /// Most items that are preallocated for a list, whatever its count says.
 const CAPACITY_FIRST: usize = 1_024;
 
+/// No real term, position or TTL is as large. Below it, their sums cannot overflow.
+pub(super) const NUMBER_END: u64 = 1 << 62;
+
 const COUNTER: u8 = 0;
 const BYTES: u8 = 1;
 const TOMBSTONE: u8 = 2;
@@ -62,6 +65,23 @@ impl Reader {
         self.left.try_get_i64_le().map_err(|_| self.truncated())
     }
 
+    fn below(&mut self, end: u64, what: &'static str) -> Result<u64, WireError> {
+        Some(self.u64()?).filter(|number| *number < end).ok_or_else(|| self.invalid(what))
+    }
+
+    pub(super) fn term(&mut self) -> Result<u64, WireError> {
+        self.below(NUMBER_END, "term")
+    }
+
+    /// Reads the position of a batch.
+    pub(super) fn position(&mut self) -> Result<u64, WireError> {
+        self.below(NUMBER_END, "position")
+    }
+
+    pub(super) fn ttl(&mut self) -> Result<u64, WireError> {
+        self.below(NUMBER_END, "TTL")
+    }
+
     pub(super) fn flag(&mut self) -> Result<bool, WireError> {
         match self.u8()? {
             0 => Ok(false),
@@ -82,7 +102,7 @@ impl Reader {
         let flags = self.u8()?;
         let kind = (flags >> 1).checked_sub(1).map(|code| Kind::from_code(code).ok_or_else(|| self.invalid("kind")));
         let kind = kind.transpose()?;
-        Ok(((flags & 1 != 0).then(|| self.u64()).transpose()?, kind))
+        Ok(((flags & 1 != 0).then(|| self.ttl()).transpose()?, kind))
     }
 
     pub(super) fn take(&mut self, len: usize) -> Result<Bytes, WireError> {
@@ -109,11 +129,24 @@ impl Reader {
     pub(super) fn list<T>(
         &mut self,
         len_min: usize,
+        read: impl FnMut(&mut Self) -> Result<T, WireError>,
+    ) -> Result<Vec<T>, WireError> {
+        self.list_up_to(usize::MAX, len_min, read)
+    }
+
+    /// Like [`Self::list`], with at most `count_max` items.
+    pub(super) fn list_up_to<T>(
+        &mut self,
+        count_max: usize,
+        len_min: usize,
         mut read: impl FnMut(&mut Self) -> Result<T, WireError>,
     ) -> Result<Vec<T>, WireError> {
         let count = self.u32()? as usize;
         if count > self.left.len() / len_min {
             return Err(self.truncated());
+        }
+        if count > count_max {
+            return Err(self.invalid("length of a list"));
         }
         let mut items = Vec::with_capacity(count.min(CAPACITY_FIRST));
         for _ in 0..count {
@@ -144,7 +177,7 @@ impl Reader {
 
     pub(super) fn state(&mut self) -> Result<State, WireError> {
         let (term, stamp, incarnation, (ttl_ms, kind)) =
-            (self.u64()?, self.u64()?, self.incarnation()?, self.ttl_and_kind()?);
+            (self.term()?, self.u64()?, self.incarnation()?, self.ttl_and_kind()?);
         Ok(State {
             term,
             stamp,

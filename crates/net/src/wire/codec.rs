@@ -1,14 +1,16 @@
 //! Encodes messages as frames and decodes them.
 //!
 //! Encoding always succeeds; the sender checks the frame against the cap. Decoding accepts only bytes that encoding can
-//! produce: every count is checked against the remaining bytes, and no byte may be left over.
+//! produce: every count is checked against the remaining bytes, and no byte may be left over. Slots, terms, positions
+//! and TTLs are checked against their ranges, so that the node can index and add them.
 
 use bytes::{BufMut, BytesMut};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::kind::Kind;
-use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
-use kv_store::record::{KeyBuf, KeyState, Limited, RequestId, WriteId};
+use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule, WINDOW_MS_MAX};
+use kv_store::record::{KeyBuf, Limited, RequestId, WriteId};
+use kv_store::segment::table::SLOTS;
 use kv_store::store::{Op, Outcome, Shortage};
 
 use super::WireError;
@@ -274,39 +276,39 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         }),
         kind::LIMIT_ALL => call(
             r.key()?,
-            Op::LimitAll(r.list(KEY_LEN_MIN + LIMIT_LEN, |r| {
+            Op::LimitAll(r.list_up_to(RULES_MAX, KEY_LEN_MIN + LIMIT_LEN, |r| {
                 let key = r.key()?;
                 let (rule, hit) = limit(r)?;
                 Ok(Limited { key, rule, hit })
             })?),
         ),
         kind::DEL => call(r.key()?, Op::Del),
-        kind::EXPIRE => call(r.key()?, Op::Expire { ttl_ms: r.option(Reader::u64)? }),
+        kind::EXPIRE => call(r.key()?, Op::Expire { ttl_ms: r.option(Reader::ttl)? }),
         kind::GET => call(r.key()?, Op::Get { bytes: r.flag()? }),
         kind::REPLICATE => Request::Replicate(Batch {
-            position: r.u64()?,
-            after: r.u64()?,
+            position: r.position()?,
+            after: r.position()?,
             copies: r.list(COPY_LEN_MIN, Reader::copy)?,
             applied: r.list(12, |r| Ok(AppliedIds { stream: r.u64()?, ids: ids(r)? }))?,
         }),
         kind::SYNC => Request::Sync { cursor: r.u64()?, slots: slots(r)?, owned: r.flag()?, wants: wants(r)? },
         kind::FETCH => Request::Fetch { older: r.flag()?, keys: r.list(KEY_LEN_MIN, Reader::key)? },
         kind::CLAIM => {
-            let synced_to = r.u64()?;
+            let synced_to = r.position()?;
             Request::Claim { slots: slots(r)?, synced_to }
         }
-        kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.u64()? },
-        kind::SHARE | kind::REPLAY => Request::Handoff(shares(r)?),
+        kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.term()? },
+        kind::SHARE | kind::REPLAY => Request::Handoff(r.list_up_to(SHARES_MAX, COPY_LEN_MIN, Reader::copy)?),
         kind::RESOLVE => Request::Resolve { stream: r.u64()?, ids: ids(r)?, of: (r.text()?, r.u64()?) },
         kind::WAS_CONNECTED => Request::WasConnected,
-        kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list(10, slot_digest)? },
+        kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list_up_to(SLOTS, 10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
         kind::RECEIPT => Request::Receipt(Receipt {
             request: request_id(r)?,
             before: write_id(r)?,
             after: write_id(r)?,
-            ttl_ms: r.option(Reader::u64)?,
+            ttl_ms: r.option(Reader::ttl)?,
         }),
         kind::UNDO => undo(r)?,
         kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
@@ -394,20 +396,14 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::REPLY => {
             Response::Reply(Reply { outcome: outcome(r)?, state: r.option(Reader::state)?, degraded: r.flag()? })
         }
-        kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.u64()? },
+        kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.term()? },
         kind::VOIDED => Response::Voided,
         kind::ACKED => acked(r)?,
         kind::PAGE => Response::Page { copies: r.list(COPY_LEN_MIN, Reader::copy)?, next: r.option(Reader::u64)? },
-        kind::CLAIMED => Response::Claimed { term: r.u64()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
+        kind::CLAIMED => Response::Claimed { term: r.term()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
         kind::ANNOUNCED => Response::Announced { contested: slots(r)? },
         kind::DONE => Response::Done,
-        kind::SHARES => {
-            let mut count = 0;
-            Response::Shares(r.list(1, |r| {
-                count += 1;
-                if count > SHARES_MAX { Err(r.invalid("number of shares")) } else { handoff_result(r) }
-            })?)
-        }
+        kind::SHARES => Response::Shares(r.list_up_to(SHARES_MAX, 1, handoff_result)?),
         kind::RESULTS => {
             let left = r.flag()?;
             let results = r.list(1, |r| match r.u8()? {
@@ -460,7 +456,7 @@ fn undo(r: &mut Reader) -> Result<Request, WireError> {
 
 /// Reads an acknowledgement. One byte says whether the receiver vouches (bit 0), and whether a shortage follows (bit 1).
 fn acked(r: &mut Reader) -> Result<Response, WireError> {
-    let (position, full, flags) = (r.u64()?, r.list(4, Reader::u32)?, r.u8()?);
+    let (position, full, flags) = (r.position()?, r.list(4, Reader::u32)?, r.u8()?);
     let shortage = match flags >> 1 {
         0 => None,
         1 => Some(Shortage { kind: Kind::from_code(r.u8()?).ok_or_else(|| r.invalid("kind"))?, bytes: r.u32()? }),
@@ -480,7 +476,7 @@ fn was_connected(r: &mut Reader) -> Result<Response, WireError> {
 }
 
 fn slot_digest(r: &mut Reader) -> Result<(u16, u64), WireError> {
-    Ok((r.u16()?, r.u64()?))
+    Ok((Some(r.u16()?).filter(|slot| usize::from(*slot) < SLOTS).ok_or_else(|| r.invalid("slot"))?, r.u64()?))
 }
 
 fn put_ids(out: &mut BytesMut, ids: &[u64]) {
@@ -491,14 +487,6 @@ fn ids(r: &mut Reader) -> Result<Vec<u64>, WireError> {
     r.list(8, Reader::u64)
 }
 
-fn shares(r: &mut Reader) -> Result<Vec<KeyState>, WireError> {
-    let copies = r.list(COPY_LEN_MIN, Reader::copy)?;
-    if copies.len() > SHARES_MAX {
-        return Err(r.invalid("number of shares"));
-    }
-    Ok(copies)
-}
-
 fn put_slots(out: &mut BytesMut, slots: &[SlotRange]) {
     put_list(out, slots, |out, range| {
         out.put_u16_le(range.first);
@@ -506,14 +494,14 @@ fn put_slots(out: &mut BytesMut, slots: &[SlotRange]) {
     });
 }
 
+/// Reads ranges of existing slots. Together they are no longer than all slots, so that listing them takes little memory.
 fn slots(r: &mut Reader) -> Result<Vec<SlotRange>, WireError> {
+    let mut total = 0;
     r.list(4, |r| {
         let range = SlotRange { first: r.u16()?, count: r.u16()? };
-        // The codec does not know the number of slots. It rejects only ranges that are empty or wrap around.
-        match range.first.checked_add(range.count) {
-            Some(end) if end > range.first => Ok(range),
-            _ => Err(r.invalid("slot range")),
-        }
+        total += usize::from(range.count);
+        let end = usize::from(range.first) + usize::from(range.count);
+        if range.count == 0 || end > SLOTS || total > SLOTS { Err(r.invalid("slot range")) } else { Ok(range) }
     })
 }
 
@@ -603,7 +591,7 @@ fn outcome(r: &mut Reader) -> Result<Outcome, WireError> {
         1 => Ok(Outcome::Done(r.flag()?)),
         2 => Ok(Outcome::Refused(r.refusal()?)),
         3 => Ok(Outcome::Decided(decision(r)?)),
-        4 => Ok(Outcome::DecidedAll(r.list(25, decision)?)),
+        4 => Ok(Outcome::DecidedAll(r.list_up_to(RULES_MAX, 25, decision)?)),
         _ => Err(r.invalid("outcome")),
     }
 }

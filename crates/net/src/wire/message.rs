@@ -3,7 +3,7 @@
 //! In both, "sender" and "receiver" mean the sender and the receiver of the request.
 
 use bytes::Bytes;
-use kv_store::error::CallResult;
+use kv_store::error::{CallResult, Refusal};
 use kv_store::record::{KeyBuf, KeyState, RequestId, State, WriteId};
 use kv_store::store::{Op, Outcome, Shortage};
 
@@ -280,4 +280,11 @@ pub enum Response {
     Inspected(Bytes),
     /// The request could not be understood or served; nothing was applied.
     Error(String),
+}
+
+impl From<Refusal> for Response {
+    /// The answer of a host that could not read its store.
+    fn from(refusal: Refusal) -> Self {
+        Self::Error(refusal.to_string())
+    }
 }

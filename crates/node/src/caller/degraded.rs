@@ -54,7 +54,7 @@ pub fn apply_degraded(store: &Store, call: &Call) -> Reply {
 
 /// The state whose incarnation the test build reports.
 pub fn incarnation_state(store: &Store, call: &Call) -> Option<State> {
-    if cfg!(any(test, feature = "testing")) { store.state(call.key.as_key()) } else { None }
+    if cfg!(any(test, feature = "testing")) { store.state(call.key.as_key()).ok()? } else { None }
 }
 
 /// The sum of a call's absolute deltas: the unit of `ephpm_kv_lost_total`.

@@ -25,6 +25,7 @@ mod why;
 pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
 pub use group::{Group, part_of};
 use kv_net::wire::message::{Call, Reply, Request};
+use kv_store::metrics::Dropped;
 use kv_store::record::{KeyState, RequestId};
 use kv_store::segment::Segment;
 use kv_store::store::Store;
@@ -51,13 +52,13 @@ pub fn can_be_abandoned(call: &Call) -> bool {
 /// Tells the node, if necessary, that a PHP thread has stopped waiting for the call with this ticket.
 pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
     if can_be_abandoned(call) {
-        leave_for_node(segment, &Request::Abandon(ticket));
+        leave_for_node(segment, &Request::Abandon(ticket), Dropped::Undo);
     }
 }
 
-/// Leaves a request for this host's node, or for the next one. A full mailbox drops it.
-pub fn leave_for_node(segment: &Segment, request: &Request) {
+/// Leaves a request for this host's node, or for the next one. A full mailbox drops it, which counts as `dropped`.
+pub fn leave_for_node(segment: &Segment, request: &Request, dropped: Dropped) {
     let mut message = bytes::BytesMut::new();
     kv_net::wire::encode_request(0, request, &mut message);
-    segment.leave_mail(&message);
+    segment.annex().count_dropped(dropped, usize::from(!segment.leave_mail(&message)));
 }

@@ -37,6 +37,12 @@ pub fn keeps_lock() -> bool {
     is_due("lock-kept")
 }
 
+/// Panics once for each time that the file `EPHPM_KV_TEST_PANIC_FILE` is made.
+pub(super) fn panic_if_asked() {
+    static FILE: LazyLock<Option<std::ffi::OsString>> = LazyLock::new(|| std::env::var_os("EPHPM_KV_TEST_PANIC_FILE"));
+    assert!(FILE.as_ref().is_none_or(|file| std::fs::remove_file(file).is_err()), "a test has asked for it");
+}
+
 /// Wraps the handler of peers' requests, and corrupts some of them.
 pub(super) struct FaultyHandler<H> {
     inner: H,
@@ -74,7 +80,7 @@ impl<H: Handler> FaultyHandler<H> {
         let key = call.key.as_key();
         let due =
             call.op == Op::Del && self.store.segment().table().owns(placement::slot(key.name)) && is_due("resurrect");
-        let state = due.then(|| self.store.state(key))?.filter(|state| !state.is_tombstone())?;
+        let state = due.then(|| self.store.state(key))?.ok()?.filter(|state| !state.is_tombstone())?;
         Some(KeyState { key: call.key.clone(), state })
     }
 
@@ -126,7 +132,7 @@ impl<H: Handler> Handler for FaultyHandler<H> {
         }
         let answer = self.inner.handle(peer, id, request);
         if let Some(mut copy) = deleted
-            && let Some(tombstone) = self.store.state(copy.key.as_key())
+            && let Ok(Some(tombstone)) = self.store.state(copy.key.as_key())
         {
             (copy.state.term, copy.state.stamp) = (tombstone.term, tombstone.stamp + 1);
             self.store.apply_copy(&copy, false);

@@ -24,6 +24,7 @@ use kv_store::store::{Inherited, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS};
 
 use super::Node;
 use super::gossip_numbers::ISOLATED;
+use crate::busy::until_free;
 
 /// How long a member may take to say whether it was away.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_millis(250);
@@ -260,7 +261,7 @@ pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
 pub(super) async fn forget_copies(node: &Node, inherited: &Inherited) {
     let mut page = Some(0);
     while let Some(from) = page {
-        page = node.store.forget_copies(from, inherited);
+        page = until_free(|| node.store.forget_copies(from, inherited)).await;
         tokio::task::yield_now().await;
     }
     node.replicator.start_over();
@@ -271,7 +272,7 @@ pub(super) async fn forget_copies(node: &Node, inherited: &Inherited) {
 pub(super) async fn end_unconfirmed(node: &Node) {
     let mut page = Some(0);
     while let Some(from) = page {
-        page = node.store.end_unconfirmed(from);
+        page = until_free(|| node.store.end_unconfirmed(from)).await;
         tokio::task::yield_now().await;
     }
 }

@@ -1,6 +1,7 @@
 //! The node: composition root of everything that runs in the background of a host. One per host segment.
 
 mod diagnosis;
+mod failure;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
 mod gossip_numbers;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+pub use failure::watch_panics;
 pub use host_socket::{calls_address, host_address};
 pub use inspect::INSPECT_TIMEOUT;
 use kv_net::cluster::{Membership, NodeInfo, View, Vote};
@@ -45,6 +47,7 @@ use kv_store::store::{Op, Store};
 pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
 use parking_lot::Mutex;
+pub use serve::FLUSH_TIMEOUTS;
 pub use shutdown::stop_signals;
 pub use start::{Job, LAST_CALLS, NO_CLUSTER, NodeRole, RunsAs, Start, run};
 use tokio::sync::{mpsc, watch};

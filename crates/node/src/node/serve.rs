@@ -18,6 +18,12 @@ use super::{inspect, wake};
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
 const MARGIN: Duration = Duration::from_millis(5);
 
+/// How long a flush of all owners may take, in timeouts of one call.
+pub const FLUSH_TIMEOUTS: u32 = 20;
+
+/// How long an owner sends the deletes of a flush to the caller's host, in the same unit.
+const CALLERS_COPIES: u32 = FLUSH_TIMEOUTS / 2;
+
 /// Answers peers.
 pub struct PeerHandler(pub Arc<Node>);
 
@@ -65,15 +71,19 @@ impl PeerHandler {
             Request::Sync { cursor, slots, owned, wants } => {
                 Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
             }
-            Request::Fetch { keys, older } => Answer::Now(node.replicator.fetch(&keys, older)),
+            Request::Fetch { keys, older } => {
+                Answer::Now(node.replicator.fetch(&keys, older).unwrap_or_else(Response::from))
+            }
             Request::Claim { slots, synced_to } => {
                 to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
             }
             Request::Announce { slots, term } => Answer::Now(node.ownership.take_announcement(peer, &slots, term)),
             Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
-                let results = ids.iter().map(|id| node.store.resolve(stream, *id)).collect();
-                Answer::Now(Response::Results { results, left: node.peers.has_left(&node_id, origin) })
+                Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {
+                    Ok(results) => Response::Results { results, left: node.peers.has_left(&node_id, origin) },
+                    Err(refusal) => refusal.into(),
+                })
             }
             Request::Digest { .. } if missed_deletes::are_possible(node) => Answer::Now(Response::Done),
             Request::Digest { small_max, slots } => {
@@ -105,11 +115,12 @@ impl PeerHandler {
                 Answer::Later(Box::pin(async move {
                     if node.router.flush_owned(&namespace).await {
                         // The caller's copies are gone before its call returns.
-                        let (_, foreign) = node.replicator.flush_to(&caller, u64::MAX, node.call_timeout()).await;
+                        let (_, foreign) =
+                            node.replicator.flush_to(&caller, u64::MAX, CALLERS_COPIES * node.call_timeout()).await;
                         node.handoff.take(foreign);
                         Response::Done
                     } else {
-                        Response::Error("slots are changing their owner".to_string())
+                        Response::Error("slots are changing their owner, or the store is busy".to_string())
                     }
                 }))
             }
@@ -157,6 +168,7 @@ impl Handler for HostHandler {
                 }))
             }
             Request::Flush { namespace } => Answer::Later(Box::pin(async move {
+                let deadline = deadline + (FLUSH_TIMEOUTS - 1) * node.call_timeout();
                 if node.flush_everywhere(namespace.to_vec(), deadline).await {
                     Response::Done
                 } else {

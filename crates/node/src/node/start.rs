@@ -18,10 +18,11 @@ use kv_store::segment::annex::Usage;
 use kv_store::segment::descriptors::Descriptors;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::Snapshots;
+use tokio::sync::oneshot;
 
 use super::log::LogSink;
 use super::snapshots::Writer;
-use super::{lifecycle, standalone};
+use super::{failure, lifecycle, standalone};
 use crate::router::Done;
 
 /// How long another process may hold the node mutex that runs no node, in milliseconds.
@@ -147,11 +148,12 @@ pub fn run(start: Start) {
     table.node_pid.store(std::process::id(), Ordering::Release);
     let guard = start.log.install();
     let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
-    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start)));
+    let mut panic = failure::next_panic();
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, &mut panic)));
     let reason = match ended {
-        Ok(Ok(())) => String::new(),
+        Ok(Ok(reason)) => reason,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "the node panicked".to_string(),
+        Err(_) => panic.try_recv().unwrap_or_else(|_| "the node panicked".to_string()),
     };
     let reason = if segment.is_damaged() { segment.damage() } else { reason };
     if !reason.is_empty() {
@@ -201,7 +203,8 @@ pub(super) async fn damaged(segment: &Segment) {
     }
 }
 
-fn run_runtime(start: Start) -> Result<(), SetupError> {
+/// Returns the description of a task's panic, which is empty after an orderly end.
+fn run_runtime(start: Start, panic: &mut oneshot::Receiver<String>) -> Result<String, SetupError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .enable_time()
@@ -210,7 +213,7 @@ fn run_runtime(start: Start) -> Result<(), SetupError> {
         .build()
         .map_err(|error| SetupError::new("ephpm_kv node", error))?;
     let segment = start.segment.clone();
-    runtime.block_on(async {
+    let live = async {
         if !start.config.starts_cluster() {
             return standalone::live(start).await;
         }
@@ -218,10 +221,17 @@ fn run_runtime(start: Start) -> Result<(), SetupError> {
             () = lifecycle::live(start) => {}
             () = damaged(&segment) => {}
         }
+    };
+    let reason = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            Ok(reason) = panic => reason,
+            () = live => String::new(),
+        }
     });
     // A name that is being looked up must not hold the end of PHP up.
     runtime.shutdown_timeout(Duration::from_millis(10));
-    Ok(())
+    Ok(reason)
 }
 
 /// Gives this thread a descriptor table of its own that holds 0 to 2 and `keep`.

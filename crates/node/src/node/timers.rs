@@ -10,6 +10,7 @@ use kv_net::wire::message::Request;
 use kv_store::config::Config;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
+use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
 use kv_store::segment::table::NodeState;
 use parking_lot::Mutex;
@@ -172,11 +173,20 @@ async fn housekeep(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
     let steps = Timing::of(&node.config).sweep_interval_s.max(1) * SWEEPS_PER_SECOND;
     let mut round: u64 = 0;
+    let (mut dropped, mut dropped_log) = (node.segment.annex().dropped(), LogThrottle::default());
     loop {
         tick.tick().await;
         node.run_resting_timers();
         round += 1;
+        #[cfg(feature = "testing")]
+        super::fault_injection::panic_if_asked();
         node.router.undo_refused();
+        let so_far = node.segment.annex().dropped();
+        if so_far != dropped && dropped_log.due() {
+            let [undo, lock_watch, request_id] = std::array::from_fn(|what| so_far[what].wrapping_sub(dropped[what]));
+            tracing::warn!(undo, lock_watch, request_id, "a full queue has dropped work (ephpm_kv_dropped_total)");
+            dropped = so_far;
+        }
         inspect::sample_if_due(&node.store);
         sweep(&node, steps).await;
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use kv_net::cluster::{GossipHandle, Phase, View, Voters};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
-use kv_store::store::{COMPACTION_KEPT_S, Inherited};
+use kv_store::store::{Applied, COMPACTION_KEPT_S, Inherited};
 
 use super::Node;
 use super::isolation::{away_max_ms, end_unconfirmed, enter_quarantine, forget_copies};
@@ -97,20 +97,19 @@ pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
 }
 
 /// Asks the members for the keys of kept shares that no pull has brought: their slots may have no owner yet. `None`: a
-/// member has not answered.
+/// member has not answered, or the store is busy.
 async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
     let mut cursor = Some(0);
     while let Some(from) = cursor {
         let unconfirmed;
-        (unconfirmed, cursor) = node.store.unconfirmed_keys(from);
+        (unconfirmed, cursor) = node.store.unconfirmed_keys(from).ok()?;
         for other in others.iter().filter(|other| other.is_ready || other.wake == WakeState::Kept) {
             let mut keys = unconfirmed.clone();
             while !keys.is_empty() {
-                node.peers
-                    .fetch(other.node_id, &mut keys, false)
-                    .await?
-                    .iter()
-                    .for_each(|copy| _ = node.store.apply_copy(copy, false));
+                let copies = node.peers.fetch(other.node_id, &mut keys, false).await?;
+                if copies.iter().any(|copy| node.store.apply_copy(copy, false) == Applied::Busy) {
+                    return None;
+                }
             }
         }
         tokio::task::yield_now().await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{KeyBuf, KeyState};
 use kv_store::store::Held;
@@ -45,21 +46,23 @@ type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
     /// The placeholders in the slots that match `wanted`.
-    fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> BTreeMap<KeyBuf, Held> {
+    fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> Result<BTreeMap<KeyBuf, Held>, Refusal> {
         let (mut placeholders, mut cursor) = (BTreeMap::new(), Some(0));
         while let Some(from) = cursor {
-            let (values, next) = self.store.values(from, 0);
+            let (values, next) = self.store.values(from, 0)?;
             let lacking = values.into_iter().filter(|held| !held.whole);
             let lacking = lacking.filter(|held| wanted(placement::slot(held.key.as_key().name)));
             placeholders.extend(lacking.map(|held| (held.key.clone(), held)));
             cursor = next;
         }
-        placeholders
+        Ok(placeholders)
     }
 
-    /// Those of the ascending `slots` that have a placeholder on this host.
+    /// Those of the ascending `slots` that may have a placeholder on this host.
     pub(super) fn lacking_bytes(&self, slots: &[u16]) -> BTreeSet<u16> {
-        let placeholders = self.placeholders(&|slot| slots.binary_search(&slot).is_ok());
+        let Ok(placeholders) = self.placeholders(&|slot| slots.binary_search(&slot).is_ok()) else {
+            return slots.iter().copied().collect();
+        };
         placeholders.keys().map(|key| placement::slot(key.as_key().name)).collect()
     }
 
@@ -74,11 +77,12 @@ impl Ownership {
         let mut lacking = |held: Held| {
             let before = known.remove(&held.key).filter(|lacking| lacking.held == held);
             let mut lacking = before.unwrap_or_else(|| Lacking { held, since: Instant::now(), older: None });
-            self.store.replaced(lacking.held.key.as_key()).into_iter().for_each(|copy| lacking.offer(copy));
-            lacking
+            self.store.replaced(lacking.held.key.as_key())?.into_iter().for_each(|copy| lacking.offer(copy));
+            Ok((lacking.held.key.clone(), lacking))
         };
-        let placeholders = self.placeholders(wanted).into_iter();
-        let mut missing: Missing = placeholders.map(|(key, held)| (key, lacking(held))).collect();
+        // If the store is busy, the search ends without giving up a value. The node's housekeeping begins it again.
+        let missing = self.placeholders(wanted).and_then(|found| found.into_values().map(&mut lacking).collect());
+        let mut missing: Missing = missing.unwrap_or_default();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();
         for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
@@ -96,13 +100,13 @@ impl Ownership {
         while !keys.is_empty() {
             let Some(copies) = self.peers.fetch(node_id, &mut keys, true).await else { return false };
             for copy in copies {
-                let lacks = || self.store.held(copy.key.as_key()).is_some_and(|held| !held.whole);
+                let lacks = || self.store.lacks_bytes(copy.key.as_key());
                 // A key that has ended meanwhile must not be recreated.
-                if lacks() {
+                if lacks() == Ok(true) {
                     self.store.apply_copy(&copy, false);
                 }
                 // Check again: the value may have been replaced, or the copy may not have fitted.
-                if !lacks() {
+                if lacks() == Ok(false) {
                     missing.remove(&copy.key);
                 } else if let Some(lacking) = missing.get_mut(&copy.key) {
                     lacking.offer(copy);

@@ -16,13 +16,14 @@ use kv_net::cluster::membership::{Member, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
-use kv_store::record::{KeyState, term_after};
+use kv_store::record::{Key, KeyState, term_after};
 use kv_store::segment::annex::SlotBits;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::Store;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::busy::until_free;
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::{Peers, TAKEOVER_MAX};
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
@@ -487,9 +488,8 @@ impl Ownership {
         let wanted: BTreeSet<u16> = slots.iter().copied().collect();
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let (copies, next) = self.store.scan_up_to(from, 256 * 1024, &|key| {
-                wanted.contains(&kv_store::placement::slot(key.name)).then_some(0)
-            });
+            let is_wanted = |key: Key<'_>| wanted.contains(&kv_store::placement::slot(key.name)).then_some(0);
+            let (copies, next) = until_free(|| self.store.scan_up_to(from, 256 * 1024, &is_wanted)).await;
             copies.iter().for_each(&mut visit);
             cursor = next;
             // The node's other tasks run on this thread too.

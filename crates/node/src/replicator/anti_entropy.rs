@@ -331,7 +331,8 @@ impl Replicator {
         };
         let (mut dropped, mut cursor) = (0, Some(0));
         while let Some(from) = cursor {
-            let (copies, next) = self.store.scan(from, BATCH_BYTES_MAX, &unknown);
+            // The slots still differ at the next comparison.
+            let Ok((copies, next)) = self.store.scan(from, BATCH_BYTES_MAX, &unknown) else { break };
             for copy in copies {
                 let key = copy.key.as_key();
                 // Hinted handoff delivers this host's own shares and diverged writes.
@@ -361,8 +362,9 @@ impl Replicator {
         let has_owner = owner.is_some_and(|owner| self.peers.index_of(&owner).is_some());
         let has_snapshot = self.store.segment().annex().position.wake().has_snapshot();
         let may_lack = !has_snapshot && (!has_owner || self.peers.table().state() == NodeState::Joining);
-        let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || self.store.held(key).is_some());
-        takes && self.store.apply_copy(copy, false) != Applied::Full
+        let is_here = || matches!(self.store.held(key), Ok(Some(_)));
+        let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || is_here());
+        takes && matches!(self.store.apply_copy(copy, false), Applied::Stored | Applied::Stale)
     }
 
     /// Merges the copies that a peer offers: keys that this owner lacks, counters with more shares, and newer states.
@@ -379,8 +381,12 @@ impl Replicator {
             if !(holds_lease && whole && table.holds(slot)) || copy.state.term > table.term(slot) {
                 continue;
             }
+            let state = match self.store.state(key) {
+                Ok(state) => state,
+                Err(refusal) => return refusal.into(),
+            };
             // These calls mark the key as changed, so that it is replicated to all peers.
-            match self.store.state(key) {
+            match state {
                 None if matches!(copy.state.body, Body::Tombstone(_)) => {}
                 None => _ = self.store.apply_copy(&copy, false),
                 Some(state) if copy.state.comes_after(&state) => _ = self.store.apply_copy(&copy, false),

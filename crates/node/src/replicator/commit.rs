@@ -90,7 +90,7 @@ impl Replicator {
 
     /// Whether enough members have all batches after position `begun` up to `end`.
     fn is_safe(&self, key: Key<'_>, begun: u64, end: u64) -> bool {
-        let (view, value) = (self.peers.view(), self.store.held(key));
+        let (view, Ok(value)) = (self.peers.view(), self.store.held(key)) else { return false };
         let inner = self.inner.lock();
         let has = |node_id: &str| {
             inner.receivers.get(node_id).is_some_and(|receiver: &Receiver| receiver.has_all(begun, end))

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Batch, Request, Response, SlotRange, Wants};
+use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
 use kv_store::record::{Body, KeyState};
@@ -60,7 +61,7 @@ const DROPPED_RETRY: Duration = Duration::from_secs(60);
 pub enum Pulled {
     /// Every page was stored.
     All,
-    /// The peer stopped answering.
+    /// The peer stopped answering, or a paused process holds a part of its store or of this host's.
     Interrupted,
     /// Some copies did not fit in memory.
     NoRoom,
@@ -170,6 +171,8 @@ enum Stored {
     AsPlaceholder,
     /// There was no room.
     NoRoom,
+    /// A paused process holds the key's shard.
+    Busy,
 }
 
 impl Replicator {
@@ -323,14 +326,13 @@ impl Replicator {
         if !self.peers.is_member(peer) {
             return Response::Error("the sender is not in the view: retry later".to_string());
         }
+        let merge_ids = || batch.applied.iter().try_for_each(|ids| self.store.merge_applied(ids.stream, &ids.ids));
         if self.is_overtaken(peer, &batch) {
             // Skip the stale states: their keys may have ended since and left no tombstone to compare with.
-            for ids in &batch.applied {
-                self.store.merge_applied(ids.stream, &ids.ids);
-            }
-            return Response::Acked { position: batch.position, full: Vec::new(), vouches: false, shortage: None };
+            let acked = Response::Acked { position: batch.position, full: Vec::new(), vouches: false, shortage: None };
+            return merge_ids().map_or_else(Response::from, |()| acked);
         }
-        let (mut full, mut no_room) = (Vec::new(), false);
+        let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
         for (place, copy) in (0..).zip(&batch.copies) {
             let taken = self.take_copy(copy, true);
             self.note_unneeded(copy);
@@ -338,10 +340,9 @@ impl Replicator {
                 full.push(place);
             }
             no_room |= taken == Stored::NoRoom;
+            is_busy |= taken == Stored::Busy;
         }
-        for ids in &batch.applied {
-            self.store.merge_applied(ids.stream, &ids.ids);
-        }
+        is_busy |= merge_ids().is_err();
         let added = batch.copies.iter().filter(|copy| !copy.state.is_tombstone()).map(weight).sum();
         let (vouches, shortage) = (self.vouches_for(peer, &batch), self.store.shortage_after(added));
         let mut inner = self.inner.lock();
@@ -353,10 +354,13 @@ impl Replicator {
             return Response::Error("no such sender".into());
         };
         // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
-        let gap = !known || batch.after != sender.next.saturating_sub(1) || no_room;
+        let gap = !known || batch.after != sender.next.saturating_sub(1) || no_room || is_busy;
         sender.next = batch.position + 1;
         if gap {
             self.begin_pull(&peer.node_id, sender);
+        }
+        if is_busy {
+            return Refusal::Busy.into();
         }
         Response::Acked { position: batch.position, full, vouches, shortage }
     }
@@ -385,14 +389,15 @@ impl Replicator {
             }
         }
 
-        if self.store.apply_copy(copy, sender_owns) != Applied::Full {
-            return Stored::Whole;
+        let store = |copy: &KeyState, stored: Stored| match self.store.apply_copy(copy, sender_owns) {
+            Applied::Stored | Applied::Stale => stored,
+            Applied::Full => Stored::NoRoom,
+            Applied::Busy => Stored::Busy,
+        };
+        match (store(copy, Stored::Whole), &copy.state.body) {
+            (Stored::NoRoom, Body::Bytes(_)) => store(&receivers::as_placeholder(copy), Stored::AsPlaceholder),
+            (stored, _) => stored,
         }
-        let is_value = matches!(copy.state.body, Body::Bytes(_));
-        if is_value && self.store.apply_copy(&receivers::as_placeholder(copy), sender_owns) != Applied::Full {
-            return Stored::AsPlaceholder;
-        }
-        Stored::NoRoom
     }
 
     fn begin_pull(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
@@ -487,9 +492,13 @@ impl Replicator {
             };
             for copy in &copies {
                 // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
-                let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0).is_some();
+                let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0) != Ok(None);
                 if room || !sender_owns || deletes() {
-                    room &= self.take_copy(copy, sender_owns) != Stored::NoRoom;
+                    match self.take_copy(copy, sender_owns) {
+                        Stored::Whole | Stored::AsPlaceholder => {}
+                        Stored::NoRoom => room = false,
+                        Stored::Busy => return Pulled::Interrupted,
+                    }
                 }
                 if sender_owns && matches!(copy.state.body, Body::Bytes(_)) {
                     self.note_unneeded(copy);

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Response, SlotRange, Wants};
+use kv_store::error::Refusal;
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::store::Held;
 use tokio::time::Instant;
 
@@ -82,37 +83,37 @@ impl Replicator {
             // A node that collects copies fetches the missing bytes later, from one host.
             _ => scope.small_value_max(),
         };
-        let (copies, next) = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
+        let page = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
             let slot = placement::slot(key.name);
             let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot))
                 && (!owned || self.peers.table().holds(slot));
             asked.then(|| whole_max(key, slot))
         });
-        if next.is_none() {
+        if let Ok((_, None)) = page {
             self.owe_applied_ids(node_id);
         }
-        Response::Page { copies, next }
+        page.map_or_else(Response::from, |(copies, next)| Response::Page { copies, next })
     }
 
     /// Returns this host's whole states of `keys`, as many as fit in a page. With `older`, a placeholder is answered
-    /// with the value that it replaced here.
-    pub fn fetch(&self, keys: &[KeyBuf], older: bool) -> Response {
+    /// with the value that it replaced here. Errors: Busy, Damaged.
+    pub fn fetch(&self, keys: &[KeyBuf], older: bool) -> Result<Response, Refusal> {
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for (looked_at, key) in keys.iter().enumerate() {
             if bytes >= BATCH_BYTES_MAX {
-                return Response::Page { copies, next: Some(looked_at as u64) };
+                return Ok(Response::Page { copies, next: Some(looked_at as u64) });
             }
-            let copy = self.store.state(key.as_key()).and_then(|state| match state.body {
-                Body::Placeholder { .. } if older => self.store.replaced(key.as_key()),
-                Body::Placeholder { .. } => None,
-                _ => Some(KeyState { key: key.clone(), state }),
-            });
+            let copy = match self.store.state(key.as_key())? {
+                Some(State { body: Body::Placeholder { .. }, .. }) if older => self.store.replaced(key.as_key())?,
+                Some(State { body: Body::Placeholder { .. }, .. }) | None => None,
+                Some(state) => Some(KeyState { key: key.clone(), state }),
+            };
             if let Some(copy) = copy {
                 bytes += weight(&copy);
                 copies.push(copy);
             }
         }
-        Response::Page { copies, next: None }
+        Ok(Response::Page { copies, next: None })
     }
 
     /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must
@@ -161,7 +162,7 @@ impl Replicator {
         if !matches!(copy.state.body, Body::Placeholder { .. }) {
             inner.unneeded.0.remove(&copy.key);
         } else if inner.unneeded.0.len() < UNNEEDED_MAX
-            && let Some(held) = self.store.held(copy.key.as_key()).filter(|held| held.whole)
+            && let Ok(Some(held @ Held { whole: true, .. })) = self.store.held(copy.key.as_key())
             && held.incarnation == copy.state.incarnation
         {
             inner.unneeded.0.insert(copy.key.clone(), (Instant::now() + KEEP_FOR, held));

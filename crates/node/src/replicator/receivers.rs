@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::schedule::Waiting;
 use super::scope::{Scope, Wanted};
 use super::{Replicator, ReplicatorState, weight};
+use crate::busy::until_free;
 
 /// Most bytes of keys and values in a batch or page (a single larger value travels alone).
 pub const BATCH_BYTES_MAX: usize = 256 * 1024;
@@ -323,7 +324,7 @@ impl Replicator {
         let nobody = BTreeSet::new();
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let (values, next) = self.store.values(from, after.small_value_max());
+            let (values, next) = until_free(|| self.store.values(from, after.small_value_max())).await;
             for held in values.iter().filter(|held| held.whole) {
                 let slot = placement::slot(held.key.as_key().name);
                 if self.peers.table().holds(slot)

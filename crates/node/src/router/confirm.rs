@@ -4,6 +4,7 @@
 //! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
 
 use kv_net::wire::message::{Call, Receipt, Reply, Request};
+use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{RequestId, WriteId};
 use kv_store::segment::table::Owner;
@@ -24,11 +25,12 @@ pub(super) struct Begun {
 }
 
 impl Router {
-    /// Records the state before the owner of `term` applies `call`.
-    pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Begun {
-        let state = self.store.state_up_to(call.key.as_key(), 0);
+    /// Records the state before the owner of `term` applies `call`. Error: the reply if the store refuses.
+    pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Result<Begun, Box<Reply>> {
+        let refused = |refusal| Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false };
+        let state = self.store.state_up_to(call.key.as_key(), 0).map_err(refused)?;
         let (before, ttl_ms) = state.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
-        Begun { request, term, position: self.replicator.position(), before, ttl_ms }
+        Ok(Begun { request, term, position: self.replicator.position(), before, ttl_ms })
     }
 
     /// Sends the receipt to the members. Call it right after applying, so that no batch with the change leaves first.
@@ -37,7 +39,8 @@ impl Router {
             return;
         }
         let (key, Begun { request, before, ttl_ms, .. }) = (call.key.as_key(), begun);
-        let receipt = Receipt { request, before, after: self.write_id(key), ttl_ms };
+        let Ok(after) = self.write_id(key) else { return self.store.segment().annex().count_dropped(Dropped::Undo, 1) };
+        let receipt = Receipt { request, before, after, ttl_ms };
         if receipt.after == WriteId::default() {
             return;
         }

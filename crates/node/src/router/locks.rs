@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf};
 use kv_store::segment::holder::{Holder, Process};
-use kv_store::store::{Op, Outcome};
+use kv_store::store::{Op, Outcome, Store};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -46,8 +47,8 @@ struct ProcessLocks {
 }
 
 /// Locks of this host's processes.
-#[derive(Default)]
 pub(super) struct Locks {
+    store: Store,
     taken: Mutex<BTreeMap<Process, ProcessLocks>>,
     /// No process holds these, but their owners may not know it yet.
     orphans: Mutex<BTreeSet<WatchedLock>>,
@@ -56,10 +57,15 @@ pub(super) struct Locks {
 }
 
 impl Locks {
+    pub(super) fn new(store: Store) -> Self {
+        Self { store, taken: Mutex::default(), orphans: Mutex::default(), wanted: Mutex::default() }
+    }
+
     fn remember(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
         let (now, mut all) = (Instant::now(), self.taken.lock());
         let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), checked_at: now }).locks;
-        locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
+        let oldest = locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
+        self.store.segment().annex().count_dropped(Dropped::LockWatch, oldest.count());
         locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
     }
 
@@ -77,6 +83,8 @@ impl Locks {
         let mut orphans = self.orphans.lock();
         if orphans.len() < ORPHANS_MAX {
             orphans.insert(lock);
+        } else {
+            self.store.segment().annex().count_dropped(Dropped::LockWatch, 1);
         }
     }
 }
@@ -140,7 +148,7 @@ impl Router {
 
     /// A process has found this lock taken. Deletes the lock if its holder is gone.
     fn check_holder(self: &Arc<Self>, key: &KeyBuf, reply: &Reply) {
-        let state = reply.state.clone().or_else(|| self.store.state(key.as_key()));
+        let state = reply.state.clone().or_else(|| self.store.state(key.as_key()).ok()?);
         let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
         let Some(holder) = Holder::parse(&value) else { return };
         let (router, lock) = (self.clone(), WatchedLock { key: key.clone(), value, process: holder.process });

@@ -89,11 +89,11 @@ impl Router {
     /// Creates a router. Callers wait for at most `call_timeout`.
     pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, call_timeout: Duration) -> Self {
         Self {
+            locks: locks::Locks::new(store.clone()),
             store,
             peers,
             replicator,
             combine: combine::Combiner::default(),
-            locks: locks::Locks::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
             call_timeout,
@@ -186,7 +186,10 @@ impl Router {
                     }
                 }
                 Target::Here(term) if call.op.is_conditional() => {
-                    let begun = self.begin(*request.insert(self.own_request()), &call, term);
+                    let begun = match self.begin(*request.insert(self.own_request()), &call, term) {
+                        Ok(begun) => begun,
+                        Err(reply) => return *reply,
+                    };
                     let reply = self.apply_here(&call, term);
                     self.send_receipt(&call, begun, &reply.outcome);
                     return self.confirm(&call, begun, reply).await;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_net::wire::message::{Call, Reply, Request, Response};
-use kv_store::error::Cause;
 use kv_store::error::NoReply::NotApplied;
+use kv_store::error::{Cause, Refusal};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, State};
 use kv_store::store::Outcome;
@@ -21,7 +21,7 @@ const PART_FOR_OTHERS: u32 = 4;
 const ASKED_MAX: usize = 8;
 
 /// The reply to a read that found `state`.
-pub(super) fn read_reply(state: Option<State>, degraded: bool) -> Reply {
+fn read_reply(state: Option<State>, degraded: bool) -> Reply {
     let there = matches!(&state, Some(state) if !matches!(state.body, Body::Tombstone(_)));
     Reply { outcome: Outcome::Done(there), state, degraded }
 }
@@ -43,12 +43,7 @@ impl Router {
                     if call.op.needs_bytes() {
                         self.fetch_missing_bytes(&call.key, slot, deadline).await;
                     }
-                    let state = self.local_state(&call);
-                    if is_placeholder(&state) && call.op.needs_bytes() {
-                        return read_reply(None, true);
-                    }
-                    let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
-                    return read_reply(state, !holds_lease);
+                    return self.read_as_owner(&call);
                 }
                 Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
                     Ok(reply) => return reply,
@@ -64,8 +59,17 @@ impl Router {
         }
     }
 
+    /// Reads this host's copy. If it cannot be read, the reply is degraded, and the caller reads its own copy.
+    pub(super) fn read_as_owner(&self, call: &Call) -> Reply {
+        match self.local_state(call) {
+            Ok(state) if is_placeholder(&state) && call.op.needs_bytes() => read_reply(None, true),
+            Ok(state) => read_reply(state, !self.peers.table().holds_lease(self.store.clock().now_ms())),
+            Err(refusal) => Reply { outcome: Outcome::Refused(refusal), state: None, degraded: true },
+        }
+    }
+
     /// This host's state of the key, with its bytes if the operation needs them.
-    pub(super) fn local_state(&self, call: &Call) -> Option<State> {
+    fn local_state(&self, call: &Call) -> Result<Option<State>, Refusal> {
         let whole_max = if call.op.needs_bytes() { u32::MAX } else { 0 };
         self.store.count_read(call.key.as_key());
         self.store.state_up_to(call.key.as_key(), whole_max)
@@ -73,15 +77,16 @@ impl Router {
 
     /// Whether this host has a placeholder of a value whose bytes the operation needs.
     pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
-        call.op.needs_bytes() && self.store.held(call.key.as_key()).is_some_and(|held| !held.whole)
+        call.op.needs_bytes() && self.store.lacks_bytes(call.key.as_key()) == Ok(true)
     }
 
     /// Reads this host's copy if that suffices, or else a replica's. The reply is degraded.
     async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
         let here = self.local_state(call);
+        let (is_absent, here) = (here == Ok(None), here.ok().flatten());
         let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
         let enough = here.is_some() && (!is_placeholder(&here) || !call.op.needs_bytes());
-        if kept && (enough || self.peers.table().is_complete() && here.is_none()) {
+        if kept && (enough || self.peers.table().is_complete() && is_absent) {
             return read_reply(here, true);
         }
         let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
@@ -105,16 +110,18 @@ impl Router {
 
     /// As the owner, fetches the bytes of a placeholder from a member that has them.
     pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, slot: u16, deadline: Instant) {
-        if self.store.held(key.as_key()).is_none_or(|held| held.whole) {
+        // A busy shard refuses the operation, too.
+        let lacks = || self.store.lacks_bytes(key.as_key()) == Ok(true);
+        if !lacks() {
             return;
         }
         for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, key, deadline).await else { continue };
             // If the key has ended meanwhile, the copy must not bring it back.
-            if self.store.held(key.as_key()).is_some_and(|held| !held.whole) {
+            if lacks() {
                 self.store.apply_copy(&copy, false);
             }
-            if self.store.held(key.as_key()).is_none_or(|held| held.whole) {
+            if !lacks() {
                 return;
             }
         }

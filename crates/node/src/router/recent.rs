@@ -13,11 +13,13 @@ pub(super) struct Recent<K, V> {
     bytes: usize,
     bytes_max: usize,
     age_max: Duration,
+    /// Entries that were removed before their time.
+    dropped: usize,
 }
 
 impl<K: Ord + Copy, V> Recent<K, V> {
     pub fn new(age_max: Duration, bytes_max: usize) -> Self {
-        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, age_max }
+        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, age_max, dropped: 0 }
     }
 
     /// Adds an entry whose value owns `heap_bytes` on the heap. The newest entry stays, whatever its size.
@@ -38,11 +40,17 @@ impl<K: Ord + Copy, V> Recent<K, V> {
         self.order.iter().rev().filter_map(|(key, ..)| self.entries.get_key_value(key))
     }
 
+    /// The number of entries that the size limit has removed since the last call.
+    pub fn take_dropped(&mut self) -> usize {
+        std::mem::take(&mut self.dropped)
+    }
+
     /// Removes the oldest entries until the age and size limits hold.
     pub fn trim(&mut self) {
         while let Some(&(key, at, bytes)) = self.order.front()
             && (self.bytes > self.bytes_max || at.elapsed() >= self.age_max)
         {
+            self.dropped += usize::from(at.elapsed() < self.age_max);
             self.entries.remove(&key);
             self.order.pop_front();
             self.bytes -= bytes;

@@ -17,7 +17,7 @@ impl Router {
     /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
     pub async fn reconcile(self: Arc<Self>, key: KeyBuf, deadline: Instant) {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let ours = self.store.state(key.as_key()).map(|state| KeyState { key: key.clone(), state });
+        let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
         let mut asked = JoinSet::new();
         let slot = placement::slot(key.as_key().name);
         if let Some((copy, owner)) =

@@ -58,13 +58,16 @@ impl Router {
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
         }
         if matches!(call.op, Op::Get { .. }) {
-            return Response::Reply(super::read::read_reply(self.local_state(call), degraded)).into();
+            return Response::Reply(self.read_as_owner(call)).into();
         }
         let conditional = call.op.is_conditional();
         if degraded && conditional {
             return Response::Reply(super::refused(call)).into();
         }
-        let begun = conditional.then(|| self.begin(request, call, term));
+        let begun = match conditional.then(|| self.begin(request, call, term)).transpose() {
+            Ok(begun) => begun,
+            Err(reply) => return Response::Reply(*reply).into(),
+        };
         let role = super::role_of(&call.op, term, !degraded);
         match self.store.call(call.key.as_key(), &call.op, role, request) {
             Ok((outcome, state)) => {
@@ -81,7 +84,7 @@ impl Router {
     }
 
     /// Deletes every key of `namespace` in the slots that this host owns. `false`: some slots are in a handover or
-    /// provisional.
+    /// provisional, or a paused process holds a part of the store.
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
         let provisional = &self.store.segment().annex().provisional;
@@ -90,11 +93,15 @@ impl Router {
         while let Some(from) = cursor {
             let in_it =
                 |key: Key<'_>| key.namespace == namespace && table.own_term(placement::slot(key.name)).is_some();
-            let (copies, next) = self.store.scan(from, SCAN_BYTES, &in_it);
+            let Ok((copies, next)) = self.store.scan_up_to(from, SCAN_BYTES, &|key| in_it(key).then_some(0)) else {
+                return false;
+            };
             for copy in copies {
                 let key = copy.key.as_key();
-                if let Some(term) = table.own_term(placement::slot(key.name)) {
-                    let _ = self.store.del(key, WriteRole::Owner { term });
+                if let Some(term) = table.own_term(placement::slot(key.name))
+                    && self.store.del(key, WriteRole::Owner { term }).is_err()
+                {
+                    return false;
                 }
             }
             cursor = next;

@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::{Call, Receipt, Request};
+use kv_store::error::Refusal;
+use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{Body, Key, RequestId, State, WriteId, canonical_integer};
 use kv_store::store::{Op, WriteRole, counter_value};
@@ -83,6 +85,7 @@ impl Router {
     pub fn undo_refused(&self) {
         let mut lists = self.undos.lists.lock();
         lists.refused.trim();
+        self.store.segment().annex().count_dropped(Dropped::Undo, lists.refused.take_dropped());
         let refused: Vec<_> = lists.refused.newest_first().map(|(request, call)| (*request, call.clone())).collect();
         for (request, call) in refused {
             self.undo(&mut lists, request, &call);
@@ -97,12 +100,19 @@ impl Router {
         self.take_undo(request, call);
         let (call, bytes) = (detached(call), weight(call).max(WAITING_BYTES_MIN) as u32);
         for member in self.peers.view().members.iter().filter(|member| !member.is_me && !member.info.client) {
-            let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else { return };
+            let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else {
+                self.store.segment().annex().count_dropped(Dropped::Undo, 1);
+                continue;
+            };
+            let store = self.store.clone();
             let (peers, node_id, undo) =
                 (self.peers.clone(), member.info.node_id.clone(), Request::Undo(request, call.clone()));
             tokio::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
-                while peers.ask(&node_id, undo.clone(), RETRY_EVERY).await.is_err() && Instant::now() < until {
+                while peers.ask(&node_id, undo.clone(), RETRY_EVERY).await.is_err() {
+                    if Instant::now() >= until {
+                        return store.segment().annex().count_dropped(Dropped::Undo, 1);
+                    }
                     tokio::time::sleep(RETRY_EVERY).await;
                 }
                 drop(room);
@@ -139,7 +149,8 @@ impl Router {
     fn undo(&self, lists: &mut Lists, request: RequestId, call: &Call) -> Option<()> {
         let (receipt, received) = *lists.receipts.get(&request)?;
         let key = call.key.as_key();
-        let held = self.write_id(key);
+        // `undo_refused` tries again.
+        let held = self.write_id(key).ok()?;
         // A peer's receipts could form a cycle.
         let mut names = std::iter::successors(Some(&receipt.after), |write| lists.restored.get(write)).take(1_000);
         names.find(|write| **write == held)?;
@@ -150,7 +161,7 @@ impl Router {
             Op::Cas { new, .. } if key.is_session_lock() => (new.clone(), None, None),
             Op::Cas { expected, new, .. } => (new.clone(), expected.clone().filter(|_| left_ms != Some(0)), left_ms),
             Op::Append { value } => {
-                let state = self.store.state(key)?;
+                let state = self.store.state(key).ok()??;
                 let text = text_of(&state)?;
                 let existed = receipt.before != WriteId::default() && receipt.before.deleted_at == 0;
                 let before = text.slice(..text.strip_suffix(&value[..])?.len());
@@ -166,14 +177,14 @@ impl Router {
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
             self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role).ok()?;
         } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true) {
-            lists.restored.insert(receipt.before, self.write_id(key), 0);
+            lists.restored.insert(receipt.before, self.write_id(key).ok()?, 0);
         }
         Some(())
     }
 
     /// The write that this host's copy of `key` comes from.
-    pub(super) fn write_id(&self, key: Key<'_>) -> WriteId {
-        self.store.state_up_to(key, 0).map(|state| state.write_id()).unwrap_or_default()
+    pub(super) fn write_id(&self, key: Key<'_>) -> Result<WriteId, Refusal> {
+        Ok(self.store.state_up_to(key, 0)?.map(|state| state.write_id()).unwrap_or_default())
     }
 }
 

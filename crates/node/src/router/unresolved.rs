@@ -147,7 +147,7 @@ impl Router {
     async fn result_at(&self, node_id: &str, pending: &Pending) -> Option<Resolution> {
         let left = self.peers.has_left(&pending.node_id, pending.origin);
         if self.peers.view().is_me(node_id) {
-            return Some(Resolution { result: self.store.resolve(pending.stream, pending.id), left });
+            return Some(Resolution { result: self.store.resolve(pending.stream, pending.id).ok()?, left });
         }
         let of = (pending.node_id.clone(), pending.origin);
         let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Request};
 use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::metrics::Dropped;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 use kv_store::store::Op;
@@ -143,7 +144,7 @@ impl Lock {
             && !host.degraded()
             && !is_gone(host, &held)
         {
-            let is_empty = host.store().held(session).is_some_and(|held| held.len == 0);
+            let is_empty = matches!(host.store().held(session), Ok(Some(held)) if held.len == 0);
             let waited_ms = host.now_ms() - begun_ms;
             if waited_ms >= wait_max_ms || waited_ms >= READER_WAIT_MS && !is_empty {
                 return;
@@ -165,7 +166,7 @@ impl Lock {
 
     fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
         let op = Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None };
-        leave_for_node(host.store().segment(), &Request::Call(Call { key: self.key.clone(), op }));
+        leave_for_node(host.store().segment(), &Request::Call(Call { key: self.key.clone(), op }), Dropped::LockWatch);
     }
 }
 

@@ -55,17 +55,18 @@ pub trait SessionHost {
 }
 
 /// For a session of a framework, whose owner has just been asked: a newer version that was written without that owner.
-pub async fn newer_version(host: &impl SessionHost, key: Key<'_>) -> Option<Body> {
+/// Errors: Busy, Damaged.
+pub async fn newer_version(host: &impl SessionHost, key: Key<'_>) -> Result<Option<Body>, Refusal> {
     if !host.degraded() && !is_after_fault(host) {
-        return None;
+        return Ok(None);
     }
     host.reconcile(&KeyBuf::new(key)).await;
-    let state = host.store().state(key)?;
+    let Some(state) = host.store().state(key)? else { return Ok(None) };
     if state.awaits_replay() && !host.degraded() {
         // The owner must have this version before the next write, or that write would rank below it.
         host.reconcile(&KeyBuf::new(key)).await;
     }
-    (state.awaits_replay() || host.degraded() || host.store().segment().table().copies_all()).then_some(state.body)
+    Ok((state.awaits_replay() || host.degraded() || host.store().segment().table().copies_all()).then_some(state.body))
 }
 
 /// How a request opens its session.
@@ -151,7 +152,7 @@ impl Session {
         let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
         self.degraded = !is_new && host.degraded();
         let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
-        self.version = self.held_version(host.store());
+        self.version = self.held_version(host.store())?;
         self.data = self.read(host, found).await?;
         // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
@@ -180,8 +181,8 @@ impl Session {
             host.reconcile(&self.key).await;
         }
         let has_newest =
-            self.awaits_replay(store) || degraded || reconciles && is_there && store.segment().table().copies_all();
-        Ok(match has_newest.then(|| store.state(self.key.as_key())).flatten() {
+            self.awaits_replay(store)? || degraded || reconciles && is_there && store.segment().table().copies_all();
+        Ok(match has_newest.then(|| store.state(self.key.as_key())).transpose()?.flatten() {
             Some(State { body: Body::Bytes(bytes), .. }) => Found::Local(Some(bytes)),
             Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
             state if is_there || state.is_some() => Found::Exists,
@@ -206,12 +207,12 @@ impl Session {
         }
     }
 
-    fn held_version(&self, store: &Store) -> Option<Incarnation> {
-        store.options().clustered.then(|| store.held(self.key.as_key())).flatten().map(|held| held.incarnation)
+    fn held_version(&self, store: &Store) -> Result<Option<Incarnation>, Refusal> {
+        Ok(if store.options().clustered { store.held(self.key.as_key())?.map(|held| held.incarnation) } else { None })
     }
 
-    fn awaits_replay(&self, store: &Store) -> bool {
-        store.options().clustered && store.state_up_to(self.key.as_key(), 0).is_some_and(|state| state.awaits_replay())
+    fn awaits_replay(&self, store: &Store) -> Result<bool, Refusal> {
+        Ok(store.options().clustered && store.state_up_to(self.key.as_key(), 0)?.is_some_and(|it| it.awaits_replay()))
     }
 
     /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store
@@ -226,28 +227,29 @@ impl Session {
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
-            (self.version, self.degraded) = (self.held_version(host.store()), host.degraded());
+            (self.version, self.degraded) = (self.held_version(host.store())?, host.degraded());
         }
         self.put(host, data, ttl_ms).await
     }
 
     async fn put(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         let (store, key) = (host.store(), self.key.as_key());
-        let held = self.held_version(store);
+        let held = self.held_version(store)?;
         let mut has_changed = held.is_some() && held != self.version;
         // An owner of an earlier release gives the data another version when it replays it.
-        if has_changed && store.state(key).map(|state| state.body) == self.data.clone().map(Body::Bytes) {
+        if has_changed && store.state(key)?.map(|state| state.body) == self.data.clone().map(Body::Bytes) {
             (self.version, has_changed) = (held, false);
         }
         // The owner would count this write on top of its own version, which need not be the one that was read.
         let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
-        let in_doubt = has_rival || self.degraded || self.awaits_replay(store);
+        let in_doubt = has_rival || self.degraded || self.awaits_replay(store)?;
         match self.version.filter(|_| in_doubt) {
             Some(read) if store.write_session(key, read, data, ttl_ms)? => {}
             Some(_) => return Err(SessionRefusal::LockLost),
             None => host.set(key, data, ttl_ms).await?,
         }
-        (self.data, self.version) = (Some(Bytes::copy_from_slice(data)), self.held_version(store));
+        (self.data, self.version) =
+            (Some(Bytes::copy_from_slice(data)), self.held_version(store).unwrap_or(self.version));
         if in_doubt || host.degraded() {
             host.reconcile(&self.key).await;
         }
@@ -266,7 +268,7 @@ impl Session {
     /// Deletes the session.
     pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
         // Deletes a diverged write locally too, because the owner may not have it yet.
-        let is_ahead = self.awaits_replay(host.store()) && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
+        let is_ahead = self.awaits_replay(host.store())? && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.del(self.key.as_key()).await?;
         if is_ahead || host.degraded() {
             host.reconcile(&self.key).await;

@@ -43,7 +43,7 @@ impl Copies {
                 let name = usage.key.as_key();
                 let revision = machine.store.revision(name, entry.revision);
                 if (revision, is_waking) != (entry.revision, entry.is_waking) {
-                    let (state, pending) = (machine.store.state(name), machine.store.is_pending(name));
+                    let (state, pending) = (machine.store.state(name).unwrap(), machine.store.is_pending(name));
                     let before = std::mem::replace(entry, Entry { state, pending, is_waking, revision });
                     changes.push(Change { place: host.place, key, before });
                 }

@@ -234,7 +234,8 @@ impl Check<'_> {
         let expires =
             self.history.expiring >= newest.stamp || rank.is_some_and(|rank| self.history.expiring_rank > *rank);
         let key = self.run.workload.keys[self.key].key.as_key();
-        let has_fallback = || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).is_some());
+        let has_fallback =
+            || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).unwrap().is_some());
         let is_excused =
             expires || self.run.kills.iter().any(|kill| kill.machine_too && holders.contains(&kill.origin));
         if !is_excused && !states().any(|state| is_whole(state) || is_later(state)) && !has_fallback() {

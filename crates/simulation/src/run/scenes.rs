@@ -1,7 +1,9 @@
 //! Faults in a fixed order, which random plans seldom meet. Each scene fails without one mechanism.
 
 use bytes::Bytes;
+use kv_net::wire::message::Response;
 use kv_node::caller::Why;
+use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::record::{Incarnation, KeyState};
@@ -70,6 +72,10 @@ impl Scene {
         self.run.play(Fault::Cut { lines, data: true, gossip: true });
     }
 
+    fn pause(&mut self, rank: usize, keys: std::ops::Range<usize>) {
+        self.run.play(Fault::PauseInShards { place: self.order[rank], keys });
+    }
+
     /// Has the host of `rank` delete the keys that it owns. Returns whether that is final.
     fn flush(&self, rank: usize) -> bool {
         let node = &self.run.hosts[self.order[rank]].process.as_ref().expect("a running node").node;
@@ -82,10 +88,57 @@ impl Scene {
     }
 
     fn assert_has(&self, rank: usize, value: &'static [u8]) {
-        let body = self.store(rank).state(self.run.workload.keys[0].key.as_key()).map(|state| state.body);
+        let body = self.store(rank).state(self.run.workload.keys[0].key.as_key()).unwrap().map(|state| state.body);
         assert_eq!(body, Some(Body::Bytes(Bytes::from_static(value))), "seed {}", self.run.seed);
         self.run.assert_invariants_held();
     }
+}
+
+/// Needs a pull that fails where its sender cannot look.
+#[test]
+fn a_new_owner_has_the_key_whose_shard_was_busy_on_every_other_host() {
+    let mut scene = Scene::new(1);
+    scene.set(0, b"kept");
+    scene.run.play(Fault::KillHost(scene.order[0]));
+    scene.run.pass(4_000);
+    (1..5).for_each(|rank| scene.pause(rank, 0..1));
+    scene.run.play(Fault::Start(scene.order[0]));
+    scene.run.pass(4_000);
+    assert!(!scene.run.holds(scene.order[0], scene.run.workload.keys[0].slot), "it owns the slot without its key");
+    (1..5).for_each(|rank| scene.pause(rank, 0..0));
+    scene.run.pass(3_000);
+    assert!(scene.run.holds(scene.order[0], scene.run.workload.keys[0].slot));
+    (0..5).for_each(|rank| scene.assert_has(rank, b"kept"));
+}
+
+/// Needs a pull that does not take a busy shard of its own host for a full memory.
+#[test]
+fn a_takeover_waits_until_the_newest_copy_can_be_stored() {
+    let mut scene = Scene::new(1);
+    scene.set(0, b"old");
+    scene.pause(1, 0..1);
+    scene.set(0, b"new");
+    scene.run.play(Fault::KillHost(scene.order[0]));
+    scene.run.pass(5_000);
+    scene.pause(1, 0..0);
+    scene.run.pass(3_000);
+    (1..5).for_each(|rank| scene.assert_has(rank, b"new"));
+}
+
+#[test]
+fn an_owner_with_a_busy_shard_reports_no_miss_and_no_flush() {
+    let mut scene = Scene::new(1);
+    scene.set(0, b"kept");
+    scene.pause(0, 0..1);
+    scene.run.hold_shards(true);
+    assert!(!scene.flush(0));
+    let (node, key) =
+        (&scene.run.hosts[scene.order[0]].process.as_ref().unwrap().node, &scene.run.workload.keys[0].key);
+    let repair = node.replicator.page("n9", 0, &[], false, None);
+    assert!(matches!(repair, Response::Error(_)), "{repair:?}");
+    assert_eq!(node.replicator.fetch(std::slice::from_ref(key), false), Err(Refusal::Busy));
+    scene.run.pass(25_000);
+    (1..5).for_each(|rank| scene.assert_has(rank, b"kept"));
 }
 
 /// Needs the provisional takeover. An application's own session handler uses such plain keys.
@@ -116,7 +169,7 @@ fn a_confirmed_value_outranks_a_counter_that_a_smaller_side_begins() {
         }
         scene.run.pass(1_500);
         for rank in [3, 4] {
-            let state = scene.store(rank).state(scene.run.workload.keys[0].key.as_key());
+            let state = scene.store(rank).state(scene.run.workload.keys[0].key.as_key()).unwrap();
             assert_eq!(state.as_ref().and_then(counter_value), Some(1), "rank {rank}");
         }
         scene.run.heal();
@@ -133,7 +186,7 @@ fn a_confirmed_value_outranks_the_flush_of_a_smaller_side() {
     scene.cut(|from, to| (from < 3) != (to < 3));
     scene.run.pass(4_000);
     assert!(!scene.flush(3));
-    assert_eq!(scene.store(3).held(scene.run.workload.keys[0].key.as_key()), None);
+    assert_eq!(scene.store(3).held(scene.run.workload.keys[0].key.as_key()).unwrap(), None);
     scene.append(b"second,");
     scene.run.heal();
     scene.run.pass(8_000);
@@ -317,7 +370,7 @@ fn with_a_client() -> Run {
 
 fn count_at_a_member(run: &Run) -> Option<i64> {
     let store = &run.hosts[0].machine.as_ref().expect("a running machine").store;
-    store.state(run.workload.keys[0].key.as_key()).as_ref().and_then(kv_store::store::counter_value)
+    store.state(run.workload.keys[0].key.as_key()).unwrap().as_ref().and_then(kv_store::store::counter_value)
 }
 
 /// Needs the closing node to count it: the caller has timed out long before.
@@ -537,7 +590,7 @@ fn an_owner_that_starts_empty_does_not_deny_an_increment_of_its_old_segment() {
         }
         scene.cut(|from, to| (from, to) == (0, 4));
         call(&mut scene.run);
-        let state = scene.store(0).state(scene.run.workload.keys[0].key.as_key());
+        let state = scene.store(0).state(scene.run.workload.keys[0].key.as_key()).unwrap();
         assert_eq!(state.as_ref().and_then(counter_value), Some(1 + i64::from(is_direct)), "seed {seed}");
         scene.run.play(Fault::KillHost(owner));
         // This drops the reply.

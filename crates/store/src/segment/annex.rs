@@ -9,6 +9,7 @@ use super::refusals::Refusals;
 use super::samples::Samples;
 use super::table::{MEMBERS_MAX, SLOTS};
 use super::waits::Waits;
+use crate::metrics::Dropped;
 use crate::reason::ReasonCell;
 
 /// Times are coarse monotonic milliseconds.
@@ -22,8 +23,8 @@ pub struct Annex {
     pub lockless_since_ms: AtomicU64,
     /// When a session lock last found no owner.
     pub lockless_at_ms: AtomicU64,
-    /// Layout 7 has counts of sessions here.
-    _unused: [AtomicU64; 3],
+    /// By [`Dropped`]: the items that a bound has dropped. Layout 7 has three counts of sessions here.
+    dropped: [AtomicU64; 3],
     /// When the next warning about a full memory may be logged.
     pub next_warning_ms: AtomicU64,
     /// The config hash that a standalone node must have; 0: the host is in a cluster.
@@ -133,6 +134,18 @@ pub struct SnapshotStatus {
 }
 
 impl Annex {
+    /// Counts `count` items that a bound has dropped. The node logs them.
+    pub fn count_dropped(&self, what: Dropped, count: usize) {
+        if count != 0 {
+            self.dropped[what as usize].fetch_add(count as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// The items that were dropped since the segment was made, by [`Dropped::ALL`].
+    pub fn dropped(&self) -> [u64; Dropped::ALL.len()] {
+        self.dropped.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
     /// Whether a server still uses the segment.
     #[inline]
     pub fn usage(&self) -> Usage {

@@ -87,6 +87,9 @@ pub struct Segment {
     base: NonNull<u8>,
     size: usize,
     descriptors: Descriptors,
+    /// A bit for each shard that counts as held by a paused process.
+    #[cfg(feature = "testing")]
+    pub(crate) paused_shards: AtomicU64,
 }
 
 // SAFETY: all shared state behind `base` is atomics and process-shared locks, or is written only before sharing.
@@ -183,7 +186,13 @@ impl Segment {
         // SAFETY: the range is this mapping; the advice changes no content.
         let _ = unsafe { rustix::mm::madvise(base, size, Advice::LinuxDontDump) };
         let base = NonNull::new(base.cast::<u8>()).ok_or_else(|| fail(&"mapped at zero"))?;
-        Ok(Self { base, size, descriptors })
+        Ok(Self {
+            base,
+            size,
+            descriptors,
+            #[cfg(feature = "testing")]
+            paused_shards: AtomicU64::new(0),
+        })
     }
 
     fn initialise(&self, random: &[u8; 32]) -> Result<(), std::io::Error> {

@@ -106,7 +106,7 @@ impl NodeState {
 /// One member of the table. A node id keeps its index until the table needs the cell for another.
 #[repr(C)]
 pub struct MemberCell {
-    /// 0: free. 1: in the view. 2: known, not in the view.
+    /// 0: free. 1: in the view. 2: known, not in the view. 3: it has left in order.
     pub presence: AtomicU32,
     /// 1 while the breaker is open: calls for this member are answered degraded at once.
     pub breaker_open: AtomicU32,
@@ -444,7 +444,7 @@ impl Table {
                 named[index as usize] = true;
             }
         }
-        with(2).find(|index| !named[*index as usize])
+        with(3).chain(with(2)).find(|index| !named[*index as usize])
     }
 
     /// The index of `node_id`, if the table has it.

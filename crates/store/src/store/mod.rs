@@ -111,8 +111,10 @@ pub enum Applied {
     Stored,
     /// The copy had nothing new.
     Stale,
-    /// Memory is full, or a paused process holds the shard. Nothing changed.
+    /// Memory is full. Nothing changed.
     Full,
+    /// A paused process holds the shard. Nothing changed.
+    Busy,
 }
 
 /// The result of merging another host's share at the owner.
@@ -245,6 +247,14 @@ impl Store {
     #[cfg(feature = "testing")]
     pub fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
         self.inner.lock(memory::layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
+    }
+
+    /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
+    /// [`Self::hold`], it needs no second thread and takes no time.
+    #[cfg(feature = "testing")]
+    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = crate::record::Key<'a>>) {
+        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.inner.area.hash(key)));
+        self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Holds the lock of one of the eight heaps, as a paused process may.

@@ -84,7 +84,7 @@ fn one_that_was_taken_for_gone_counts_on() {
     // A host that forgot its copies goes on from the compacted amount.
     let mut page = Some(0);
     while let Some(from) = page {
-        page = b.store.forget_copies(from, &Inherited::default());
+        page = b.store.forget_copies(from, &Inherited::default()).unwrap();
     }
     b.take(&c.copy().unwrap());
     b.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();

@@ -41,7 +41,7 @@ fn sent(store: &Store) -> Vec<KeyState> {
 }
 
 fn copy(store: &Store) -> KeyState {
-    KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).expect("a state") }
+    KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap().expect("a state") }
 }
 
 type Op = fn(&Store);
@@ -84,7 +84,7 @@ fn an_older_copy_that_would_live_longer_does_not_come_back() {
         // Whether it was still to be told of when it expired, or swept before.
         for swept in [false, true] {
             let (store, hand, old, told) = expired(begin, end, swept);
-            assert_eq!(store.state(KEY).map(|state| state.ttl_ms), Some(None), "a tombstone is there");
+            assert_eq!(store.state(KEY).unwrap().map(|state| state.ttl_ms), Some(None), "a tombstone is there");
             assert_eq!(store.apply_copy(&old, false), Applied::Stale);
             assert_eq!(store.read(KEY, |_| ()).unwrap(), None);
             let [tombstone] = &told[..] else { panic!("{told:?}") };
@@ -96,7 +96,7 @@ fn an_older_copy_that_would_live_longer_does_not_come_back() {
             assert_eq!(other.read(KEY, |_| ()).unwrap(), None);
             hand.fetch_add(TOMBSTONE_GRACE_MS, Ordering::Relaxed);
             sweep(&store);
-            assert_eq!((store.state(KEY), store.stats().tombstones), (None, 0));
+            assert_eq!((store.state(KEY).unwrap(), store.stats().tombstones), (None, 0));
         }
     }
 }
@@ -111,7 +111,7 @@ fn what_was_to_expire_by_then_leaves_nothing() {
         for swept in [false, true] {
             let (store, _, _, told) = expired(soon, end, swept);
             sweep(&store);
-            assert_eq!((told, store.state(KEY)), (vec![], None));
+            assert_eq!((told, store.state(KEY).unwrap()), (vec![], None));
             assert_eq!((store.stats().entries, store.stats().tombstones, store.stats().bytes_used), (0, 0, 0));
         }
     }
@@ -216,5 +216,5 @@ fn a_whole_copy_over_a_placeholder_that_was_held_up_brings_its_bytes_and_its_exp
     assert_eq!(to.apply_copy(&placeholder, true), Applied::Stored);
     whole.state.ttl_ms = Some(58_500);
     assert_eq!(to.apply_copy(&whole, true), Applied::Stored);
-    assert_eq!((to.ttl(KEY), to.held(KEY).map(|held| held.whole)), (Ok(Ttl::Ms(58_500)), Some(true)));
+    assert_eq!((to.ttl(KEY), to.held(KEY).unwrap().map(|held| held.whole)), (Ok(Ttl::Ms(58_500)), Some(true)));
 }

@@ -258,7 +258,7 @@ fn a_host_without_owners_goes_on_caching_and_keeps_room_for_the_rest() {
     assert_eq!((host.flood(Kind::Cache), host.flood(Kind::NewSession)), (0, 0));
     (0..500).for_each(|number| host.write(Kind::Counter, &format!("count {number}")).unwrap());
     // The new price was evicted. The old one must not outlive it.
-    let price = KeyState { key: KeyBuf::new(key("price")), state: host.store.state(key("price")).unwrap() };
+    let price = KeyState { key: KeyBuf::new(key("price")), state: host.store.state(key("price")).unwrap().unwrap() };
     assert!(price.state.is_tombstone());
     owner.store.replay(&price, TERM);
     assert!(!owner.has("price"));
@@ -393,7 +393,7 @@ fn tombstones_of_short_lived_keys_go_first() {
     assert_eq!(host.store.forgotten_delete(), 0);
     host.flood(Kind::Tombstone);
     assert!(host.store.forgotten_delete() >> 16 > 1_060_000);
-    assert!(["session:{anne}", "price"].iter().all(|name| host.store.state(key(name)).is_some()));
+    assert!(["session:{anne}", "price"].iter().all(|name| host.store.state(key(name)).unwrap().is_some()));
 }
 
 #[test]
@@ -402,9 +402,10 @@ fn a_delete_reaches_the_copies_of_a_key_whose_eviction_was_never_sent() {
     owner.store.set(key("price"), b"7", None, OWNER).unwrap();
     owner.drain().iter().for_each(|copy| _ = other.store.apply_copy(copy, true));
     (0..60_000).for_each(|number| owner.write(Kind::Integer, &number.to_string()).unwrap());
-    assert_eq!(owner.store.state(key("price")), None);
+    assert_eq!(owner.store.state(key("price")).unwrap(), None);
     assert_eq!(owner.store.del(key("price"), OWNER), Ok(false));
-    let tombstone = KeyState { key: KeyBuf::new(key("price")), state: owner.store.state(key("price")).unwrap() };
+    let tombstone =
+        KeyState { key: KeyBuf::new(key("price")), state: owner.store.state(key("price")).unwrap().unwrap() };
     other.store.apply_copy(&tombstone, true);
     assert!(!other.has("price"));
 }

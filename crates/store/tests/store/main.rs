@@ -1,6 +1,7 @@
 //! Tests of the store within one process. `store_processes` and `store_steps` fork, so they are separate binaries.
 
 mod buffer;
+mod busy;
 mod compaction;
 mod expiry;
 mod figures;
@@ -11,6 +12,7 @@ mod ops;
 mod placeholders;
 mod ratelimit_model;
 mod reset;
+mod several_rules;
 mod shares;
 mod snapshot;
 mod threads;

@@ -139,7 +139,7 @@ fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<
         }
         Step::Flush => {
             let there = model.keys().filter(|index| namespace(**index) == b"pool").count();
-            prop_assert_eq!(store.flush(b"pool", &|_| true, owner), there);
+            prop_assert_eq!(store.flush(b"pool", &|_| true, owner).unwrap(), there);
             model.retain(|index, _| namespace(*index) != b"pool");
         }
     }

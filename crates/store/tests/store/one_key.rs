@@ -36,7 +36,7 @@ impl Host {
     }
 
     pub fn copy(&self) -> Option<KeyState> {
-        let state = self.store.state(KEY)?;
+        let state = self.store.state(KEY).unwrap()?;
         if let Some(value) = counter_value(&state) {
             assert_eq!(self.value(), Some(value), "a state says what the store reads: {state:?}");
         }
@@ -44,7 +44,7 @@ impl Host {
     }
 
     pub fn shares(&self) -> Vec<Share> {
-        match self.store.state(KEY).map(|state| state.body) {
+        match self.store.state(KEY).unwrap().map(|state| state.body) {
             Some(Body::Counter(shares)) => shares,
             _ => Vec::new(),
         }

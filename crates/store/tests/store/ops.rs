@@ -114,7 +114,7 @@ fn keys_of_all_lengths_and_namespaces_are_different_keys() {
     for (i, key) in keys.iter().enumerate() {
         assert_eq!(store.incr(*key, 1, None, OWNER).unwrap().value, i as i64 + 2);
     }
-    assert_eq!(store.flush(b"n", &|_| true, OWNER), 9);
+    assert_eq!(store.flush(b"n", &|_| true, OWNER).unwrap(), 9);
     assert_eq!(store.stats().entries as usize, keys.len() - 9);
     store.verify().unwrap();
 }
@@ -123,11 +123,11 @@ fn keys_of_all_lengths_and_namespaces_are_different_keys() {
 fn tombstones_stay_for_their_grace() {
     let (store, hand) = store(4 << 20, true);
     store.incr(key(b"k"), 1, None, OWNER).unwrap();
-    let incarnation = store.state(key(b"k")).unwrap().incarnation;
+    let incarnation = store.state(key(b"k")).unwrap().unwrap().incarnation;
     assert_eq!(store.del(key(b"k"), OWNER), Ok(true));
     assert_eq!(store.del(key(b"k"), OWNER), Ok(false));
     assert_eq!(get(&store, b"k"), None);
-    let state = store.state(key(b"k")).unwrap();
+    let state = store.state(key(b"k")).unwrap().unwrap();
     assert_eq!(state.incarnation, incarnation);
     assert!(matches!(state.body, Body::Tombstone(_)));
     let sweep_all = || {
@@ -147,7 +147,7 @@ fn tombstones_stay_for_their_grace() {
     while !store.sweep(1_000).round_ended {}
     while !store.sweep(1_000).round_ended {}
     assert_eq!((store.stats().tombstones, store.stats().bytes_used), (0, 0));
-    assert_eq!(store.state(key(b"k")), None);
+    assert_eq!(store.state(key(b"k")).unwrap(), None);
     store.verify().unwrap();
 }
 
@@ -273,26 +273,26 @@ fn a_request_is_applied_once_or_voided() {
     };
     assert_eq!(values(incr_by(&store, b"k", &[1, 2, 3], 9, 1)), (vec![Ok(1), Ok(3), Ok(6)], true));
     assert_eq!(incr_by(&store, b"k", &[1], 9, 1), Err(NotApplied(Cause::Rejected)));
-    assert_eq!(store.resolve(9, 1), Ok(()));
-    assert_eq!(store.resolve(9, 2), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(9, 1).unwrap(), Ok(()));
+    assert_eq!(store.resolve(9, 2).unwrap(), Err(NotApplied(Cause::Rejected)));
     assert_eq!(incr_by(&store, b"k", &[1], 9, 2), Err(NotApplied(Cause::Rejected)));
     assert_eq!(values(incr_by(&store, b"k", &[1], 9, 5)).0, vec![Ok(7)]);
-    assert_eq!(store.resolve(9, 3), Err(NotApplied(Cause::Rejected)));
-    assert_eq!(store.resolve(9, 5), Ok(()));
+    assert_eq!(store.resolve(9, 3).unwrap(), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(9, 5).unwrap(), Ok(()));
     assert_eq!(values(incr_by(&store, b"k", &[i64::MAX, 1], 9, 6)).0, vec![Err(Refusal::Overflow), Ok(8)]);
     assert_eq!(values(incr_by(&store, b"k", &[1], 9, 5_000)).0, vec![Ok(9)]);
-    assert_eq!(store.resolve(9, 6), Err(Unknown(Cause::Forgotten)));
-    assert_eq!(store.resolve(9, 4_999), Err(NotApplied(Cause::Rejected)));
-    assert_eq!(store.resolve(9, 5_000), Ok(()));
+    assert_eq!(store.resolve(9, 6).unwrap(), Err(Unknown(Cause::Forgotten)));
+    assert_eq!(store.resolve(9, 4_999).unwrap(), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(9, 5_000).unwrap(), Ok(()));
     // A stream that nobody has heard of is known from then on.
-    assert_eq!(store.resolve(10, 7), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(10, 7).unwrap(), Err(NotApplied(Cause::Rejected)));
     assert_eq!(incr_by(&store, b"k", &[1], 10, 7), Err(NotApplied(Cause::Rejected)));
-    assert!(store.merge_applied(11, &[3, 1, 70]));
+    store.merge_applied(11, &[3, 1, 70]).unwrap();
     assert_eq!(store.applied(11), Some((70, vec![1, 3, 70])));
     assert!(store.applied_lately(68).unwrap().contains(&(11, vec![3, 70])));
     assert!(store.applied_lately(u64::MAX).unwrap().contains(&(11, vec![1, 3, 70])));
-    assert_eq!(store.resolve(11, 2), Err(NotApplied(Cause::Rejected)));
-    assert_eq!(store.resolve(11, 3), Ok(()));
+    assert_eq!(store.resolve(11, 2).unwrap(), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(11, 3).unwrap(), Ok(()));
     assert_eq!(get(&store, b"k").unwrap(), b"9");
     store.verify().unwrap();
 }
@@ -305,8 +305,8 @@ fn streams_beyond_the_table_replace_the_least_recently_used() {
         incr_by(&store, b"k", &[1], stream, 1).unwrap();
         incr_by(&store, b"k", &[1], 1, stream + 1).unwrap();
     }
-    assert_eq!(store.resolve(1, 301), Ok(()));
-    assert_eq!(store.resolve(300, 1), Ok(()));
+    assert_eq!(store.resolve(1, 301).unwrap(), Ok(()));
+    assert_eq!(store.resolve(300, 1).unwrap(), Ok(()));
     assert_eq!(store.applied(2), None);
     assert_eq!(get(&store, b"k").unwrap(), b"600");
 }
@@ -318,25 +318,38 @@ fn a_request_of_a_process_is_applied_once_or_voided() {
     let done = |called: CallResult<_>| called.is_ok();
     assert!(done(incr_by(&store, b"k", &[1], stream, 1)));
     assert_eq!(incr_by(&store, b"k", &[1], stream, 1), Err(NotApplied(Cause::Rejected)));
-    assert_eq!(store.resolve(stream, 1), Ok(()));
-    assert_eq!(store.resolve(stream, 2), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(stream, 1).unwrap(), Ok(()));
+    assert_eq!(store.resolve(stream, 2).unwrap(), Err(NotApplied(Cause::Rejected)));
     assert_eq!(incr_by(&store, b"k", &[1], stream, 2), Err(NotApplied(Cause::Rejected)), "voided");
     assert!(done(incr_by(&store, b"k", &[1], stream, 3)));
     assert!(store.applied_lately(1).unwrap().contains(&(stream, vec![1, 3])));
     // What another host has heard from the owner, in whatever order.
-    assert!(store.merge_applied(stream + 1, &[7, 4, 66]));
-    let results = |ids: [u64; 6]| ids.map(|id| store.resolve(stream + 1, id));
+    store.merge_applied(stream + 1, &[7, 4, 66]).unwrap();
+    let results = |ids: [u64; 6]| ids.map(|id| store.resolve(stream + 1, id).unwrap());
     let (yes, no) = (Ok(()), Err(NotApplied(Cause::Rejected)));
     assert_eq!(results([66, 7, 4, 3, 5, 2]), [yes, yes, yes, no, no, Err(Unknown(Cause::Forgotten))]);
-    assert!(store.merge_applied(stream + 1, &[1_000]));
+    store.merge_applied(stream + 1, &[1_000]).unwrap();
     assert_eq!(
         results([66, 937, 999, 1_000, 1_001, 936]),
         [Err(Unknown(Cause::Forgotten)), no, no, yes, no, Err(Unknown(Cause::Forgotten))]
     );
-    assert_eq!(store.resolve(stream + 2, 1), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(stream + 2, 1).unwrap(), Err(NotApplied(Cause::Rejected)));
     assert_eq!(incr_by(&store, b"k", &[1], stream + 2, 1), Err(NotApplied(Cause::Rejected)));
     assert_eq!(get(&store, b"k").unwrap(), b"2");
     store.verify().unwrap();
+}
+
+#[test]
+fn a_node_whose_record_was_replaced_is_not_told_that_its_request_was_not_applied() {
+    let (store, hand) = store(4 << 20, true);
+    for stream in 1..=300 {
+        hand.fetch_add(1, Ordering::Relaxed);
+        incr_by(&store, b"k", &[1], stream, 1).unwrap();
+    }
+    incr_by(&store, b"k", &[1], 2, 2).unwrap();
+    let results = [(1, 1), (2, 1), (2, 2), (300, 1)].map(|(stream, id)| store.resolve(stream, id).unwrap());
+    assert_eq!(results, [Err(Unknown(Cause::Forgotten)), Err(Unknown(Cause::Forgotten)), Ok(()), Ok(())]);
+    assert_eq!(store.resolve(2, 3).unwrap(), Err(NotApplied(Cause::Rejected)));
 }
 
 #[test]
@@ -349,16 +362,19 @@ fn of_thousands_of_processes_none_is_told_that_its_request_was_not_applied_when_
         hand.fetch_add(1, Ordering::Relaxed);
         incr_by(&store, b"k", &[1], stream(number), 1).unwrap();
     }
-    let results: Vec<CallResult> = (1..=20_000).map(|number| store.resolve(stream(number), 1)).collect();
+    let results: Vec<CallResult> = (1..=20_000).map(|number| store.resolve(stream(number), 1).unwrap()).collect();
     assert!(!results.contains(&Err(NotApplied(Cause::Rejected))));
     assert!(results.iter().rev().take(1_000).all(|result| result.is_ok()), "the latest are known");
-    assert_eq!(store.resolve(1, 1), Ok(()));
+    assert_eq!(store.resolve(1, 1).unwrap(), Ok(()));
     // Nor of one whose first requests were forgotten, when the next one comes.
     incr_by(&store, b"k", &[1], stream(1), 2).unwrap();
-    assert_eq!((store.resolve(stream(1), 1), store.resolve(stream(1), 2)), (Err(Unknown(Cause::Forgotten)), Ok(())));
+    assert_eq!(
+        (store.resolve(stream(1), 1).unwrap(), store.resolve(stream(1), 2).unwrap()),
+        (Err(Unknown(Cause::Forgotten)), Ok(()))
+    );
     // Ten minutes later nobody asks any more, and there is room again.
     hand.fetch_add(700_000, Ordering::Relaxed);
-    assert_eq!(store.resolve(stream(30_000), 1), Err(NotApplied(Cause::Rejected)));
+    assert_eq!(store.resolve(stream(30_000), 1).unwrap(), Err(NotApplied(Cause::Rejected)));
 }
 
 #[test]
@@ -420,7 +436,7 @@ fn a_scan_sees_every_entry_that_stays() {
     let mut cursor = Some(0);
     let mut pages = 0;
     while let Some(at) = cursor {
-        let (copies, next) = store.scan(at, 10_000, &|key| key.name[0] % 2 == 0);
+        let (copies, next) = store.scan(at, 10_000, &|key| key.name[0] % 2 == 0).unwrap();
         seen.extend(copies.into_iter().map(|copy| copy.key));
         // What comes and goes meanwhile hides nothing.
         store.incr(key(format!("new {pages}").as_bytes()), 1, None, OWNER).unwrap();

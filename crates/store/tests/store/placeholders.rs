@@ -47,7 +47,7 @@ impl Host {
 
     /// The key's copy, with the bytes of values up to `whole_max`.
     fn copy(&self, whole_max: u32) -> KeyState {
-        KeyState { key: KeyBuf::new(KEY), state: self.store.state_up_to(KEY, whole_max).unwrap() }
+        KeyState { key: KeyBuf::new(KEY), state: self.store.state_up_to(KEY, whole_max).unwrap().unwrap() }
     }
 
     fn whole(&self) -> KeyState {
@@ -65,7 +65,7 @@ impl Host {
     fn held(&self) -> Vec<Held> {
         let (mut cursor, mut all) = (Some(0), Vec::new());
         while let Some(from) = cursor {
-            let (mut held, next) = self.store.values(from, 0);
+            let (mut held, next) = self.store.values(from, 0).unwrap();
             all.append(&mut held);
             cursor = next;
         }
@@ -166,20 +166,20 @@ fn what_a_placeholder_has_replaced_is_kept_until_its_bytes_are_there() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), Some(50_000), OWNER).unwrap();
     b.take(&a.whole());
-    assert_eq!(b.store.replaced(KEY), None);
+    assert_eq!(b.store.replaced(KEY).unwrap(), None);
     // A placeholder after the other.
     for number in 1..=2 {
         a.store.append(KEY, b"b", OWNER).unwrap();
         b.take(&a.placeholder());
         assert_eq!(b.read(KEY), Read::Placeholder(5_000 + number));
-        let older = b.store.replaced(KEY).expect("kept");
+        let older = b.store.replaced(KEY).unwrap().expect("kept");
         assert_eq!(older.state.body, Body::Bytes(long(b'a').into()));
         assert!(a.whole().state.comes_after(&older.state));
     }
     b.hand.fetch_add(1_000, Ordering::Relaxed);
-    assert_eq!(b.store.replaced(KEY).unwrap().state.ttl_ms, Some(49_000));
+    assert_eq!(b.store.replaced(KEY).unwrap().unwrap().state.ttl_ms, Some(49_000));
     b.take(&a.whole());
-    assert_eq!(b.store.replaced(KEY), None);
+    assert_eq!(b.store.replaced(KEY).unwrap(), None);
     // Not beyond a delete.
     let c = Host::new();
     c.store.set(KEY, b"before", None, OWNER).unwrap();
@@ -190,13 +190,13 @@ fn what_a_placeholder_has_replaced_is_kept_until_its_bytes_are_there() {
     a.take(&before);
     c.store.set(KEY, &long(b'd'), None, OWNER).unwrap();
     a.take(&c.placeholder());
-    assert_eq!(a.store.replaced(KEY).map(|copy| copy.state.body), Some(before.state.body));
+    assert_eq!(a.store.replaced(KEY).unwrap().map(|copy| copy.state.body), Some(before.state.body));
     c.store.del(KEY, OWNER).unwrap();
     a.take(&c.whole());
-    assert_eq!(a.store.replaced(KEY), None);
+    assert_eq!(a.store.replaced(KEY).unwrap(), None);
     c.store.set(KEY, &long(b'e'), None, OWNER).unwrap();
     a.take(&c.placeholder());
-    assert_eq!((a.read(KEY), a.store.replaced(KEY)), (Read::Placeholder(5_000), None));
+    assert_eq!((a.read(KEY), a.store.replaced(KEY).unwrap()), (Read::Placeholder(5_000), None));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn an_owner_goes_back_to_what_a_placeholder_has_replaced_and_only_for_that_place
     b.take(&a.whole());
     a.store.append(KEY, b"b", OWNER).unwrap();
     b.take(&a.placeholder());
-    let (held, older) = (b.held().remove(0), b.store.replaced(KEY));
+    let (held, older) = (b.held().remove(0), b.store.replaced(KEY).unwrap());
     a.store.append(KEY, b"b", OWNER).unwrap();
     b.take(&a.placeholder());
     assert!(!b.store.give_up(&held, older.as_ref(), 2 << 32));
@@ -228,7 +228,7 @@ fn what_an_owner_goes_back_to_lives_no_longer_than_either() {
         a.store.set(KEY, &long(b'a'), after, OWNER).unwrap();
         b.take(&a.placeholder());
         b.hand.fetch_add(1_000, Ordering::Relaxed);
-        let older = b.store.replaced(KEY);
+        let older = b.store.replaced(KEY).unwrap();
         assert!(b.store.give_up(&b.held()[0], older.as_ref(), 2 << 32));
         assert_eq!((b.read(KEY), b.store.ttl(KEY).unwrap()), (Read::Bytes(b"before".to_vec()), left));
     }
@@ -240,12 +240,12 @@ fn what_placeholders_have_replaced_is_kept_for_a_while_and_within_bounds() {
     let number = |number: usize| format!("{number}");
     for name in (0..1_100).map(number) {
         a.store.set(key(&name), b"short", None, OWNER).unwrap();
-        b.take(&KeyState { key: KeyBuf::new(key(&name)), state: a.store.state(key(&name)).unwrap() });
+        b.take(&KeyState { key: KeyBuf::new(key(&name)), state: a.store.state(key(&name)).unwrap().unwrap() });
         a.store.set(key(&name), &[b'l'; 600], None, OWNER).unwrap();
         b.hand.fetch_add(1, Ordering::Relaxed);
-        b.take(&KeyState { key: KeyBuf::new(key(&name)), state: a.store.state_up_to(key(&name), 0).unwrap() });
+        b.take(&KeyState { key: KeyBuf::new(key(&name)), state: a.store.state_up_to(key(&name), 0).unwrap().unwrap() });
     }
-    let kept = |name: usize| b.store.replaced(key(&number(name))).is_some();
+    let kept = |name: usize| b.store.replaced(key(&number(name))).unwrap().is_some();
     // The first 76 had to go. The next is asked for now, so it stays longer than those that nobody wants.
     assert!(!kept(75) && kept(76));
     b.hand.fetch_add(60_000 - 100, Ordering::Relaxed);
@@ -328,7 +328,7 @@ fn a_provisional_owner_evicts_and_limits_without_its_term() {
     for number in 500..800 {
         host.store.set(key(&name(number)), &[b'n'; 2_000], None, OWNER).unwrap();
     }
-    let states: Vec<State> = names.iter().filter_map(|name| host.store.state(key(name))).collect();
+    let states: Vec<State> = names.iter().filter_map(|name| host.store.state(key(name)).unwrap()).collect();
     let evicted = states.iter().filter(|state| matches!(state.body, Body::Placeholder { .. })).count();
     assert!(evicted > 50, "{evicted} are evicted");
     assert!(states.iter().all(|state| state.term == 1));
@@ -348,7 +348,7 @@ fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_placehol
             host.store.set(key(name), &[b'm'; 2_000], None, OWNER).unwrap();
         } else {
             peer.store.set(key(name), &[b'o'; 2_000], None, OWNER).unwrap();
-            let state = peer.store.state(key(name)).unwrap();
+            let state = peer.store.state(key(name)).unwrap().unwrap();
             host.store.apply_copy(&KeyState { key: KeyBuf::new(key(name)), state }, true);
             peer.store.set(key(name), b"", None, OWNER).unwrap();
         }
@@ -359,7 +359,7 @@ fn an_owner_that_evicts_deletes_for_the_cluster_and_others_bytes_become_placehol
         match (mine(name), host.read(key(name))) {
             (true, Read::Bytes(bytes)) => kept += usize::from(bytes == [b'm'; 2_000]),
             (true, Read::Absent) => {
-                let state = host.store.state(key(name)).expect("a tombstone");
+                let state = host.store.state(key(name)).unwrap().expect("a tombstone");
                 assert!(matches!(state.body, Body::Tombstone(_)), "{name}: {state:?}");
                 gone += 1;
             }
@@ -397,7 +397,7 @@ fn what_tells_of_an_eviction_makes_room_once_it_is_sent_and_a_delete_does_not() 
     }
     host.store.verify().unwrap();
     for name in &deleted {
-        let state = host.store.state(key(name)).expect("its tombstone");
+        let state = host.store.state(key(name)).unwrap().expect("its tombstone");
         assert!(matches!(state.body, Body::Tombstone(_)));
     }
 }
@@ -439,7 +439,7 @@ fn a_host_without_own_values_makes_room_for_a_copy_with_placeholders() {
     for number in 0..2_000 {
         let name = name(number);
         peer.store.set(key(&name), &[b'o'; 2_000], None, OWNER).unwrap();
-        let copy = KeyState { key: KeyBuf::new(key(&name)), state: peer.store.state(key(&name)).unwrap() };
+        let copy = KeyState { key: KeyBuf::new(key(&name)), state: peer.store.state(key(&name)).unwrap().unwrap() };
         peer.store.del(key(&name), OWNER).unwrap();
         assert_eq!(host.store.apply_copy(&copy, true), Applied::Stored);
     }
@@ -519,16 +519,16 @@ proptest! {
                     receiver.take(&copy);
                 }
             }
-            if let Some(state) = owner.store.state(KEY) {
+            if let Some(state) = owner.store.state(KEY).unwrap() {
                 history.push(KeyState { key: KeyBuf::new(KEY), state });
             }
             receiver.store.verify().unwrap();
-            if let (Read::Bytes(bytes), Some(state)) = (receiver.read(KEY), receiver.store.state(KEY)) {
+            if let (Read::Bytes(bytes), Some(state)) = (receiver.read(KEY), receiver.store.state(KEY).unwrap()) {
                 prop_assert_eq!(Some(&bytes), written.get(&state.incarnation));
             }
         }
-        let Some(state) = owner.store.state(KEY) else { return Ok(()) };
-        receiver.take(&KeyState { key: KeyBuf::new(KEY), state: owner.store.state_up_to(KEY, 512).unwrap() });
+        let Some(state) = owner.store.state(KEY).unwrap() else { return Ok(()) };
+        receiver.take(&KeyState { key: KeyBuf::new(KEY), state: owner.store.state_up_to(KEY, 512).unwrap().unwrap() });
         let expected = match owner.read(KEY) {
             Read::Bytes(bytes) if bytes.len() > 512 => vec![Read::Placeholder(bytes.len() as u32), Read::Bytes(bytes)],
             other => vec![other],
@@ -568,7 +568,7 @@ fn an_owner_goes_back_to_an_older_copy_of_what_nobody_has_the_bytes_of() {
     gone.hand.fetch_add(1, Ordering::Relaxed);
     gone.store.set(KEY, &[b'n'; 950], Some(60_000), OWNER).unwrap();
     owner.take(&gone.placeholder());
-    let held = owner.store.held(KEY).unwrap();
+    let held = owner.store.held(KEY).unwrap().unwrap();
     let term = 2 << 32;
     owner.hand.fetch_add(10_000, Ordering::Relaxed);
     assert!(owner.store.give_up(&held, Some(&replica.whole()), term));

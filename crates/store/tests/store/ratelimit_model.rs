@@ -207,6 +207,10 @@ fn a_changed_rule_is_kept_from_then_on() {
         let name = [index as u8];
         let (before, after) = (rule(before.0, before.1, Policy::Gcra), rule(after.0, after.1, Policy::Gcra));
         assert!(hit(&name, before, before.limit as i64).allowed);
+        if before.window_ms != after.window_ms {
+            // Within a second, an equal hit would be taken for the same request.
+            hand.fetch_add(1_000, Ordering::Relaxed);
+        }
         let said = hit(&name, after, after.limit as i64);
         assert!(!said.allowed && said.retry_ms <= after.window_ms, "{after:?}: {said:?}");
         hand.fetch_add(said.retry_ms - 1, Ordering::Relaxed);

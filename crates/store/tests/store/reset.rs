@@ -27,19 +27,19 @@ fn value(store: &Store, name: &[u8]) -> Option<i64> {
 }
 
 fn send(from: &Store, to: &Store, name: &[u8]) {
-    let state = from.state(key(name)).unwrap();
+    let state = from.state(key(name)).unwrap().unwrap();
     to.apply_copy(&KeyState { key: KeyBuf::new(key(name)), state }, true);
 }
 
 fn hand_off(from: &Store, to: &Store, name: &[u8]) -> Joined {
-    let state = from.state(key(name)).unwrap();
+    let state = from.state(key(name)).unwrap().unwrap();
     to.merge_handoff(&KeyState { key: KeyBuf::new(key(name)), state }, 2 << 32)
 }
 
 fn forget(store: &Store) {
     let mut page = Some(0);
     while let Some(from) = page {
-        page = store.forget_copies(from, &Inherited::default());
+        page = store.forget_copies(from, &Inherited::default()).unwrap();
     }
     store.verify().unwrap();
 }
@@ -47,13 +47,13 @@ fn forget(store: &Store) {
 fn end_unconfirmed(store: &Store) {
     let mut page = Some(0);
     while let Some(from) = page {
-        page = store.end_unconfirmed(from);
+        page = store.end_unconfirmed(from).unwrap();
     }
     store.verify().unwrap();
 }
 
 fn shares(store: &Store, name: &[u8]) -> Vec<Share> {
-    match store.state(key(name)).map(|state| state.body) {
+    match store.state(key(name)).unwrap().map(|state| state.body) {
         Some(Body::Counter(shares)) => shares,
         _ => Vec::new(),
     }
@@ -128,13 +128,13 @@ fn what_an_owner_counts_apart_is_not_home() {
 fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
     let ((owner, _), (copy, _)) = (host(), host());
     owner.incr(key(b"k"), 10, None, OWNER).unwrap();
-    let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     send(&owner, &copy, b"k");
     assert!(!copy.contradicts(&early, owner.segment().origin()));
     owner.incr(key(b"k"), 1, None, OWNER).unwrap();
     send(&owner, &copy, b"k");
     assert!(!copy.contradicts(&early, owner.segment().origin()), "newer");
-    let mut wrong = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let mut wrong = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     assert!(!copy.contradicts(&wrong, owner.segment().origin()));
     if let Body::Counter(shares) = &mut wrong.state.body {
         shares[0].amount += 1;
@@ -157,13 +157,13 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
 fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     let ((owner, hand), (other, _), (copy, _)) = (host(), host(), host());
     owner.incr(key(b"k"), 10, Some(500), OWNER).unwrap();
-    let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     hand.fetch_add(500, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     other.incr(key(b"k"), 1, None, WriteRole::Degraded).unwrap();
     assert!(matches!(hand_off(&other, &owner, b"k"), Joined::Merged(_)));
     send(&owner, &copy, b"k");
-    let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     assert!(!copy.contradicts(&now, owner.segment().origin()));
     copy.apply_copy(&early, true);
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(1), Some(11)));
@@ -174,7 +174,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
         (shares[0].sequence, shares[0].amount) = (shares[0].sequence - 1, 7);
     }
     assert!(matches!(owner.merge_handoff(&older, 1 << 32), Joined::Merged(_)));
-    let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap() };
+    let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(8), Some(11)));
     assert!(copy.contradicts(&now, owner.segment().origin()));
 }
@@ -190,7 +190,8 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     assert!(owner.adopt_as_owner(key(b"k"), 2 << 32, true));
     send(&owner, &copy, b"k");
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(10), Some(11)));
-    let shown = |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
+    let shown =
+        |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap().unwrap() };
     let more = copy.beyond(&shown(&owner), &origins).expect("one that the owner lacks");
     assert_eq!(copy.beyond(&shown(&owner), &[gone.segment().origin()]), None, "that one tells itself");
     owner.merge_handoff(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
@@ -204,7 +205,8 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
 #[test]
 fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
     let ((gone, hand), (owner, _), (copy, _)) = (host(), host(), host());
-    let shown = |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap() };
+    let shown =
+        |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap().unwrap() };
     gone.set(key(b"k"), b"10", None, OWNER).unwrap();
     send(&gone, &owner, b"k");
     send(&gone, &copy, b"k");
@@ -226,7 +228,7 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
 fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_again() {
     let ((owner, hand), (apart, _)) = (host(), host());
     apart.incr(key(b"k"), 5, Some(60_000), WriteRole::Degraded).unwrap();
-    let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap() };
+    let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap().unwrap() };
     assert!(matches!(hand_off(&apart, &owner, b"k"), Joined::Merged(_)));
     owner.set(key(b"k"), b"1", Some(300), WriteRole::Owner { term: 2 << 32 }).unwrap();
     hand.fetch_add(300, Ordering::Relaxed);

@@ -88,7 +88,7 @@ fn incarnations_of_a_partition_are_summed_under_the_owners() {
     replicate(&a, &c);
     for host in [&a, &b, &c] {
         assert_eq!(host.value(), Some(15));
-        assert_eq!(host.store.state(KEY).unwrap().incarnation, incarnation);
+        assert_eq!(host.store.state(KEY).unwrap().unwrap().incarnation, incarnation);
         host.store.verify().unwrap();
     }
     assert_eq!((b.store.rescan_dirty(), b.lost()), (0, 0));
@@ -169,7 +169,7 @@ fn an_old_copy_adds_nothing_to_a_counter_that_began_after_a_sweep() {
     owns.store.expire(KEY, Some(100), WriteRole::Degraded).unwrap();
     owns.hand.fetch_add(2_000, Ordering::Relaxed);
     while !owns.store.sweep(1_000).round_ended {}
-    assert!(owns.store.state(KEY).is_none());
+    assert!(owns.store.state(KEY).unwrap().is_none());
     begins.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     assert!(matches!(owns.store.merge_handoff(&begins.copy().unwrap(), term), Joined::Merged(_)));
 
@@ -197,7 +197,7 @@ fn what_an_owner_says_has_ended_it_does_not_take_for_news_from_another() {
             owns.store.del(KEY, owner(1)).unwrap();
             owns.hand.fetch_add(700_000, Ordering::Relaxed);
             while !owns.store.sweep(1_000).round_ended {}
-            assert!(owns.store.state(KEY).is_none());
+            assert!(owns.store.state(KEY).unwrap().is_none());
         } else {
             owns.store.expire(KEY, Some(100), WriteRole::Degraded).unwrap();
             owns.hand.fetch_add(100, Ordering::Relaxed);
@@ -276,7 +276,7 @@ fn a_tombstone_needs_no_free_memory() {
     let names: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
     let keys = || names.iter().map(|name| Key { namespace: b"", name: name.as_bytes() });
     let replicate = |key: Key<'_>| {
-        Some(full.store.apply_copy(&KeyState { key: KeyBuf::new(key), state: a.store.state(key)? }, true))
+        Some(full.store.apply_copy(&KeyState { key: KeyBuf::new(key), state: a.store.state(key).unwrap()? }, true))
     };
     let stored =
         |key: &Key<'_>| a.store.incr(*key, 1, None, owner(1)).is_ok() && replicate(*key) == Some(Applied::Stored);
@@ -376,7 +376,7 @@ fn agree(hosts: &[&Host], text: Option<&str>) {
     for host in hosts {
         assert_eq!(host.text().as_deref(), text);
         assert_eq!(host.store.rescan_dirty(), 0);
-        assert!(host.store.state(KEY).is_none_or(|state| state.diverged.is_none()));
+        assert!(host.store.state(KEY).unwrap().is_none_or(|state| state.diverged.is_none()));
         host.store.verify().unwrap();
     }
 }
@@ -720,7 +720,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
         for host in &hosts {
             host.store.verify()?;
             if host.text() != hosts[0].text() {
-                let states = [host.store.state(KEY), hosts[0].store.state(KEY)];
+                let states = [host.store.state(KEY).unwrap(), hosts[0].store.state(KEY).unwrap()];
                 return Err(format!("a host has {:?}, the owner {:?}: {states:#?}", host.text(), hosts[0].text()));
             }
             if host.origin() != hosts[0].origin() && host.store.rescan_dirty() != 0 {

@@ -38,7 +38,7 @@ fn text(store: &Store, name: &str) -> Option<String> {
 }
 
 fn copy(store: &Store, name: &str) -> KeyState {
-    KeyState { key: KeyBuf::new(key(name)), state: store.state_up_to(key(name), 100).unwrap() }
+    KeyState { key: KeyBuf::new(key(name)), state: store.state_up_to(key(name), 100).unwrap().unwrap() }
 }
 
 fn save(store: &Store) -> Vec<u8> {
@@ -136,7 +136,7 @@ fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
         let origins = store.segment().annex().position.predecessors();
         let (inherited, mut page) = (Inherited { origins, expired, loaded_at: 2_000 << 16, leased_at: 0 }, Some(0));
         while let Some(from) = page {
-            page = store.forget_copies(from, &inherited);
+            page = store.forget_copies(from, &inherited).unwrap();
         }
         assert_eq!(
             ["shared", "diverged", "timed"].map(|name| text(&store, name)),

@@ -97,7 +97,7 @@ fn fill(world: &World) {
 /// Leaves a tenth of the memory free, in blocks that are too small for the entry of `KEY`.
 fn leave_scraps(world: &World) {
     let store = &world.store;
-    store.flush(b"n", &|_| true, OWNER);
+    store.flush(b"n", &|_| true, OWNER).unwrap();
     let name = |number: u64| format!("{number}");
     let count = store.stats().bytes_total / 80;
     (0..count).for_each(|number| store.set(filler(&name(number)), b"1", None, OWNER).unwrap());
@@ -119,7 +119,8 @@ fn own_everything(world: &World) {
 }
 
 fn foreign(world: &World, amount: i64) -> KeyState {
-    let incarnation = world.store.state(KEY).map_or(Incarnation { stamp: 7, origin: 77 }, |state| state.incarnation);
+    let incarnation =
+        world.store.state(KEY).unwrap().map_or(Incarnation { stamp: 7, origin: 77 }, |state| state.incarnation);
     let share = Share { origin: 77, incarnation, sequence: world.round, amount };
     let state = State {
         term: 0,
@@ -135,7 +136,7 @@ fn foreign(world: &World, amount: i64) -> KeyState {
 
 /// A set to 9 that another host made over what is here, without an owner.
 fn made_elsewhere(world: &World) -> KeyState {
-    let base = world.store.state(KEY).unwrap();
+    let base = world.store.state(KEY).unwrap().unwrap();
     let incarnation = Incarnation { stamp: base.stamp + 1, origin: 77 };
     let diverged = Some(Diverged { at: base.stamp + 1, amount: 9, sets: true });
     KeyState { key: KeyBuf::new(KEY), state: State { incarnation, diverged, body: Body::Counter(Vec::new()), ..base } }
@@ -218,7 +219,7 @@ fn cases() -> Vec<Case> {
             },
             happened: |world| {
                 let happened = either(world, Some(&BIG), Some(b"5"))?;
-                let diverged = world.store.state(KEY).and_then(|state| state.diverged);
+                let diverged = world.store.state(KEY).unwrap().and_then(|state| state.diverged);
                 if diverged.map(|diverged| diverged.amount) == happened.then_some(5) {
                     Ok(happened)
                 } else {
@@ -286,7 +287,7 @@ fn cases() -> Vec<Case> {
             },
             happened: |world| {
                 for name in fillers() {
-                    let state = world.store.state(filler(&name));
+                    let state = world.store.state(filler(&name)).unwrap();
                     if state.is_some_and(|state| state.body != Body::Bytes(FILLER.to_vec().into())) {
                         return Err(format!("{name} is neither there nor gone"));
                     }
@@ -307,7 +308,7 @@ fn cases() -> Vec<Case> {
             },
             happened: |world| {
                 for name in fillers() {
-                    let state = world.store.state(filler(&name)).map(|state| state.body);
+                    let state = world.store.state(filler(&name)).unwrap().map(|state| state.body);
                     if !matches!(&state, None | Some(Body::Tombstone(_)))
                         && state != Some(Body::Bytes(FILLER[..].into()))
                     {
@@ -354,7 +355,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, &BIG, None, OWNER).unwrap(),
             act: |world| {
-                let (held, _) = world.store.values(0, 0);
+                let (held, _) = world.store.values(0, 0).unwrap();
                 held.iter().for_each(|held| assert!(world.store.drop_bytes(held)));
             },
             happened: |world| either(world, Some(&BIG), Some(b"600 elsewhere")),
@@ -369,7 +370,7 @@ fn cases() -> Vec<Case> {
             },
             happened: |world| {
                 let happened = either(world, Some(b"5"), Some(b"8"))?;
-                let result = world.store.resolve(5, world.request().id);
+                let result = world.store.resolve(5, world.request().id).unwrap();
                 if happened == result.is_ok() { Ok(happened) } else { Err(format!("{happened}, but {result:?}")) }
             },
         },

@@ -8,6 +8,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
+use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
 use super::super::protocol_1::{request_for, response_for};
 use super::*;
@@ -37,12 +38,17 @@ fn arb_shares() -> impl Strategy<Value = Vec<Share>> {
     vec(share, 0..4)
 }
 
+/// A term, a position or a TTL.
+fn arb_number() -> impl Strategy<Value = u64> {
+    0..NUMBER_END
+}
+
 fn arb_kind() -> impl Strategy<Value = Kind> {
     proptest::sample::select(&Kind::ALL[..])
 }
 
 fn arb_ttl_and_kind() -> impl Strategy<Value = (Option<u64>, Option<Kind>)> {
-    (any::<Option<u64>>(), option::of(arb_kind()))
+    (option::of(arb_number()), option::of(arb_kind()))
 }
 
 fn arb_state() -> impl Strategy<Value = State> {
@@ -53,7 +59,7 @@ fn arb_state() -> impl Strategy<Value = State> {
         any::<u32>().prop_map(|len| Body::Placeholder { len }),
     ];
     let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged { at, amount, sets }));
-    (any::<u64>(), any::<u64>(), arb_incarnation(), arb_ttl_and_kind(), diverged, body).prop_map(
+    (arb_number(), any::<u64>(), arb_incarnation(), arb_ttl_and_kind(), diverged, body).prop_map(
         |(term, stamp, incarnation, (ttl_ms, kind), diverged, body)| State {
             term,
             stamp,
@@ -93,7 +99,7 @@ fn arb_refusal() -> impl Strategy<Value = Refusal> {
 }
 
 fn arb_slots() -> impl Strategy<Value = Vec<SlotRange>> {
-    vec((0_u16..16_384, 1_u16..16_384).prop_map(|(first, count)| SlotRange { first, count }), 0..5)
+    vec((0_u16..12_288, 1_u16..=4_096).prop_map(|(first, count)| SlotRange { first, count }), 0..5)
 }
 
 fn arb_op() -> impl Strategy<Value = Op> {
@@ -112,7 +118,7 @@ fn arb_op() -> impl Strategy<Value = Op> {
         vec((arb_key(), arb_limit()).prop_map(|(key, (rule, hit))| Limited { key, rule, hit }), 0..4)
             .prop_map(Op::LimitAll),
         Just(Op::Del),
-        any::<Option<u64>>().prop_map(|ttl_ms| Op::Expire { ttl_ms }),
+        option::of(arb_number()).prop_map(|ttl_ms| Op::Expire { ttl_ms }),
         any::<bool>().prop_map(|bytes| Op::Get { bytes }),
     ]
 }
@@ -123,23 +129,23 @@ fn arb_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::Ping),
         (arb_key(), arb_op()).prop_map(|(key, op)| call(key, op)),
-        (any::<u64>(), any::<u64>(), arb_copies(), vec(applied, 0..3)).prop_map(
+        (arb_number(), arb_number(), arb_copies(), vec(applied, 0..3)).prop_map(
             |(position, after, copies, applied)| Request::Replicate(Batch { position, after, copies, applied })
         ),
         (any::<u64>(), arb_slots(), any::<bool>(), option::of(wants))
             .prop_map(|(cursor, slots, owned, wants)| Request::Sync { cursor, slots, owned, wants }),
         (vec(arb_key(), 0..4), any::<bool>()).prop_map(|(keys, older)| Request::Fetch { keys, older }),
-        (arb_slots(), any::<u64>()).prop_map(|(slots, synced_to)| Request::Claim { slots, synced_to }),
-        (arb_slots(), any::<u64>()).prop_map(|(slots, term)| Request::Announce { slots, term }),
+        (arb_slots(), arb_number()).prop_map(|(slots, synced_to)| Request::Claim { slots, synced_to }),
+        (arb_slots(), arb_number()).prop_map(|(slots, term)| Request::Announce { slots, term }),
         arb_copies().prop_map(Request::Handoff),
         (any::<u64>(), vec(any::<u64>(), 0..5), (".{0,20}", any::<u64>()))
             .prop_map(|(stream, ids, of)| Request::Resolve { stream, ids, of }),
         arb_bytes(64).prop_map(|namespace| Request::Flush { namespace }),
         Just(Request::WasConnected),
-        (any::<u32>(), vec(any::<(u16, u64)>(), 0..5))
+        (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
-        any::<([u64; 8], Option<u64>)>().prop_map(|(n, ttl_ms)| {
+        (any::<[u64; 8]>(), option::of(arb_number())).prop_map(|(n, ttl_ms)| {
             let write =
                 |n: &[u64]| WriteId { incarnation: Incarnation { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
             let request = RequestId { stream: n[0], id: n[1] };
@@ -177,16 +183,16 @@ fn arb_response() -> impl Strategy<Value = Response> {
         any::<bool>().prop_map(|vouches| Response::Pong { vouches }),
         (outcome, option::of(arb_state()), any::<bool>())
             .prop_map(|(outcome, state, degraded)| Response::Reply(Reply { outcome, state, degraded })),
-        (option::of(".{0,20}"), any::<u64>()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
+        (option::of(".{0,20}"), arb_number()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         Just(Response::Voided),
-        (any::<(u64, bool)>(), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
+        ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
             |((position, vouches), full, shortage)| {
                 let shortage = shortage.map(|(kind, bytes)| Shortage { kind, bytes });
                 Response::Acked { position, full, vouches, shortage }
             }
         ),
         (arb_copies(), any::<Option<u64>>()).prop_map(|(copies, next)| Response::Page { copies, next }),
-        (any::<u64>(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
+        (arb_number(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
             term,
             released,
             owners
@@ -477,7 +483,7 @@ fn a_count_beyond_the_remaining_bytes_is_refused() {
     let mut body = BytesMut::from(&(SHARES_MAX as u32 + 1).to_le_bytes()[..]);
     body.resize(4 + SHARES_MAX + 1, 3);
     let frame = Frame { kind: kind::SHARES, id: 1, body: body.freeze() };
-    assert!(matches!(decode_response(frame), Err(WireError::Invalid { what: "number of shares", .. })));
+    assert!(matches!(decode_response(frame), Err(WireError::Invalid { what: "length of a list", .. })));
 }
 
 #[test]
@@ -515,4 +521,26 @@ fn keys_and_values_are_not_copied() {
         panic!("not a set");
     };
     assert!(range.contains(&value.as_ptr()));
+}
+
+#[test]
+fn numbers_out_of_range_are_refused() {
+    let range = |first, count| SlotRange { first, count };
+    let claim = |slots| Request::Claim { slots, synced_to: 0 };
+    let batch = |position| Request::Replicate(Batch { position, after: 0, copies: Vec::new(), applied: Vec::new() });
+    for (request, is_valid) in [
+        (Request::Digest { small_max: 0, slots: vec![(16_383, 0)] }, true),
+        (Request::Digest { small_max: 0, slots: vec![(16_384, 0)] }, false),
+        (Request::Digest { small_max: 0, slots: vec![(0, 0); 16_385] }, false),
+        (claim(vec![range(0, 16_384)]), true),
+        (claim(vec![range(1, 16_384)]), false),
+        (claim(vec![range(0, 16_384), range(0, 1)]), false),
+        (Request::Announce { slots: Vec::new(), term: u64::MAX }, false),
+        (batch(NUMBER_END - 1), true),
+        (batch(u64::MAX), false),
+    ] {
+        let mut out = BytesMut::new();
+        encode_request(1, &request, &mut out);
+        assert_eq!(decode_request(one_frame(&out)).is_ok(), is_valid, "{request:?}");
+    }
 }

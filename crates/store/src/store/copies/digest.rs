@@ -6,6 +6,8 @@
 //!
 //! Tombstones are left out, because hosts drop them at different times. If a missing tombstone matters, the copy that
 //! it should have ended changes the digest.
+//!
+//! A comparison that meets a busy shard finds nothing to repair. The digests still differ, so it is repeated.
 
 use std::collections::BTreeSet;
 
@@ -129,7 +131,7 @@ impl Store {
     /// Whether the local copy has the term, stamp and incarnation of `copy` but other content. A merge cannot repair
     /// that. `copy` comes from the segment `owner`.
     pub fn contradicts(&self, copy: &KeyState, owner: u64) -> bool {
-        let Some(mine) = self.state_up_to(copy.key.as_key(), u32::MAX) else { return false };
+        let Ok(Some(mine)) = self.state(copy.key.as_key()) else { return false };
         let theirs = &copy.state;
         (mine.term, mine.stamp, mine.incarnation) == (theirs.term, theirs.stamp, theirs.incarnation)
             && differ(&mine, theirs, self.segment().origin(), owner)
@@ -139,7 +141,9 @@ impl Store {
     /// departed host that reached only this one. Shares of the segments `live_origins` are ignored: they send their
     /// own.
     pub fn beyond(&self, copy: &KeyState, live_origins: &[u64]) -> Option<State> {
-        let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key())?) else { return None };
+        let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key()).ok()??) else {
+            return None;
+        };
         let Body::Counter(shares) = &mine.body else { return None };
         let later = |share: &Share| {
             let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
@@ -153,7 +157,7 @@ impl Store {
     /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
     /// `term`. A local state of `term` itself does not count: the owner wrote it after it sent `copy`.
     pub fn outranks(&self, copy: &KeyState, term: u64) -> Option<State> {
-        let mine = self.state(copy.key.as_key())?;
+        let mine = self.state(copy.key.as_key()).ok()??;
         let is_news = mine.term < term && mine.comes_after(&copy.state);
         (is_news && !self.is_pending(copy.key.as_key())).then_some(mine)
     }

@@ -5,6 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::error::Refusal;
+use crate::metrics::Dropped;
 use crate::record::{Key, KeyBuf, KeyState};
 use crate::store::memory::buckets::{Buckets, Found, Stuck, cursor_at, resume};
 use crate::store::memory::item::{Form, is_end_marker};
@@ -106,6 +108,7 @@ impl Store {
             }
             let surplus = pass.applied.len().saturating_sub(APPLIED_MAX);
             pass.applied.drain(..surplus);
+            self.segment().annex().count_dropped(Dropped::RequestId, surplus);
             if self.inner.clock.now_ms() >= pass.stuck_until_ms {
                 pass.stuck = Stuck::default();
             }
@@ -211,14 +214,14 @@ impl Store {
     /// Returns about `max_bytes` of states, tombstones included, and the next cursor. `filter` selects the keys and
     /// runs with no lock held.
     ///
-    /// A scan sees every entry that exists throughout, unless a paused process holds its shard. The work per call is
-    /// bounded, so an empty result may still have a next cursor.
+    /// A scan sees every entry that exists throughout. The work per call is bounded, so an empty result may still have
+    /// a next cursor. Errors (the scan can go on from the same cursor): Busy, Damaged.
     pub fn scan(
         &self,
         cursor: u64,
         max_bytes: usize,
         filter: &dyn Fn(Key<'_>) -> bool,
-    ) -> (Vec<KeyState>, Option<u64>) {
+    ) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
         self.scan_up_to(cursor, max_bytes, &|key| filter(key).then_some(u32::MAX))
     }
 
@@ -229,42 +232,43 @@ impl Store {
         cursor: u64,
         max_bytes: usize,
         whole_max: &dyn Fn(Key<'_>) -> Option<u32>,
-    ) -> (Vec<KeyState>, Option<u64>) {
+    ) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
         const ENTRIES_PER_CALL: usize = 16_384;
-        let (mut copies, mut bytes, mut seen, mut stuck) = (Vec::new(), 0, 0, Stuck::default());
+        let (mut copies, mut bytes, mut seen) = (Vec::new(), 0, 0);
         let (first, first_in) = resume(cursor);
         for group in self.inner.area.groups_from(first) {
             if seen >= ENTRIES_PER_CALL {
-                return (copies, Some(cursor_at(group, 0)));
+                return Ok((copies, Some(cursor_at(group, 0))));
             }
-            let keys = self.keys_of(group, first_in(group), &mut stuck);
+            let keys = self.keys_of(group, first_in(group))?;
             seen += keys.len().max(1);
             for (reference, key) in keys {
                 let Some(whole_max) = whole_max(key.as_key()) else { continue };
                 if bytes >= max_bytes {
-                    return (copies, Some(cursor_at(group, reference)));
+                    return Ok((copies, Some(cursor_at(group, reference))));
                 }
-                let state = self.state_up_to(key.as_key(), whole_max);
+                let state = self.state_up_to(key.as_key(), whole_max)?;
                 // A new owner would adopt a diverged placeholder, and the writer may have replaced its bytes by then.
                 let is_diverged = state.as_ref().and_then(|it| it.diverged).is_some_and(|write| write.sets);
-                if let Some(state) = if is_diverged { self.state(key.as_key()) } else { state } {
+                if let Some(state) = if is_diverged { self.state(key.as_key())? } else { state } {
                     bytes += 128 + key.as_bytes().len() + size_of_body(&state.body);
                     copies.push(KeyState { key, state });
                 }
             }
         }
-        (copies, None)
+        Ok((copies, None))
     }
 
-    /// The keys of a group with their references, from the reference `first` on, tombstones included.
-    pub(crate) fn keys_of(&self, group: usize, first: u32, stuck: &mut Stuck) -> Vec<(u32, KeyBuf)> {
-        let Some(locked) = stuck.lock(&self.inner, group) else { return Vec::new() };
+    /// The keys of a group with their references, from the reference `first` on, tombstones included. Errors:
+    /// Busy, Damaged.
+    pub(crate) fn keys_of(&self, group: usize, first: u32) -> Result<Vec<(u32, KeyBuf)>, Refusal> {
+        let locked = self.inner.lock_group(group)?;
         let key_of = |reference| {
             let mut bytes = Vec::new();
             let namespace_len = self.inner.area.read_key(reference, &mut bytes);
             Some((reference, KeyBuf::from_parts(bytes.into(), namespace_len)?))
         };
-        locked.group_from(group, first).into_iter().filter_map(key_of).collect()
+        Ok(locked.group_from(group, first).into_iter().filter_map(key_of).collect())
     }
 }
 

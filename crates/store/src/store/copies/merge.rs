@@ -17,6 +17,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
@@ -678,7 +679,7 @@ impl Store {
             Err(_) if copy.state.is_tombstone() => apply(Room::Free, true),
             applied => applied,
         }
-        .unwrap_or(Applied::Full)
+        .unwrap_or_else(|fail| if fail == Fail::Refused(Refusal::Busy) { Applied::Busy } else { Applied::Full })
     }
 
     /// Hinted handoff: as the owner in `term`, merges the shares of another host's state.

@@ -1,7 +1,8 @@
 //! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
 
+use crate::error::Refusal;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
-use crate::store::memory::buckets::{Found, Stuck};
+use crate::store::memory::buckets::Found;
 use crate::store::memory::item::{Content, Form};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -55,19 +56,20 @@ impl Store {
         done.unwrap_or(false)
     }
 
-    /// Describes the local copy of a byte value; `None`: no such key, or a counter.
-    pub fn held(&self, key: Key<'_>) -> Option<Held> {
+    /// Describes the local copy of a byte value; `None`: no such key, or a counter. Errors: Busy, Damaged.
+    pub fn held(&self, key: Key<'_>) -> Result<Option<Held>, Refusal> {
         let hash = self.inner.area.hash(key);
-        let locked = self.inner.lock(shard_of(hash)).ok()?;
-        let reference = locked.find(key, hash)?;
-        let item = locked.load(reference);
-        let len = item.form.len().filter(|_| item.is_live(self.inner.clock.now_ms()))?;
-        Some(Held {
-            key: KeyBuf::new(key),
-            incarnation: item.incarnation,
-            len,
-            whole: matches!(item.form, Form::Bytes(_)),
-        })
+        let locked = self.inner.lock(shard_of(hash))?;
+        let live = locked.find(key, hash).map(|reference| locked.load(reference));
+        Ok(live.filter(|item| item.is_live(self.inner.clock.now_ms())).and_then(|item| {
+            let whole = matches!(item.form, Form::Bytes(_));
+            Some(Held { key: KeyBuf::new(key), incarnation: item.incarnation, len: item.form.len()?, whole })
+        }))
+    }
+
+    /// Whether the local copy is a placeholder. Errors: Busy, Damaged.
+    pub fn lacks_bytes(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        Ok(self.held(key)?.is_some_and(|held| !held.whole))
     }
 
     /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of
@@ -96,15 +98,15 @@ impl Store {
     }
 
     /// Returns the next live values and placeholders of more than `over` bytes, and the next cursor. A scan sees every
-    /// value that exists throughout, unless a paused process holds its shard.
-    pub fn values(&self, cursor: u64, over: u32) -> (Vec<Held>, Option<u64>) {
+    /// value that exists throughout. Errors: Busy, Damaged.
+    pub fn values(&self, cursor: u64, over: u32) -> Result<(Vec<Held>, Option<u64>), Refusal> {
         let area = &self.inner.area;
-        let (mut values, mut stuck, mut seen) = (Vec::new(), Stuck::default(), 0);
+        let (mut values, mut seen) = (Vec::new(), 0);
         for group in area.groups_from(cursor as usize) {
             if seen >= ENTRIES_PER_CALL {
-                return (values, Some(group as u64));
+                return Ok((values, Some(group as u64)));
             }
-            let Some(locked) = stuck.lock(&self.inner, group) else { continue };
+            let locked = self.inner.lock_group(group)?;
             let now_ms = self.inner.clock.now_ms();
             for Found { reference, .. } in locked.group(group) {
                 seen += 1;
@@ -122,6 +124,6 @@ impl Store {
                 }
             }
         }
-        (values, None)
+        Ok((values, None))
     }
 }

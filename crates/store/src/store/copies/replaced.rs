@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::error::Refusal;
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
+use crate::store::Held;
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::{Store, StoreCore};
@@ -99,9 +101,12 @@ impl Locked<'_> {
 
 impl Store {
     /// The value that the key's current placeholder replaced, if it is still kept. It is the newest value whose bytes
-    /// this host has; other hosts may have newer ones.
-    pub fn replaced(&self, key: Key<'_>) -> Option<KeyState> {
-        let held = self.held(key).filter(|held| !held.whole)?;
+    /// this host has; other hosts may have newer ones. Errors: Busy, Damaged.
+    pub fn replaced(&self, key: Key<'_>) -> Result<Option<KeyState>, Refusal> {
+        Ok(self.held(key)?.filter(|held| !held.whole).and_then(|held| self.replaced_by(held)))
+    }
+
+    fn replaced_by(&self, held: Held) -> Option<KeyState> {
         let mut kept = self.inner.replaced.lock();
         let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.incarnation, held.len))?;
         older.wanted_ms = self.inner.clock.now_ms();

@@ -1,7 +1,7 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
+use crate::error::Refusal;
 use crate::record::{Key, KeyBuf};
-use crate::store::memory::buckets::Stuck;
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -64,6 +64,8 @@ impl Locked<'_> {
         }
         let known =
             item.term != 0 && !(is_inherited(item.incarnation.origin) && item.incarnation.stamp > inherited.leased_at);
+        // A walk that is repeated meets its own result.
+        let known = known || (item.term, item.stamp) == (0, UNCONFIRMED);
         (item.term, item.stamp) = (0, if known { UNCONFIRMED } else { 0 });
         self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
         Ok(())
@@ -82,56 +84,52 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter with an unacknowledged own share keeps
-    /// only that share. The work per call is bounded. Returns the next cursor; `None`: done.
-    pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Option<usize> {
+    /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter with an unacknowledged own
+    /// share keeps only that share. The work per call is bounded. Returns the next cursor; `None`: done. Errors (the
+    /// call can be repeated): Busy, Damaged.
+    pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Result<Option<usize>, Refusal> {
         self.walk(from, Walk::Forget(inherited))
     }
 
-    /// Some of the keys that [`Store::end_unconfirmed`] would drop, and the next cursor, as for [`Store::scan`].
-    pub fn unconfirmed_keys(&self, cursor: u64) -> (Vec<KeyBuf>, Option<u64>) {
-        let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0));
-        (
-            copies
-                .into_iter()
-                .filter(|copy| (copy.state.term, copy.state.stamp) == (0, UNCONFIRMED))
-                .map(|copy| copy.key)
-                .collect(),
-            next,
-        )
+    /// Some of the keys that [`Store::end_unconfirmed`] would drop. Cursors and errors are those of [`Store::scan`].
+    pub fn unconfirmed_keys(&self, cursor: u64) -> Result<(Vec<KeyBuf>, Option<u64>), Refusal> {
+        let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0))?;
+        let unconfirmed = copies.into_iter().filter(|copy| (copy.state.term, copy.state.stamp) == (0, UNCONFIRMED));
+        Ok((unconfirmed.map(|copy| copy.key).collect(), next))
     }
 
     /// Drops own shares of incarnations that an owner knew but no owner has sent since, and counts them as lost. Call
-    /// it after [`Store::forget_copies`] and a pull from every owner. Returns the next cursor; `None`: done.
-    pub fn end_unconfirmed(&self, from: usize) -> Option<usize> {
+    /// it after a pull from every owner. Cursors and errors are those of [`Store::forget_copies`].
+    pub fn end_unconfirmed(&self, from: usize) -> Result<Option<usize>, Refusal> {
         self.walk(from, Walk::Confirm)
     }
 
-    fn walk(&self, from: usize, walk: Walk<'_>) -> Option<usize> {
-        let (mut stuck, mut seen) = (Stuck::default(), 0);
+    fn walk(&self, from: usize, walk: Walk<'_>) -> Result<Option<usize>, Refusal> {
+        let mut seen = 0;
         for group in self.inner.area.groups_from(from) {
             if seen >= ENTRIES_PER_CALL {
-                return Some(group);
+                return Ok(Some(group));
             }
-            for (_, key) in self.keys_of(group, 0, &mut stuck) {
-                self.walk_key(&key, walk);
-                seen += 1;
-            }
+            seen += self.walk_group(group, walk)?;
         }
-        None
+        Ok(None)
     }
 
-    fn walk_key(&self, key: &KeyBuf, walk: Walk<'_>) {
-        let key = key.as_key();
-        let hash = self.inner.area.hash(key);
-        // If a paused process holds the shard or memory is full, the entry stays as it is.
-        let _ = self.attempt(hash, |locked| {
-            debug_assert_eq!(shard_of(hash), locked.index);
-            match walk {
-                Walk::Forget(inherited) => locked.forget_copy(key, hash, inherited)?,
-                Walk::Confirm => locked.confirm(key, hash),
-            }
-            Ok(())
-        });
+    fn walk_group(&self, group: usize, walk: Walk<'_>) -> Result<usize, Refusal> {
+        let keys = self.keys_of(group, 0)?;
+        for (_, key) in &keys {
+            let (key, hash) = (key.as_key(), self.inner.area.hash(key.as_key()));
+            let walked = self.run(hash, |locked| {
+                debug_assert_eq!(shard_of(hash), locked.index);
+                match walk {
+                    Walk::Forget(inherited) => locked.forget_copy(key, hash, inherited)?,
+                    Walk::Confirm => locked.confirm(key, hash),
+                }
+                Ok(())
+            });
+            // In a full memory the entry stays as it is.
+            walked.or_else(|refusal| if refusal == Refusal::MemoryFull { Ok(()) } else { Err(refusal) })?;
+        }
+        Ok(keys.len())
     }
 }

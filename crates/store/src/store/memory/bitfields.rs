@@ -111,7 +111,8 @@ impl Shape {
     pub const DIVERGED: u64 = 1 << 59;
     /// An older copy may outlive this entry, so the entry leaves a tombstone when it expires.
     pub const SHORTENED: u64 = 1 << 60;
-    /// The entry ends with room for the sequence and the amount of its incarnation's first share.
+    /// The entry ends with room for the sequence and the amount of its incarnation's first share. A limit
+    /// without such a share keeps its window there.
     pub const SHARE_ROOM: u64 = 1 << 61;
     /// That room holds the share.
     pub const FIRST_SHARE: u64 = 1 << 62;

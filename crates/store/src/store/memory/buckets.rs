@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::layout::{Area, KINDS};
 use super::shard::Locked;
+use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::store::StoreCore;
 
@@ -138,7 +139,8 @@ pub(crate) fn resume(cursor: u64) -> (usize, impl Fn(usize) -> u32) {
     (first, move |group| if group == first { cursor as u32 } else { 0 })
 }
 
-/// Shards whose lock timed out during one walk. The walk waits once per shard, not once per group.
+/// Shards whose lock timed out during one walk. The walk waits once per shard, not once per group. It suits only a walk
+/// that is repeated: any other must return the refusal of [`StoreCore::lock_group`].
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Stuck(u64);
 
@@ -152,6 +154,13 @@ impl Stuck {
         let locked = inner.lock(shard).ok();
         self.0 |= u64::from(locked.is_none()) << shard;
         locked
+    }
+}
+
+impl StoreCore {
+    /// Locks the shard of `group`. Errors: Busy, Damaged.
+    pub(crate) fn lock_group(&self, group: usize) -> Result<Locked<'_>, Refusal> {
+        self.lock(self.area.shard_of_bucket(group * GROUP))
     }
 }
 

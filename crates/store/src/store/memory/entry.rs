@@ -6,7 +6,7 @@ use super::bitfields::join;
 use super::buckets::Buckets;
 use super::chain::{Part, header_of_block};
 use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, is_end_marker, sort_records};
-use super::layout::{ENTRY_HEAD, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, STAMP, Shape, shard_of, unpair};
+use super::layout::{ENTRY_HEAD, EntryRef, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, STAMP, Shape, shard_of, unpair};
 use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
@@ -51,7 +51,38 @@ fn shares_before(value: i64) -> usize {
     (value as u64 >> 32) as usize
 }
 
-impl<'s> Locked<'s> {
+impl<'a> EntryRef<'a> {
+    /// The last two words of an entry with [`Shape::SHARE_ROOM`].
+    #[inline]
+    fn room(self, shape: Shape) -> [&'a AtomicU64; 2] {
+        let end = (entry_granules(shape) * GRANULE / 8).min(self.words.len());
+        [&self.words[end - 2], &self.words[end - 1]]
+    }
+
+    /// The room, while no share needs it.
+    #[inline]
+    fn spare_room(self) -> Option<[&'a AtomicU64; 2]> {
+        let shape = self.shape();
+        (shape.has(Shape::SHARE_ROOM) && !shape.has(Shape::FIRST_SHARE)).then(|| self.room(shape))
+    }
+
+    /// The window in which this host has counted the hits of a limit's counter. Copies and snapshots lack it.
+    #[inline]
+    pub fn window_ms(self) -> Option<u64> {
+        let [of, window_ms] = self.spare_room()?.map(|word| word.load(Ordering::Acquire));
+        (of == !self.incarnation().stamp).then_some(window_ms)
+    }
+
+    /// Notes the window of this incarnation, under the lock. It needs no transaction: the later store validates it.
+    pub fn set_window_ms(self, window_ms: u64) {
+        if let Some([of, window]) = self.spare_room() {
+            window.store(window_ms, Ordering::Relaxed);
+            of.store(!self.incarnation().stamp, Ordering::Release);
+        }
+    }
+}
+
+impl Locked<'_> {
     /// The entry of a key, tombstones included.
     pub fn find(&self, key: Key<'_>, hash: u64) -> Option<u32> {
         self.entries_of(self.area.bucket_of(hash)).find(|reference| {
@@ -92,7 +123,7 @@ impl<'s> Locked<'s> {
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
         let (incarnation, mut shares) = (entry.incarnation(), Vec::new());
         if shape.has(Shape::FIRST_SHARE) {
-            let [sequence, amount] = self.share_room(reference, shape).map(|word| word.load(Ordering::Relaxed));
+            let [sequence, amount] = entry.room(shape).map(|word| word.load(Ordering::Relaxed));
             shares.push(Share { origin: incarnation.origin, incarnation, sequence, amount: amount as i64 });
         }
         if entry.chain() != 0 && records != 0 {
@@ -115,12 +146,6 @@ impl<'s> Locked<'s> {
             shares,
             compactions,
         }
-    }
-
-    /// The last two words of an entry with [`Shape::SHARE_ROOM`].
-    fn share_room(&self, reference: u32, shape: Shape) -> [&'s AtomicU64; 2] {
-        let last = reference.wrapping_add(entry_granules(shape) as u32 - 1);
-        [0, 1].map(|index| self.area.word(last, index))
     }
 
     /// The chain of an entry's key; 0: the entry holds its key.
@@ -275,6 +300,8 @@ impl<'s> Locked<'s> {
         let first = records.iter().position(is_first).filter(|_| item.form.len().is_none());
         // A counter in a cluster has that room from the start. Its own share moves there when the host restarts.
         let has_room = first.is_some() || item.form == Form::Counter && self.inner.options.clustered;
+        // A limit keeps its window there.
+        let has_room = has_room || kind == Kind::Limit && key.is_limit();
         let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
         let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
@@ -294,7 +321,7 @@ impl<'s> Locked<'s> {
             _ => self.build(Part::Content, &encode(&records), bytes).map_err(|bytes| need(bytes, false))?,
         };
         if let Some(Share { sequence, amount, .. }) = first {
-            let [sequence_word, amount_word] = self.share_room(reference, shape);
+            let [sequence_word, amount_word] = self.area.checked_entry(reference).room(shape);
             self.put(sequence_word, sequence);
             self.put(amount_word, amount as u64);
         }

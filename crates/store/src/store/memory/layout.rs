@@ -132,6 +132,8 @@ pub(crate) struct Global {
 pub(crate) struct StreamIds {
     pub id: AtomicU64,
     pub last: AtomicU64,
+    /// Ids below this one may have been applied under an earlier record of the stream.
+    pub first: AtomicU64,
     /// The time of the last use. Written outside of transactions.
     pub used: AtomicU64,
     pub bits: [AtomicU64; (IDS_KEPT / 64) as usize],

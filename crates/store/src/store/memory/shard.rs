@@ -84,6 +84,10 @@ impl StoreCore {
 
     /// Like [`Self::lock`]. Without `waits` it refuses a shard that is held.
     pub(crate) fn lock_if(&self, index: usize, waits: bool) -> Result<Locked<'_>, Refusal> {
+        #[cfg(feature = "testing")]
+        if self.area.segment().paused_shards.load(Ordering::Relaxed).checked_shr(index as u32).unwrap_or(0) & 1 != 0 {
+            return Err(Refusal::Busy);
+        }
         let shard = self.area.shard(index);
         let (guard, recovered) = self.take(&shard.lock, waits)?;
         if recovered {

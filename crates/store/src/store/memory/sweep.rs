@@ -6,7 +6,9 @@ use super::buckets::{Buckets, Found, GROUP, Stuck};
 use super::item::{Item, is_end_marker};
 use super::layout::{Meta, Shape};
 use super::shard::Locked;
+use crate::error::Refusal;
 use crate::record::Key;
+use crate::segment::damage::guard;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
 /// How long the sweep keeps an expired counter that has end markers: a little longer than a share can be in transit.
@@ -184,14 +186,15 @@ impl Store {
     }
 
     /// Deletes the live keys of a namespace that pass `filter` (called with no lock held), and returns their number.
-    /// Skips shards that a paused process holds.
-    pub fn flush(&self, namespace: &[u8], filter: &dyn Fn(Key<'_>) -> bool, role: WriteRole) -> usize {
-        let mut stuck = Stuck::default();
-        let keys = self.inner.area.groups_from(0).flat_map(|group| self.keys_of(group, 0, &mut stuck));
-        keys.filter(|(_, key)| {
-            let key = key.as_key();
-            key.namespace == namespace && filter(key) && self.del(key, role).unwrap_or(false)
-        })
-        .count()
+    /// Errors (some keys may be deleted): Busy, Damaged.
+    pub fn flush(&self, namespace: &[u8], filter: &dyn Fn(Key<'_>) -> bool, role: WriteRole) -> Result<usize, Refusal> {
+        let mut deleted = 0;
+        for group in self.inner.area.groups_from(0) {
+            for (_, key) in guard(|| self.keys_of(group, 0))?? {
+                let key = key.as_key();
+                deleted += usize::from(key.namespace == namespace && filter(key) && self.del(key, role)?);
+            }
+        }
+        Ok(deleted)
     }
 }

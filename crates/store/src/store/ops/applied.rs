@@ -23,14 +23,14 @@ const WORDS: usize = (IDS_KEPT / 64) as usize;
 /// Ids remembered per stream of a PHP process.
 const PROCESS_IDS_KEPT: u64 = u64::BITS as u64;
 
-/// How long a node may try to resolve a request of a process, in milliseconds. Members are remembered equally long.
-const PROCESS_STREAM_KEPT_MS: u64 = 600_000;
+/// How long a node may try to resolve a request, in milliseconds. Members are remembered equally long.
+const STREAM_KEPT_MS: u64 = 600_000;
 
 impl ProcessStreamIds {
     /// Whether another stream may reuse this record at `now_ms`.
     fn is_reusable(&self, now_ms: u64) -> bool {
         self.id.load(Ordering::Relaxed) == 0
-            || now_ms.saturating_sub(self.used.load(Ordering::Relaxed)) > PROCESS_STREAM_KEPT_MS
+            || now_ms.saturating_sub(self.used.load(Ordering::Relaxed)) > STREAM_KEPT_MS
     }
 
     /// The result of request `id`. A request that has not arrived counts as not applied.
@@ -91,8 +91,11 @@ impl Locked<'_> {
         let age = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
         let index = streams.min_by_key(|i| (age(&area.stream(*i).id) != 0, age(&area.stream(*i).used)))?;
         let cell = area.stream(index);
+        // If even the oldest record is in use, this stream may have lost its record in the same way.
+        let is_crowded = age(&cell.id) != 0 && now.saturating_sub(age(&cell.used)) <= STREAM_KEPT_MS;
         cell.used.store(now, Ordering::Relaxed);
         self.put_shared(&cell.id, stream);
+        self.put_shared(&cell.first, if is_crowded { u64::MAX } else { 0 });
         self.put_shared(&cell.last, 0);
         for word in &cell.bits {
             if word.load(Ordering::Relaxed) != 0 {
@@ -127,6 +130,10 @@ impl Locked<'_> {
         let cell = &self.area.stream(index).bits[word];
         let bits = self.get(cell);
         self.put_shared(cell, bits | bit);
+        let first = &self.area.stream(index).first;
+        if self.get(first) == u64::MAX {
+            self.put_shared(first, id);
+        }
     }
 
     /// The index of a PHP process's stream. The caller holds their shared lock.
@@ -206,13 +213,9 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// The result of a request. If it was not applied, this voids its id, so that a late original is refused. If a
-    /// paused process holds the lock, the result is Unknown and nothing is voided.
-    pub fn resolve(&self, stream: u64, id: u64) -> CallResult {
-        self.try_resolve(stream, id).unwrap_or(Err(Unknown(Cause::Forgotten)))
-    }
-
-    fn try_resolve(&self, stream: u64, id: u64) -> Result<CallResult, Refusal> {
+    /// The result of a request. If it was not applied, this voids its id, so that a late original is refused. Errors
+    /// (nothing is voided): Busy, Damaged.
+    pub fn resolve(&self, stream: u64, id: u64) -> Result<CallResult, Refusal> {
         let mut locked = self.inner.lock(SIDE_SHARD)?;
         locked.take_ids_lock()?;
         if stream & PROCESS_STREAM != 0 {
@@ -222,31 +225,29 @@ impl Store {
         }
         let Some(index) = locked.stream(stream, true) else { return Ok(Err(Unknown(Cause::Forgotten))) };
         let cell = locked.area.stream(index);
+        let may_be_forgotten = id < locked.get(&cell.first);
         let last = locked.get(&cell.last);
         let (word, bit) = Locked::bit(id);
         let result = if id > ID_MAX {
             Err(NotApplied(Cause::Rejected))
-        } else if id > last {
-            locked.raise(index, id);
-            Err(NotApplied(Cause::Rejected))
-        } else if last - id >= IDS_KEPT {
-            Err(Unknown(Cause::Forgotten))
-        } else if locked.get(&cell.bits[word]) & bit != 0 {
+        } else if id <= last && last - id < IDS_KEPT && locked.get(&cell.bits[word]) & bit != 0 {
             Ok(())
+        } else if may_be_forgotten || last.saturating_sub(id) >= IDS_KEPT {
+            Err(Unknown(Cause::Forgotten))
         } else {
             Err(NotApplied(Cause::Rejected))
         };
+        if (last + 1..=ID_MAX).contains(&id) {
+            locked.raise(index, id);
+        }
         locked.commit();
         Ok(result)
     }
 
-    /// Records that the owner has applied these requests of `stream`. If a paused process holds the lock, this records
-    /// nothing and returns `false`.
-    pub fn merge_applied(&self, stream: u64, ids: &[u64]) -> bool {
-        let Ok(mut locked) = self.inner.lock(SIDE_SHARD) else { return false };
-        if locked.take_ids_lock().is_err() {
-            return false;
-        }
+    /// Records that the owner has applied these requests of `stream`. Errors (nothing is recorded): Busy, Damaged.
+    pub fn merge_applied(&self, stream: u64, ids: &[u64]) -> Result<(), Refusal> {
+        let mut locked = self.inner.lock(SIDE_SHARD)?;
+        locked.take_ids_lock()?;
         if stream & PROCESS_STREAM != 0 {
             if let Some(record) = locked.process_stream(stream, ids.iter().min().copied()) {
                 ids.iter().filter(|id| **id <= ID_MAX).for_each(|id| locked.record_result(record, *id, true));
@@ -263,7 +264,7 @@ impl Store {
             }
         }
         locked.commit();
-        true
+        Ok(())
     }
 
     /// The applied ids of each stream: among the last `count` for a node, all known ones for a PHP process. `None`: a

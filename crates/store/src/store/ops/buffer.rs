@@ -252,9 +252,9 @@ impl Store {
                 continue;
             }
             match self.resolve(stream, id) {
-                Ok(()) => self.free_buffered(&buffered),
-                Err(Unknown(_)) => self.lose_buffered(&buffered, Lost::Unresolved),
-                Err(NotApplied(_)) => {
+                Ok(Ok(())) => self.free_buffered(&buffered),
+                Ok(Err(Unknown(_))) | Err(_) => self.lose_buffered(&buffered, Lost::Unresolved),
+                Ok(Err(NotApplied(_))) => {
                     self.note_sent(&buffered, None);
                     found.push((buffered, None));
                 }

@@ -429,8 +429,9 @@ impl Store {
     /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
     #[inline(always)]
     pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
-        self.inner
-            .try_increment(key, self.inner.area.hash(key), role, |value, _| Some((value.checked_add(by)?, Meta::USE)))
+        self.inner.try_increment(key, self.inner.area.hash(key), role, |_, value, _| {
+            Some((value.checked_add(by)?, Meta::USE))
+        })
     }
 
     /// Like [`Self::incr`], under the shard's lock.
@@ -548,18 +549,18 @@ impl Store {
     }
 
     /// The complete state of a key, which may be a tombstone. The own share gets a fresh sequence. `None`: the key is
-    /// unknown or expired, or a paused process holds its shard.
-    pub fn state(&self, key: Key<'_>) -> Option<State> {
+    /// unknown or expired. Errors: Busy, Damaged.
+    pub fn state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         self.state_up_to(key, u32::MAX)
     }
 
     /// Like [`Self::state`], but a value of more than `whole_max` bytes becomes a placeholder.
-    pub fn state_up_to(&self, key: Key<'_>, whole_max: u32) -> Option<State> {
+    pub fn state_up_to(&self, key: Key<'_>, whole_max: u32) -> Result<Option<State>, Refusal> {
         let hash = self.inner.area.hash(key);
-        let locked = self.inner.lock(shard_of(hash)).ok()?;
-        let reference = locked.find(key, hash)?;
+        let locked = self.inner.lock(shard_of(hash))?;
+        let Some(reference) = locked.find(key, hash) else { return Ok(None) };
         let item = locked.load(reference);
         let whole = item.form.len().is_none_or(|len| len <= whole_max);
-        locked.state_with(reference, &item, self.inner.clock.now_ms(), whole)
+        Ok(locked.state_with(reference, &item, self.inner.clock.now_ms(), whole))
     }
 }

@@ -33,6 +33,13 @@ impl Kind {
         }
     }
 
+    /// Whether a conditional write of `value` takes or renews a lock. `named` is the kind that its writer names, and
+    /// `claims` says that it needs the key to be absent.
+    pub fn takes_lock(named: Option<Self>, claims: bool, value: &[u8]) -> bool {
+        let write = if claims { Write::Claim { expires: true } } else { Write::Update };
+        named.unwrap_or_else(|| Self::of_write(write, None, value)) == Self::Lock
+    }
+
     /// The kind of a live entry of `key` that is written as this kind. The names of limits and sessions decide.
     pub(crate) fn for_key(self, key: Key<'_>) -> Self {
         match self {

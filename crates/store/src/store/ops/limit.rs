@@ -1,12 +1,12 @@
 //! Decides and counts a hit on a rate limit in one step. The rules are in [`crate::ratelimit`].
 //!
 //! A fixed window is a counter with an expiry, so hits from all hosts add up exactly. The other policies store a byte
-//! value, which has one writer: the owner.
+//! value, which has one writer: the owner. So does a key with several rules.
 
 use super::change::Change;
 use super::kinds::Write;
 use crate::error::Refusal;
-use crate::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use crate::ratelimit::{Counts, Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
@@ -39,36 +39,48 @@ impl Locked<'_> {
         hit: Hit,
     ) -> Result<(Decision, Option<u32>), Fail> {
         let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.expires_at != 0);
-        if rule.policy == Policy::Fixed {
-            let held = held.filter(|(_, item)| item.form == Form::Counter);
-            let count = held.map_or(0, |(_, item)| item.total(self.inner.origin()));
-            let (decision, delta) = rule.count(hit, count, held.map(|(_, item)| item.expires_at - now_ms));
-            if delta == 0 {
-                self.unpin();
-                return Ok((decision, None));
-            }
-            if held.is_some() || found.as_ref().is_none_or(|(_, item)| !item.is_live(now_ms)) {
-                let (_, reference) = self.increment(change, &[delta], Some(rule.window_ms), |_| ())?;
-                return Ok((decision, reference));
-            }
-            // Replace the state that another policy left.
-            let value = delta.to_string();
-            let expires_at = self.inner.expiry_after(now_ms, Some(rule.window_ms));
-            return Ok((decision, Some(self.replace_at(change, Write::Set, found, value.as_bytes(), expires_at)?)));
-        }
-        if held.is_some_and(|(_, item)| matches!(item.form, Form::Placeholder(_))) {
+        let counts = match held {
             // This host had no memory for the limit's state. The limit must not look unused.
-            return Err(Fail::Refused(Refusal::Busy));
-        }
-        let held = held.filter(|(_, item)| matches!(item.form, Form::Bytes(_)));
-        let bytes = held.map(|(reference, item)| (self.load_bytes(*reference, item), item.expires_at - now_ms));
-        let (decision, memory) = rule.weigh(hit, bytes.as_ref().map(|(bytes, left_ms)| (&bytes[..], *left_ms)));
+            Some((_, Item { form: Form::Placeholder(_), .. })) => return Err(Fail::Refused(Refusal::Busy)),
+            Some((reference, item @ Item { form: Form::Counter, .. })) => {
+                let (count, left_ms) = (item.total(self.inner.origin()), item.expires_at - now_ms);
+                // Only the host that has counted knows the window. Elsewhere it is this rule's, if it can be.
+                let guess = if rule.policy == Policy::Fixed { left_ms.max(rule.window_ms) } else { left_ms };
+                let window_ms = self.area.checked_entry(*reference).window_ms().unwrap_or(guess);
+                if (Policy::Fixed, window_ms) == (rule.policy, rule.window_ms) {
+                    return self.count_hit(change, rule, rule.count(hit, count, Some(left_ms)));
+                }
+                Counts::of_counter(count, window_ms, left_ms)
+            }
+            Some((reference, item)) => Counts::of_state(&self.load_bytes(*reference, item), item.expires_at - now_ms),
+            None if rule.policy == Policy::Fixed && found.as_ref().is_none_or(|(_, item)| !item.is_live(now_ms)) => {
+                return self.count_hit(change, rule, rule.count(hit, 0, None));
+            }
+            None => Counts::default(),
+        };
+        let (decision, memory) = counts.decide(rule, hit);
         let Some((bytes, left_ms)) = memory else {
             self.unpin();
             return Ok((decision, None));
         };
         let expires_at = self.inner.expiry_after(now_ms, Some(left_ms));
         Ok((decision, Some(self.replace_at(change, Write::Set, found, &bytes, expires_at)?)))
+    }
+
+    /// Adds the delta of a decision to the counter of a fixed window.
+    fn count_hit(
+        &mut self,
+        change: &Change<'_>,
+        rule: &Rule,
+        (decision, delta): (Decision, i64),
+    ) -> Result<(Decision, Option<u32>), Fail> {
+        if delta == 0 {
+            self.unpin();
+            return Ok((decision, None));
+        }
+        let (_, reference) = self.increment(change, &[delta], Some(rule.window_ms), |_| ())?;
+        reference.inspect(|reference| self.area.checked_entry(*reference).set_window_ms(rule.window_ms));
+        Ok((decision, reference))
     }
 }
 
@@ -89,7 +101,8 @@ impl Store {
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
         if rule.policy == Policy::Fixed {
             let mut decision = None;
-            let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |count, left_ms| {
+            let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |entry, count, left_ms| {
+                entry.window_ms().filter(|window_ms| *window_ms == rule.window_ms)?;
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);
                 Some((count.checked_add(delta)?, uses_after(&decided)))

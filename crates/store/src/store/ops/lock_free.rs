@@ -76,15 +76,15 @@ impl StoreCore {
         self.area.shard(shard_of(hash)).seq.load(Ordering::Relaxed) == seq
     }
 
-    /// Changes a counter without the lock. `next` maps the value and the remaining milliseconds to the new value, which
-    /// may be the same, and to bits for the entry's uses. `None`: the caller must take the lock.
+    /// Changes a counter without the lock. `next` maps its entry, value and remaining milliseconds to the new value,
+    /// which may be the same, and to bits for the entry's uses. `None`: the caller must take the lock.
     #[inline(always)]
     pub(crate) fn try_increment(
         &self,
         key: Key<'_>,
         hash: u64,
         role: WriteRole,
-        mut next: impl FnMut(i64, Option<u64>) -> Option<(i64, u64)>,
+        mut next: impl FnMut(EntryRef<'_>, i64, Option<u64>) -> Option<(i64, u64)>,
     ) -> Option<Counted> {
         let Quick::Found(Seen { entry, meta: first, shape, .. }) = self.look(key, hash) else { return None };
         let (cell, incarnation) = (entry.pair, entry.incarnation());
@@ -101,7 +101,7 @@ impl StoreCore {
                 // The clock is read after the pair, so an increment never counts past the expiry that it saw.
                 ttl_ms = Some(shape.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
             }
-            let (after, uses) = next(value, ttl_ms)?;
+            let (after, uses) = next(entry, value, ttl_ms)?;
             let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });
             if after == value && cell.load(Ordering::Acquire) == pair(value, changed) {
                 return Some(Counted { value, incarnation, created: false, ttl_ms });

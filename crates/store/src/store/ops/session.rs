@@ -160,7 +160,7 @@ mod tests {
     }
 
     fn copy(store: &Store) -> KeyState {
-        KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap() }
+        KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap().unwrap() }
     }
 
     fn write(store: &Store, role: WriteRole, values: &[&str]) {

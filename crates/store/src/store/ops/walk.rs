@@ -4,7 +4,7 @@ use crate::error::Refusal;
 use crate::record::Key;
 use crate::segment::damage::guard;
 use crate::store::Store;
-use crate::store::memory::buckets::{GROUP, cursor_at, resume};
+use crate::store::memory::buckets::{cursor_at, resume};
 use crate::store::memory::layout::Meta;
 
 /// A live entry, as a walk sees it.
@@ -63,7 +63,7 @@ impl Store {
     /// The live entries of `group` from the reference `first` on. Replaces `keys` with their keys.
     fn list_group(&self, group: usize, first: u32, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
         let (area, now_ms, mut key) = (&self.inner.area, self.clock().now_ms(), Vec::new());
-        let locked = self.inner.lock(area.shard_of_bucket(group * GROUP))?;
+        let locked = self.inner.lock_group(group)?;
         keys.clear();
         let list = |reference| {
             let entry = area.checked_entry(reference);

@@ -1,0 +1,23 @@
+//! Waits for a part of the store that a paused process holds.
+
+use std::time::Duration;
+
+use kv_store::error::Refusal;
+
+/// Time between two attempts. An attempt blocks the node's thread while it waits for the lock.
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+
+/// Repeats `step` until the store no longer refuses it. A node whose segment is damaged ends meanwhile.
+pub async fn until_free<T>(step: impl Fn() -> Result<T, Refusal>) -> T {
+    let mut is_logged = false;
+    loop {
+        match step() {
+            Ok(result) => return result,
+            Err(refusal) if !std::mem::replace(&mut is_logged, true) => {
+                tracing::warn!(%refusal, "waiting for the store");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_EVERY).await;
+    }
+}

@@ -1,0 +1,136 @@
+//! Several rules on one key, and a rule that changes while it runs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kv_store::clock::Clock;
+use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
+use kv_store::record::{Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited};
+use kv_store::segment::Segment;
+use kv_store::store::{Store, StoreOptions, WriteRole};
+
+const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const KEY: Key<'static> = Key { namespace: &[LIMIT_PREFIX], name: b"api:anne" };
+const ONE: Hit = Hit { cost: 1, counts: true };
+const PEEK: Hit = Hit { cost: 1, counts: false };
+const MINUTE: u64 = 60_000;
+const HOUR: u64 = 60 * MINUTE;
+
+struct Host(Store, Arc<AtomicU64>);
+
+impl Host {
+    fn new(clustered: bool) -> Self {
+        let (clock, hand) = Clock::manual(1_000_000);
+        let options = StoreOptions { clustered, value_max: 1 << 20 };
+        Self(Store::open(Segment::create(4 << 20).unwrap(), clock, options), hand)
+    }
+
+    fn hit(&self, rule: Rule, hit: Hit) -> Decision {
+        self.0.limit(KEY, &rule, hit, OWNER).unwrap()
+    }
+
+    /// How many of 200 hits pass.
+    fn burst(&self, rule: Rule) -> usize {
+        (0..200).filter(|_| self.hit(rule, ONE).allowed).count()
+    }
+
+    fn pass(&self, ms: u64) {
+        self.1.fetch_add(ms, Ordering::Relaxed);
+    }
+}
+
+fn rule(limit: u64, window_ms: u64, policy: Policy) -> Rule {
+    Rule { limit, window_ms, policy }
+}
+
+fn pairs() -> impl Iterator<Item = (Policy, Policy)> {
+    Policy::ALL.into_iter().flat_map(|first| Policy::ALL.map(|second| (first, second)))
+}
+
+#[test]
+fn two_rules_on_one_key_decide_as_they_do_on_two_keys() {
+    for ((short, long), variant) in pairs().flat_map(|pair| (0..8).map(move |variant| (pair, variant))) {
+        let (at_once, host) = (variant & 1 != 0, Host::new(variant & 2 != 0));
+        let mut rules = [rule(10, MINUTE, short), rule(100, HOUR, long)];
+        rules.rotate_left(variant >> 2);
+        let request = |names: [&[u8]; 2]| {
+            let calls = [0, 1].map(|at| Limited {
+                key: KeyBuf::new(Key { name: names[at], ..KEY }),
+                rule: rules[at],
+                hit: ONE,
+            });
+            if at_once {
+                return host.0.limit_all(&calls, |_| OWNER).unwrap().iter().all(|decision| decision.allowed);
+            }
+            calls.iter().all(|call| host.0.limit(call.key.as_key(), &call.rule, ONE, OWNER).unwrap().allowed)
+        };
+        let mut passed = 0;
+        for step in 0..600 {
+            let allowed = request([b"same", b"same"]);
+            assert_eq!(allowed, request([b"one", b"other"]), "{rules:?}, variant {variant}, step {step}");
+            passed += u64::from(allowed);
+            host.pass(if step % 15 == 14 { 3 * MINUTE } else { 7 });
+        }
+        assert!((100..400).contains(&passed), "{rules:?}: {passed}");
+    }
+}
+
+#[test]
+fn no_change_lets_a_client_off_or_locks_it_out_for_the_old_window() {
+    for (old, new) in pairs() {
+        for (from, to) in [(HOUR, MINUTE), (MINUTE, HOUR), (MINUTE, MINUTE), (MINUTE, MINUTE + 1)] {
+            for asks in [ONE, PEEK] {
+                let (host, old, new) = (Host::new(false), rule(10, from, old), rule(10, to, new));
+                assert_eq!(host.burst(old), 10);
+                let said = host.hit(new, asks);
+                assert!(!said.allowed && said.retry_ms <= to + to / 10 + 1, "{old:?} to {new:?}: {said:?}");
+                host.pass(said.retry_ms - 1);
+                assert!(!host.hit(new, asks).allowed, "{old:?} to {new:?}");
+                host.pass(1);
+                assert!(host.hit(new, asks).allowed, "{old:?} to {new:?}");
+                host.pass(2 * to);
+                assert_eq!(host.burst(new), 10, "{old:?} to {new:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_changed_rule_keeps_the_hits_of_a_client_below_its_limit() {
+    for (old, new) in pairs() {
+        for (hits, age_ms) in [(4, 0), (1, 1_000)] {
+            let host = Host::new(false);
+            (0..hits).for_each(|_| _ = host.hit(rule(10, HOUR, old), ONE));
+            host.pass(age_ms);
+            assert_eq!(host.burst(rule(20, 2 * HOUR, new)), 20 - hits, "{old:?} to {new:?}");
+        }
+    }
+}
+
+#[test]
+fn a_window_that_is_computed_up_to_midnight_holds_until_then() {
+    let host = Host::new(true);
+    let passed = (1..=24 * 60).rev().filter(|minutes| {
+        let allowed = host.hit(rule(100, minutes * MINUTE, Policy::Fixed), ONE).allowed;
+        host.pass(MINUTE);
+        allowed
+    });
+    assert_eq!(passed.count(), 100);
+    assert_eq!(host.burst(rule(100, 24 * HOUR, Policy::Fixed)), 100);
+}
+
+#[test]
+fn a_new_owner_continues_one_rule_and_two_and_a_reset_ends_both() {
+    for (short, long) in pairs() {
+        let (short, long) = (rule(10, MINUTE, short), rule(100, HOUR, long));
+        for rules in [&[long][..], &[long, short]] {
+            let (owner, successor) = (Host::new(true), Host::new(true));
+            (0..4).for_each(|_| rules.iter().for_each(|rule| _ = owner.hit(*rule, ONE)));
+            let state = owner.0.state(KEY).unwrap().unwrap();
+            successor.0.apply_copy(&KeyState { key: KeyBuf::new(KEY), state }, true);
+            assert_eq!((successor.burst(short), successor.burst(long)), (6, 96), "{rules:?}");
+            successor.0.del(KEY, OWNER).unwrap();
+            assert_eq!([short, long].map(|rule| successor.hit(rule, PEEK).remaining), [10, 100]);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Makes well-formed requests of every kind, whose fields lie at the ends of their types and ranges.
+
+use bytes::Bytes;
+use kv_net::wire::message::{AppliedIds, Batch, Call, Receipt, Request, SlotRange, Wants};
+use kv_store::kind::Kind;
+use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use kv_store::record::{
+    Body, Diverged, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, RequestId, Share, State, WriteId,
+};
+use kv_store::store::Op;
+
+/// The largest term, position and TTL that the decoder accepts.
+const LARGEST: u64 = (1 << 62) - 1;
+
+pub struct Extremes {
+    random: u64,
+    names: Vec<String>,
+}
+
+impl Extremes {
+    pub const KINDS: usize = 28;
+
+    pub fn new(seed: u64, names: Vec<String>) -> Self {
+        Self { random: seed | 1, names }
+    }
+
+    fn pick<T: Clone>(&mut self, from: &[T]) -> T {
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        from[(self.random >> 16) as usize % from.len()].clone()
+    }
+
+    fn flag(&mut self) -> bool {
+        self.pick(&[false, true])
+    }
+
+    fn number(&mut self) -> u64 {
+        self.pick(&[0, 1, 2, 1 << 32, LARGEST, i64::MAX as u64, 1 << 63, u64::MAX - 1, u64::MAX])
+    }
+
+    /// Mostly within the decoder's range, so that most requests reach the node.
+    fn bounded(&mut self) -> u64 {
+        let beyond = self.pick(&[LARGEST, LARGEST, LARGEST, LARGEST + 1, u64::MAX]);
+        self.pick(&[0, 1, 1 << 32, 1 << 40, LARGEST, beyond])
+    }
+
+    fn amount(&mut self) -> i64 {
+        self.pick(&[0, 1, -1, i64::MIN, i64::MAX])
+    }
+
+    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        (0..self.pick(&[0, 1, 1, 2, 3])).map(|_| item(self)).collect()
+    }
+
+    fn option<T>(&mut self, item: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.flag().then(|| item(self))
+    }
+
+    fn bytes(&mut self) -> Bytes {
+        let state = |kind: u8, filler: u8| [&[kind, 1, 0, 0, 0, 0, 0, 0, 0][..], &[filler; 16]].concat();
+        let (kind, filler) = (self.pick(b"sgf"), self.pick(&[0, 0xff]));
+        let list = [&b"l"[..], &state(kind, filler), &[filler; 8]].concat();
+        let integer = self.amount().to_string().into_bytes();
+        self.pick(&[Vec::new(), integer, state(kind, filler), list, vec![filler; 5_000]]).into()
+    }
+
+    fn key(&mut self) -> KeyBuf {
+        let name = self.pick(&self.names.clone());
+        let name = self.pick(&[name.clone(), name.clone(), format!("session:{{{name}}}"), "k".repeat(1_024)]);
+        KeyBuf::new(Key { namespace: self.pick(&[&[][..], &[LIMIT_PREFIX]]), name: name.as_bytes() })
+    }
+
+    fn kind(&mut self) -> Option<Kind> {
+        self.option(|it| it.pick(&Kind::ALL))
+    }
+
+    fn incarnation(&mut self) -> Incarnation {
+        Incarnation { stamp: self.number(), origin: self.number() }
+    }
+
+    fn share(&mut self) -> Share {
+        Share { origin: self.number(), incarnation: self.incarnation(), sequence: self.number(), amount: self.amount() }
+    }
+
+    fn copy(&mut self) -> KeyState {
+        let body = match self.pick(&[0, 0, 1, 2, 3]) {
+            0 => Body::Counter(self.list(Self::share)),
+            1 => Body::Tombstone(self.list(Self::share)),
+            2 => Body::Bytes(self.bytes()),
+            _ => Body::Placeholder { len: self.number() as u32 },
+        };
+        let state = State {
+            term: self.bounded(),
+            stamp: self.number(),
+            incarnation: self.incarnation(),
+            ttl_ms: self.option(Self::bounded),
+            kind: self.kind(),
+            diverged: self.option(|it| Diverged { at: it.number(), amount: it.amount(), sets: it.flag() }),
+            body,
+        };
+        KeyState { key: self.key(), state }
+    }
+
+    fn slots(&mut self) -> Vec<SlotRange> {
+        let all = SlotRange { first: 0, count: 16_384 };
+        let one = SlotRange { first: self.pick(&[0, 16_383, 16_384, 65_534]), count: 1 };
+        self.pick(&[vec![], vec![all], vec![one], vec![one; 16_384], vec![all; 100_000]])
+    }
+
+    fn limited(&mut self) -> Limited {
+        let (limit, window_ms) = (self.pick(&[1, LIMIT_MAX]), self.pick(&[1, WINDOW_MS_MAX]));
+        let rule = Rule { limit, window_ms, policy: self.pick(&Policy::ALL) };
+        Limited { key: self.key(), rule, hit: Hit { cost: self.amount(), counts: self.flag() } }
+    }
+
+    /// The first three kinds are conditional.
+    fn call(&mut self, kind: usize) -> Call {
+        let (ttl_ms, value, Limited { key, rule, hit }) = (self.option(Self::bounded), self.bytes(), self.limited());
+        let op = match kind {
+            0 => Op::SetNx { value, ttl_ms, kind: self.kind() },
+            1 => Op::Append { value },
+            2 => Op::Cas { expected: self.option(Self::bytes), new: self.option(|_| value), ttl_ms, kind: self.kind() },
+            3 => Op::Incr { deltas: self.list(Self::amount), ttl_ms, kind: self.kind() },
+            4 => Op::Set { value, ttl_ms, kind: self.kind() },
+            5 => Op::Limit { rule, hit },
+            6 => Op::LimitAll(self.list(|it| Limited { key: key.clone(), ..it.limited() })),
+            7 => Op::Del,
+            8 => Op::Expire { ttl_ms },
+            _ => Op::Get { bytes: self.flag() },
+        };
+        Call { key, op }
+    }
+
+    fn request_id(&mut self) -> RequestId {
+        RequestId { stream: self.number(), id: self.number() }
+    }
+
+    fn write_id(&mut self) -> WriteId {
+        WriteId { incarnation: self.incarnation(), deleted_at: self.number() }
+    }
+
+    /// A request of the kind with this number, which is below [`Self::KINDS`].
+    pub fn request(&mut self, kind: usize) -> Request {
+        match kind {
+            0..10 => Request::Call(self.call(kind)),
+            10 => Request::Ping,
+            11 => Request::Replicate(Batch {
+                position: self.bounded(),
+                after: self.bounded(),
+                copies: self.list(Self::copy),
+                applied: self.list(|it| AppliedIds { stream: it.number(), ids: it.list(Self::number) }),
+            }),
+            12 => Request::Sync {
+                cursor: self.number(),
+                slots: self.slots(),
+                owned: self.flag(),
+                wants: self.option(|it| it.option(Self::slots).map_or(Wants::All, Wants::Slots)),
+            },
+            13 => Request::Fetch { keys: self.list(Self::key), older: self.flag() },
+            14 => Request::Handoff(self.list(Self::copy)),
+            15 => {
+                let of = (self.pick(&["", "host2"]).into(), self.number());
+                Request::Resolve { stream: self.number(), ids: self.list(Self::number), of }
+            }
+            16 => Request::Flush { namespace: self.bytes() },
+            17 => Request::WasConnected,
+            18 => {
+                let slots = self.list(|it| (it.pick(&[0, 16_383, 16_384, u16::MAX]), it.number()));
+                Request::Digest { small_max: self.pick(&[0, 512, u32::MAX]), slots }
+            }
+            19 => Request::Offer(self.list(Self::copy)),
+            20 => Request::Receipt(Receipt {
+                request: self.request_id(),
+                before: self.write_id(),
+                after: self.write_id(),
+                ttl_ms: self.option(Self::bounded),
+            }),
+            21 => {
+                let kind = self.pick(&[0, 1, 2]);
+                Request::Undo(self.request_id(), self.call(kind))
+            }
+            22 => Request::LockWanted(self.key(), self.bytes()),
+            23 => {
+                let (abandon, reconcile) = (Request::Abandon(self.request_id()), Request::Reconcile(self.key()));
+                self.pick(&[abandon, reconcile])
+            }
+            24 => Request::Forget(self.list(|it| it.pick(&["", "host2"]).into())),
+            25 => Request::Inspect(self.number(), self.bytes()),
+            26 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
+            _ => Request::Announce { slots: self.slots(), term: self.bounded() },
+        }
+    }
+}
