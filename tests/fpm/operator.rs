@@ -47,7 +47,7 @@ fn the_command_reads_and_writes_the_keys_of_a_server() {
         ("keys", "1) hits\n2) odd\\x1b[2J\n3) user:1"),
         ("keys x*", "(empty)"),
         ("incr user:1", "error: key \"user:1\": the value is not an integer\n[1]"),
-        ("incr hits --by 1.5", "error: --by needs a whole number; see ephpm-kv --help\n[2]"),
+        ("incr hits --by 1.5", "error: --by needs a whole number, not '1.5'; see ephpm-kv --help\n[2]"),
         ("del hits --prefx", "error: --prefx is not an option of del; see ephpm-kv --help\n[2]"),
         ("del --prefix odd", "(integer) 1"),
         ("del hits nothing", "(integer) 1"),

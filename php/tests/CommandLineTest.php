@@ -1,0 +1,265 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Tests;
+
+use PHPUnit\Framework\TestCase;
+
+/** What people type: `ephpm-kv` understands every word, or it names the cause and changes nothing. */
+final class CommandLineTest extends TestCase
+{
+    /** The keys before each row. Those of the namespace `blog` have `blog/` before their names. */
+    private const KEYS = ['-dash' => 'd', '-5' => 'five', 'hits' => '7', 'page:1' => 'one', 'page:2' => 'two', 'blog/page:1' => 'post'];
+
+    /**
+     * The line, a pattern for the output, and the keys that change. `null` is a deleted key, and `+ttl` marks one that expires.
+     * SOCKET is the server's host socket. The directory of the command has the server's php.ini.
+     */
+    private const UNDERSTOOD = [
+        ['', 'is alone'],
+        ['status', 'is alone'],
+        ['state', 'is alone'],
+        ['members', '^NODE'],
+        ['why', '^answers are not degraded'],
+        ['ping', '^PONG$'],
+        ['owner hits', '^\S+$'],
+        ['ttl hits', '^no expiry'],
+        ['help', '^Usage'],
+        ['-h', '^Usage'],
+        ['del hits --help', '^Usage'],
+        ['--version', '^ephpm-kv \d+\.\d+\.\d+$'],
+        ['--version --json', '^"\d+\.\d+\.\d+"$'],
+        ['--json get hits', '^"7"$'],
+        ['get --json hits --json', '^"7"$'],
+
+        ['del --prefix page:', ' 2$', ['page:1' => null, 'page:2' => null]],
+        ['del page: hi --prefix', ' 3$', ['hits' => null, 'page:1' => null, 'page:2' => null]],
+        ['del --prefix page: -n blog', ' 1$', ['blog/page:1' => null]],
+        ['--prefix --namespace blog del page:', ' 1$', ['blog/page:1' => null]],
+        ['del --namespace=blog page:1', ' 1$', ['blog/page:1' => null]],
+        ['-n blog get page:1 --namespace=blog', '^post$'],
+        ["-n '' get page:1", '^one$'],
+        ['--namespace=--json count', ' 0$'],
+        ['-n blog ping', '^PONG$'],
+        ['-c php.ini get hits', '^7$'],
+        ['get hits --ini=.', '^7$'],
+        ['--socket SOCKET get hits', '^7$'],
+        ['get page:1 --socket=SOCKET --ini php.ini -n blog', '^post$'],
+
+        ['set hits 1 --ttl 60', '^OK$', ['hits' => '1+ttl']],
+        ['--ttl=0 set hits 1', '^OK$', ['hits' => '1']],
+        ["set hits ''", '^OK$', ['hits' => '']],
+        ['incr hits --by -3', ' 4$', ['hits' => '4']],
+        ['incr --by=5 hits', ' 12$', ['hits' => '12']],
+        ['keys --local page:*', '^1\) page:1\n2\) page:2$'],
+        ['count page: --local', ' 2$'],
+        ['limits --count 1', '^REFUSED.*\n.*login:anne$'],
+        ['memory --count=1', 'PREFIX.*\n.*$'],
+        ['unblock anne', ': 1$', ['limit of anne' => null]],
+        ['sessions anne', ' 1$'],
+        ['sessions --end anne', ': 1$', ['session of anne' => null]],
+
+        ['set hits -5', '^OK$', ['hits' => '-5']],
+        ['set hits -', '^OK$', ['hits' => '-']],
+        ['set hits -nice --ttl 60', '^OK$', ['hits' => '-nice+ttl']],
+        ['set -dash -x-', '^OK$', ['-dash' => '-x-']],
+        ['get -dash', '^d$'],
+        ['keys -da*', '^1\) -dash$'],
+        ['count -da', ' 1$'],
+        ['del -dash', ' 1$', ['-dash' => null]],
+        ['del hits -5', ' 2$', ['-5' => null, 'hits' => null]],
+        ['del hits -- -dash -nblog', ' 2$', ['-dash' => null, 'hits' => null]],
+        ['-n blog set -- page:1 --json', '^OK$', ['blog/page:1' => '--json']],
+        ['-- set hits --', '^OK$', ['hits' => '--']],
+    ];
+
+    /** The line, the cause, and the exit status if it is not 2. LONG is a word of 1,025 bytes. */
+    private const REFUSED = [
+        ['del --prefix page: -nblog', '-nblog is not an option. Write -n blog, or put -- before arguments that begin with a dash'],
+        ['del --prefix page: -n=blog', '-n=blog is not an option. Write -n blog,'],
+        ['-nblog del hits', '-nblog is not an option. Write -n blog,'],
+        ['set hits 1 -nblog', '-nblog is not an option'],
+        ['count -nblog', '-nblog is not an option'],
+        ['sessions --end -nblog', '-nblog is not an option'],
+        ['del hits -cphp.ini', '-cphp.ini is not an option. Write -c php.ini,'],
+        ['del hits -namespace=blog', '-namespace=blog is not an option. Write --namespace,'],
+        ['del hits -prefix', '-prefix is not an option. Write --prefix,'],
+        ['keys -local', '-local is not an option. Write --local,'],
+        ['del hits -dash', '-dash is not an option. Put --'],
+        ['del hits -Nblog', '-Nblog is not an option'],
+        ['del -rf -- hits', '-rf is not an option'],
+        ['status -vv', '-vv is not an option'],
+        ['del hits –n blog', '–n is not an option'],
+        ['del hits —namespace blog', '—namespace is not an option. Write --namespace,'],
+        ['del hits --=blog', '--=blog is not an option'],
+        ['del hits -f', '-f is not an option'],
+        ['forget web1 -force', '-force is not an option'],
+
+        ['del hits --dry-run', '--dry-run is not an option of del'],
+        ['del --pre page:', '--pre is not an option of del'],
+        ['del hits --name=blog', '--name is not an option of del'],
+        ['--name blog del hits', '--name is not an option;'],
+        ['del hits --5', '--5 is not an option of del'],
+        ['de hits', "'de' is not a command"],
+        ['dell --prefix page:', "'dell' is not a command"],
+        ["'' del hits", "'' is not a command"],
+
+        ['del hits --local', '--local is not an option of del'],
+        ['incr hits --ttl 60', '--ttl is not an option of incr'],
+        ['set hits 1 --by 2', '--by is not an option of set'],
+        ['del --prefix page: --count 1', '--count is not an option of del'],
+        ['unblock anne --prefix', '--prefix is not an option of unblock'],
+        ['unblock anne --end', '--end is not an option of unblock'],
+        ['del hits --version', '--version is not an option of del'],
+
+        ['del page:1 -n blog -n shop', "--namespace is both 'blog' and 'shop'"],
+        ['-n blog del page:1 --namespace=', "--namespace is both 'blog' and ''"],
+        ['set hits 1 --ttl 60 --ttl 0', "--ttl is both '60' and '0'"],
+        ['incr hits --by x --by 1', "--by needs a whole number, not 'x'"],
+
+        ['del --prefix=page: hits', '--prefix takes no value'],
+        ['del hits --json=no', '--json takes no value'],
+        ['sessions anne --end=', '--end takes no value'],
+        ['--help=del', '--help takes no value'],
+        ['del hits -n', '-n needs a value'],
+        ['del hits -n -h', '-n needs a value'],
+        ['del hits -n --prefix', '-n needs a value'],
+        ['del --namespace -- hits', '--namespace needs a value'],
+        ['del hits -c', '-c needs a value'],
+        ['set hits 1 --ttl', '--ttl needs a value'],
+
+        ['set hits 1 --ttl=', "--ttl needs a whole number from 0 on, not ''"],
+        ['set hits 1 --ttl 5m', "not '5m'"],
+        ['set hits 1 --ttl -1', "not '-1'"],
+        ['set hits 1 --ttl 9999999999999', 'the ttl must be'],
+        ['incr hits --by 1.5', "--by needs a whole number, not '1.5'"],
+        ['incr hits --by 1e3', "not '1e3'"],
+        ['incr hits --by 9223372036854775808', "not '9223372036854775808'"],
+        ['limits --count 0', "--count needs a whole number from 1 on, not '0'"],
+        ['del hits -n LONG', '--namespace needs a name of at most 64 bytes'],
+        ['del hits --socket=', "--socket needs @name or an absolute path of at most 107 bytes, not ''"],
+        ['del hits --socket blog.sock', "not 'blog.sock'"],
+        ['del hits --socket @LONG', '--socket needs @name'],
+        ['del hits --ini=', "--ini needs a file, not ''"],
+        ['del hits -c missing.ini', 'cannot read missing.ini', 1],
+        ['del hits -c /proc --socket SOCKET', '/proc has no php.ini', 1],
+
+        ['set hits hello world', "set has too many arguments: it does not use 'world'"],
+        ['incr hits -3', "it does not use '-3'"],
+        ['sessions --end anne ben', "it does not use 'ben'"],
+        ['set hits', 'set has too few arguments: it needs KEY VALUE'],
+        ['del --prefix', 'it needs KEY...'],
+        ['forget', 'it needs NODE...'],
+        ['sessions --end', '--end needs a user'],
+        ["del --prefix page: ''", 'the key must'],
+        ['del hits LONG', 'the key must'],
+        ["unblock ''", 'the client must'],
+    ];
+
+    private static ?Server $server;
+    /** A long-running script in the namespace `blog`. It runs each line of its input. @var resource */
+    private static $blog;
+    /** @var array<resource> */
+    private static array $pipes = [];
+
+    public static function setUpBeforeClass(): void
+    {
+        self::$server = new Server();
+        $ini = self::$server->directory . '/php.ini';
+        $loop = 'while ($code = fgets(STDIN)) echo json_encode(eval($code)), "\n";';
+        $script = [PHP_BINARY, '-n', '-c', $ini, '-dephpm_kv.namespace=blog', '-r', $loop];
+        self::$blog = proc_open($script, [['pipe', 'r'], ['pipe', 'w']], self::$pipes);
+    }
+
+    public static function tearDownAfterClass(): void
+    {
+        proc_close(self::$blog);
+        self::$server = null;
+    }
+
+    /**
+     * @dataProvider understood
+     * @param array<string, ?string> $changes
+     */
+    public function testItUnderstands(string $line, string $pattern, array $changes = []): void
+    {
+        [$status, $output, $errors, $changed] = $this->type($line);
+        $this->assertSame([0, $changes], [$status, $changed], $output . $errors);
+        $this->assertMatchesRegularExpression("/$pattern/", $output);
+    }
+
+    /** @dataProvider refused */
+    public function testItRefusesAndChangesNothing(string $line, string $cause, int $expected = 2): void
+    {
+        [$status, $output, $errors, $changed] = $this->type($line);
+        $this->assertSame([$expected, '', []], [$status, $output, $changed], $errors);
+        $this->assertStringContainsString($cause, $errors);
+    }
+
+    public function testEveryOptionAndCommandHasItsRows(): void
+    {
+        preg_match_all('/^const .*?;$/ms', preg_replace('/<<<.*?^ +END;/ms', "'';", file_get_contents(Server::COMMAND)), $constants);
+        eval('namespace Declared; ' . implode($constants[0]));
+        $names = array_filter(array_merge(\Declared\COMMON_OPTIONS, ...array_values(\Declared\COMMANDS)), is_string(...));
+        $options = [...array_map(static fn(string $name): string => "--$name", $names), ...array_keys(\Declared\SHORT_OPTIONS)];
+        $words = static fn(string ...$lines): array => preg_split('/[\s=,;:]+/', implode(' ', $lines));
+        [$understood, $refused] = [$words(...array_keys(self::understood())), $words(...array_keys(self::refused()))];
+        $this->assertContains('--prefix', $options);
+        $this->assertSame([], array_diff($options, $understood), 'options without a row in UNDERSTOOD');
+        $this->assertSame([], array_diff($options, $refused), 'options without a row in REFUSED');
+        $this->assertSame([], array_diff($options, $words(self::$server->command('--help')[1])), 'options that --help lacks');
+        $this->assertSame([], array_diff(array_keys(\Declared\COMMANDS), $understood, $refused), 'commands without a row');
+    }
+
+    public function testTheVersionIsTheModulesAndNeedsNoModule(): void
+    {
+        $version = self::$server->run('return ephpm_kv_info()["version"];');
+        $this->assertSame("ephpm-kv $version\n", Process::php('-n', Server::COMMAND, '--version'));
+    }
+
+    public static function understood(): array
+    {
+        return array_column(self::UNDERSTOOD, null, 0);
+    }
+
+    public static function refused(): array
+    {
+        return array_column(self::REFUSED, null, 0);
+    }
+
+    /** @return array{int, string, string, array<string, ?string>} the exit status, the output, the errors, and what has changed */
+    private function type(string $line): array
+    {
+        $fill = 'ephpm_kv_flush_all(); foreach (%s as $key => $value) ephpm_kv_set((string)$key, $value);';
+        self::inBlog(sprintf($fill, "['page:1' => 'post']"));
+        self::$server->run(sprintf($fill, var_export(array_diff_key(self::KEYS, ['blog/page:1' => 0]), true)) . '
+            ephpm_ratelimit("login:anne", 1, 3600, 1, "gcra"); ephpm_ratelimit("login:anne", 1, 3600, 1, "gcra");
+            ini_set("session.save_handler", "ephpm_kv"); session_start(); $_SESSION["in"] = 1; ephpm_kv_session_user("anne");');
+        $before = self::contents();
+        $this->assertEquals(self::KEYS + ['limit of anne' => 'reached', 'session of anne' => 'open'], $before);
+        $line = strtr($line, ['SOCKET' => self::$server->socket, 'LONG' => str_repeat('x', 1025)]);
+        $result = self::$server->command(...str_replace("''", '', preg_split('/ /', $line, flags: PREG_SPLIT_NO_EMPTY)));
+        $after = self::contents();
+        $changed = array_diff_assoc($after, $before) + array_fill_keys(array_keys(array_diff_key($before, $after)), null);
+        ksort($changed, SORT_STRING);
+        return [...$result, $changed];
+    }
+
+    /** @return array<string, string> */
+    private static function contents(): array
+    {
+        $read = '$all = []; foreach (ephpm_kv_keys() as $key) '
+            . '$all[ltrim(ini_get("ephpm_kv.namespace") . "/$key", "/")] = ephpm_kv_get($key) . (ephpm_kv_ttl($key) < 0 ? "" : "+ttl");';
+        return self::inBlog("$read return \$all;") + self::$server->run($read . 'return $all + array_filter([
+            "limit of anne" => ephpm_ratelimit_peek("login:anne", 1, 3600, "gcra")["remaining"] ? null : "reached",
+            "session of anne" => ephpm_kv_sessions()["users"] ? "open" : null,
+        ]);');
+    }
+
+    private static function inBlog(string $code): mixed
+    {
+        fwrite(self::$pipes[0], "$code\n");
+        return json_decode(fgets(self::$pipes[1]), true, flags: JSON_THROW_ON_ERROR);
+    }
+}
