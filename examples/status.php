@@ -65,13 +65,6 @@ function seconds(float $seconds): string
     };
 }
 
-/** @return array<string, float> the samples of a Prometheus text, by name and labels as written */
-function samples(string $text): array
-{
-    preg_match_all('/^(ephpm_\w+(?:\{[^}]*\})?) (\S+)$/m', $text, $matches);
-    return array_combine($matches[1], array_map('floatval', $matches[2]));
-}
-
 /**
  * @param array<string, float> $samples
  * @return array<string, float> samples of one metric, by the value of its one label
@@ -181,34 +174,259 @@ function is_precious(string $kind): bool
     return in_array($kind, ['sessions', 'limits', 'integers'], true);
 }
 
+// The command ephpm-kv and examples/status.php are single files, so both have the lines from here to "End of the shared lines".
+
+/** Something that is wrong, in words. */
+final class Trouble
+{
+    /** It harms the application. */
+    public const HARM = 'trouble';
+    /** The application works, but an operator should look. */
+    public const WARNING = 'warning';
+    /** It has happened, and nothing shows that it goes on. */
+    public const PAST = 'earlier';
+
+    public function __construct(
+        public readonly string $level,
+        public readonly string $what,
+        public readonly string $detail,
+        public readonly string $advice,
+    ) {
+    }
+}
+
+/** @return array<string, float> the samples of a Prometheus text, by name and labels as written */
+function samples(string $text): array
+{
+    preg_match_all('/^(ephpm_\w+(?:\{[^}]*\})?) (\S+)$/m', $text, $matches);
+    return array_combine($matches[1], array_map('floatval', $matches[2]));
+}
+
+function counted(int|float $count, string $noun): string
+{
+    return number_format($count) . " $noun" . ($count == 1 ? '' : 's');
+}
+
+/** @param list<string> $names */
+function named(array $names): string
+{
+    $last = count($names) > 6 ? count(array_splice($names, 5)) . ' more' : array_pop($names);
+    return ($names ? implode(', ', $names) . ' and ' : '') . $last;
+}
+
+/**
+ * @param array<string, mixed> $info of ephpm_kv_info()
+ * @param list<array<string, mixed>> $hosts of ephpm_kv_hosts()
+ * @param array<string, float> $samples of ephpm_kv_metrics()
+ * @param array<string, ?string> $settings the server's entries of php.ini; empty if they are unknown
+ * @return list<Trouble> the worst first; within a level, causes come before their effects
+ */
+function troubles(array $info, array $hosts, array $samples, array $settings): array
+{
+    $all = [
+        ...missing_hosts($info, $hosts, $settings['ephpm_kv.join'] ?? ''),
+        ...host_troubles($info, $hosts),
+        ...memory_troubles($info),
+        ...snapshot_troubles($info, $hosts, $settings),
+        ...call_troubles($hosts, $samples),
+    ];
+    $rank = array_flip([Trouble::HARM, Trouble::WARNING, Trouble::PAST]);
+    usort($all, static fn(Trouble $a, Trouble $b): int => $rank[$a->level] <=> $rank[$b->level]);
+    return $all;
+}
+
+/** @return iterable<Trouble> */
+function missing_hosts(array $info, array $hosts, string $join): iterable
+{
+    $members = array_filter($info['members'], static fn(array $it): bool => !$it['client']);
+    $live = array_filter($members, static fn(array $it): bool => $it['live']);
+    $label = static fn(array $it): string => $it['node_id'] . ($it['node_id'] === $it['address'] ? '' : " ($it[address])");
+    // A live member at the same address has replaced a gone one.
+    $gone = array_filter($members, static fn(array $it): bool => !in_array($it['address'], array_column($live, 'address'), true));
+    if ($gone) {
+        $isTakenOver = $info['reason'] === '' && array_sum(array_column($gone, 'owner_slots')) === 0;
+        yield new Trouble(
+            $isTakenOver ? Trouble::WARNING : Trouble::HARM,
+            named(array_map($label, $gone)) . (count($gone) > 1 ? ' are' : ' is') . ' gone: dead, stopped or cut off',
+            'This host sees ' . count($live) . ' of ' . (count($live) + count($gone)) . ' members.'
+                . ($isTakenOver ? ' They serve all keys.' : '')
+                . ($isTakenOver && count($live) <= 2 ? ' The cluster may not survive another failure.' : ''),
+            'Start PHP there and send it a request. If it runs, run "ephpm-kv why" there. '
+                . 'A host that you removed on purpose stays listed until this server restarts.',
+        );
+    }
+    $unknown = array_column(array_filter($hosts, static fn(array $it): bool => $it['state'] === 'unknown' && $it['reason'] !== ''), 'node_id');
+    $silent = array_filter($live, static fn(array $it): bool => in_array($it['node_id'], $unknown, true));
+    if ($silent) {
+        yield new Trouble(
+            Trouble::HARM,
+            named(array_map($label, $silent)) . (count($silent) > 1 ? ' do' : ' does') . ' not answer',
+            'Answers for the keys there are degraded, and their locks fail, until the host is back or others take over.',
+            'Check that PHP runs there, and that its port is open for TCP and UDP.',
+        );
+    }
+    // A host that died before this one started is no member. A name in join may be a member's alias, so the numbers decide.
+    $seeds = preg_split('/[\s,]+/', $join, flags: PREG_SPLIT_NO_EMPTY);
+    $bare = static fn(string $address): string => preg_replace('/:\d+$/', '', $address);
+    $names = [...array_column($info['members'], 'address'), ...array_column($info['members'], 'node_id')];
+    $unseen = array_values(array_diff(array_unique($seeds), $names, array_map($bare, $names)));
+    if ($info['clustered'] && $info['state'] === 'ready' && $unseen && count(array_unique($seeds)) > count($members)) {
+        yield new Trouble(
+            Trouble::WARNING,
+            'A host of ephpm_kv.join has not joined',
+            'No member is known as ' . named($unseen) . '.',
+            'Start PHP there and send it a request, or take it out of ephpm_kv.join.',
+        );
+    }
+}
+
+/** @return iterable<Trouble> what the hosts say about themselves; hosts that say the same share one entry */
+function host_troubles(array $info, array $hosts): iterable
+{
+    // By a pattern for the state and its reason. The first match counts.
+    $meanings = [
+        '/^(disabled|missing)/' => [Trouble::HARM, 'ephpm_kv does not work', 'Correct that in php.ini, and reload PHP.'],
+        '/paused or dead/' => [Trouble::HARM, 'The node is paused or dead', 'The next request replaces a dead node. Resume a paused one, or reload PHP.'],
+        '/another secret/' => [Trouble::HARM, 'Secrets do not match', 'Give all hosts the same secret, and reload them.'],
+        '/speaks (another )?protocol/' => [Trouble::HARM, 'Releases do not match', 'Upgrade one release at a time.'],
+        '/less than half/' => [Trouble::HARM, 'No quorum', 'Start the missing hosts, or repair the network. If they are dead for good, run '
+            . '"ephpm-kv forget" with their names on one survivor.'],
+        '/no memory for/' => [Trouble::HARM, 'The cluster\'s keys do not fit', 'Raise ephpm_kv.memory there, and reload PHP.'],
+        '/^alone/' => [Trouble::HARM, 'The node does not run', 'Read the log there, correct what it names, and reload PHP.'],
+        '/no node of/' => [Trouble::HARM, 'No other host is found', 'Start the other hosts. Check ephpm_kv.join, and open the port for TCP and UDP.'],
+        '/some answers/' => [Trouble::HARM, 'Calls to another host fail', 'Check that PHP runs on the named host, and that its port is open for TCP and UDP.'],
+        '/^leaving/' => [Trouble::WARNING, 'A stop or a reload is under way', 'Wait a few seconds.'],
+        '/^joining/' => [Trouble::WARNING, 'The join is not finished', 'Wait a few seconds. If it lasts, check the hosts that it waits for, and read the log.'],
+        '//' => [Trouble::WARNING, 'Answers may be degraded', 'Wait a few seconds. If it lasts, read the log there.'],
+    ];
+    $byReport = [];
+    foreach ([$info, ...array_filter($hosts, static fn(array $it): bool => $it['node_id'] !== $info['node_id'])] as $host) {
+        $report = rtrim("$host[state]: $host[reason]", ': ');
+        if (!in_array($report, ['ready', 'live', 'alone: no cluster is configured'], true) && $host['state'] !== 'unknown') {
+            $byReport[$report][] = $host['node_id'] ?: 'this host';
+        }
+    }
+    foreach ($byReport as $report => $names) {
+        [$level, $what, $advice] = current(array_filter($meanings, static fn(string $it): bool => preg_match($it, $report) === 1, ARRAY_FILTER_USE_KEY));
+        $reason = explode(': ', $report, 2)[1] ?? $report;
+        yield new Trouble($level, "$what on " . named($names), (count($names) > 1 ? 'They report' : 'It reports') . ": $reason.", $advice);
+    }
+    $versions = array_filter(array_column($hosts, 'version', 'node_id'));
+    if (count(array_unique($versions)) > 1) {
+        $hostsOf = static fn(string $version): string => "$version on " . named(array_keys($versions, $version, true));
+        yield new Trouble(Trouble::WARNING, 'The hosts run different releases', implode('; ', array_map($hostsOf, array_unique($versions))) . '.',
+            'Finish the upgrade, one host at a time.');
+    }
+}
+
 /**
  * Full memory is normal. This finds what is not.
  *
  * @param array<string, mixed> $info of ephpm_kv_info(); it has no kinds before release 0.3.0
- * @return list<string> each names a kind and what to set
+ * @return iterable<Trouble>
  */
-function memory_troubles(array $info): array
+function memory_troubles(array $info): iterable
 {
     $advice = static fn(string $kind): string => 'Raise ephpm_kv.memory' . match ($kind) {
-        'sessions', 'new_sessions' => ', or lower session.gc_maxlifetime',
-        'counters', 'integers', 'locks', 'counters and locks' => ", or give $kind shorter TTLs",
-        'limits' => ', or shorten the windows',
-        default => '',
+        'sessions', 'new_sessions' => ', or lower session.gc_maxlifetime.',
+        'counters', 'integers', 'locks', 'counters and locks' => ", or give $kind shorter TTLs.",
+        'limits' => ', or shorten the windows.',
+        default => '.',
     };
-    [$kinds, $troubles] = [$info['memory'] ?? [], []];
+    $losses = [
+        'sessions' => ['session', 'Their visitors were logged out.'],
+        'limits' => ['limit', 'Their clients started again at zero, so more requests passed.'],
+        'integers' => ['integer', 'The application no longer finds them.'],
+    ];
+    // The numbers are totals. While half of the memory is free, they do not grow.
+    $level = $info['memory_used'] > $info['memory_total'] / 2 ? Trouble::HARM : Trouble::PAST;
+    [$kinds, $since] = [$info['memory'] ?? [], 'This is the total since the server started.'];
     foreach ($kinds as $kind => ['evictions' => $evictions, 'refusals' => $refusals]) {
-        $events = array_filter([
-            'writes refused' => $refusals,
-            'keys evicted' => is_precious($kind) ? $evictions : 0,
-        ]);
-        $counts = array_map(static fn(string $event): string => number_format($events[$event]) . " $event", array_keys($events));
-        $counts && $troubles[] = "$kind: " . implode(', ', $counts) . ". {$advice($kind)}.";
+        if ($refusals > 0) {
+            $what = 'Full memory has refused ' . counted($refusals, 'write') . ' of ' . strtr($kind, '_', ' ');
+            yield new Trouble($level, $what, "Nothing was stored for them. $since", $advice($kind));
+        }
+        if ($evictions > 0 && isset($losses[$kind])) {
+            yield new Trouble($level, 'Full memory has evicted ' . counted($evictions, $losses[$kind][0]), "{$losses[$kind][1]} $since", $advice($kind));
+        }
     }
     $share = (int)(100 * (($kinds['counters']['bytes'] ?? 0) + ($kinds['locks']['bytes'] ?? 0)) / max(1, $info['memory_total']));
     if ($share >= 80) {
-        $troubles[] = "counters and locks: $share% of the memory, and new ones are refused at 90%. {$advice('counters and locks')}.";
+        $detail = 'They are never evicted. New locks are refused at 81%, and new counters at 90%.';
+        yield new Trouble(Trouble::WARNING, "Counters and locks take $share% of the memory", $detail, $advice('counters and locks'));
     }
-    return $troubles;
+}
+
+/** @return iterable<Trouble> */
+function snapshot_troubles(array $info, array $hosts, array $settings): iterable
+{
+    [$age, $interval] = [time() - $info['snapshot_time'], (int)($settings['ephpm_kv.snapshot_interval'] ?? 0)];
+    $loss = 'A restart can lose ' . ($info['snapshot_time'] ? 'the writes since ' . gmdate('Y-m-d H:i', $info['snapshot_time']) . ' UTC.' : 'all keys.');
+    // A server that has just loaded an old file is not late. Its history says how long it has run, up to 15 minutes.
+    $uptime = array_column($hosts, 'history', 'node_id')[$info['node_id']][0]['age'] ?? 0;
+    if ($info['snapshot_error'] !== '') {
+        yield new Trouble(Trouble::HARM, 'Snapshots fail on this host', "$info[snapshot]: $info[snapshot_error]. $loss",
+            'Check the disk\'s space and the directory\'s permissions, or give ephpm_kv.snapshot another path.');
+    } elseif ($info['snapshot'] === '' && str_starts_with($path = $settings['ephpm_kv.snapshot'] ?? '', '/')) {
+        yield new Trouble(Trouble::HARM, 'This host writes no snapshot', "The server could not use $path at its start. $loss",
+            'Create its directory, or give ephpm_kv.snapshot another path. Then reload PHP.');
+    } elseif ($info['snapshot'] !== '' && $interval > 0 && min($age, $uptime) > 2 * $interval + 30) {
+        yield new Trouble(Trouble::WARNING, 'The snapshot is overdue on this host', $loss, 'Check whether the disk hangs, and read the log.');
+    }
+    if ($age < -60) {
+        yield new Trouble(Trouble::WARNING, 'The clock of this host was set back', 'The snapshot is dated ' . counted(-$age, 'second')
+            . ' ahead. TTLs follow the clock over a restart.', 'Synchronize the clock, for example with NTP.');
+    }
+}
+
+/** @return iterable<Trouble> */
+function call_troubles(array $hosts, array $samples): iterable
+{
+    [$degraded, $level] = [[], Trouble::PAST];
+    foreach ($hosts as $host) {
+        $recent = array_values(array_filter($host['history'], static fn(array $it): bool => $it['age'] <= 70));
+        $growth = static fn(string $field): int => $recent ? end($recent)[$field] - $recent[0][$field] : 0;
+        if ($growth('degraded') > 0) {
+            $degraded[$host['node_id']] = $growth('degraded');
+            // A busy host has single timeouts. They are no warning below 1% of its calls.
+            $level = 100 * $growth('degraded') >= $growth('calls') ? Trouble::WARNING : $level;
+        }
+    }
+    if ($degraded) {
+        yield new Trouble($level, counted(array_sum($degraded), 'degraded answer') . ' in the last minute on ' . named(array_keys($degraded)),
+            'In a degraded answer, a count can be too low, a value old, or a limit too loose.', 'Run "ephpm-kv why" there for the causes.');
+    }
+    if (($lag = $samples['ephpm_kv_replication_lag_seconds'] ?? 0) > 1) {
+        yield new Trouble(Trouble::WARNING, 'Copies are ' . counted(round($lag), 'second') . ' behind this host',
+            'If this host dies now, the writes of that time are lost.', 'Check the network, and the load of the other hosts.');
+    }
+    $keepRunning = 'Bring the missing host back, and keep this one running.';
+    $totals = [
+        'shares_pending' => [Trouble::WARNING, 'Undelivered increments for %s', 'counter', 'They wait on this host for an unreachable owner.', $keepRunning],
+        'unresolved' => [Trouble::WARNING, 'No confirmation for %s', 'increment', 'Their owner has not answered yet.', $keepRunning],
+        'lost_total{reason="unresolved"}' => [Trouble::PAST, '%s lost with a killed host', 'increment', 'Counts are too low by that much.',
+            'Stop hosts in order where you can.'],
+        'lost_total{reason="memory_full"}' => [Trouble::PAST, '%s lost in full memory', 'increment', 'Counts are too low by that much.',
+            'Raise ephpm_kv.memory.'],
+        'values_lost_total' => [Trouble::PAST, '%s lost', 'large value', 'All hosts with a copy were gone.', 'Raise ephpm_kv.replicas.'],
+        'snapshot_failures_total' => [Trouble::PAST, '%s to load or write the snapshot', 'failure', 'Keys may have been missing after the start.',
+            'The log names the cause.'],
+        'refused_total{plane="data"}' => [Trouble::PAST, '%s to the cluster\'s port rejected', 'connection',
+            'The peer had another secret or other settings, or it was no node.', 'The log names the peer.'],
+    ];
+    foreach ($totals as $metric => [$level, $what, $noun, $detail, $advice]) {
+        if (($count = $samples["ephpm_kv_$metric"] ?? 0) > 0) {
+            yield new Trouble($level, sprintf($what, counted($count, $noun)), $detail, $advice);
+        }
+    }
+}
+
+// End of the shared lines.
+
+function card(Trouble $it): string
+{
+    return "<section class=\"card $it->level\"><h2><span>" . ucfirst($it->level) . ':</span> ' . e($it->what) . '</h2><p>' . e($it->detail)
+        . '</p><p><strong>What to do:</strong> ' . e($it->advice) . "</p></section>\n";
 }
 
 /** A page of keys, without their values, and a link to the next page. */
@@ -259,20 +477,16 @@ if ($refresh !== false) {
 }
 
 $loaded = function_exists('ephpm_kv_info');
-$info = $loaded ? ephpm_kv_info() : ['state' => 'missing', 'reason' => 'the extension is not loaded in this PHP'];
-$why = $info['reason'] === '' ? '' : ": {$info['reason']}";
+$info = $loaded ? ephpm_kv_info() : ['state' => 'missing', 'reason' => 'the extension is not loaded in this PHP', 'node_id' => ''];
 $works = $loaded && $info['state'] !== 'disabled';
 $samples = $works ? samples(ephpm_kv_metrics()) : [];
 $hosts = $works ? ephpm_kv_hosts() : [];
 $parameter = static fn(string $name): ?string => is_string($_GET[$name] ?? null) ? $_GET[$name] : null;
 $clustered = $info['clustered'] ?? false;
 $kinds = $info['memory'] ?? [];
-$memoryTroubles = $works ? memory_troubles($info) : [];
-$mood = match (true) {
-    $info['state'] === 'ready' && $info['reason'] === '', $info['state'] === 'alone' && !$clustered => 'good',
-    in_array($info['state'], ['ready', 'joining', 'leaving'], true) => 'fair',
-    default => 'bad',
-};
+$troubles = $works ? troubles($info, $hosts, $samples, ini_get_all('ephpm_kv', false)) : [...host_troubles($info, [])];
+$isWell = ($troubles[0]->level ?? Trouble::PAST) === Trouble::PAST;
+$hasMemoryTrouble = $works && [...memory_troubles($info)];
 ?>
 <!DOCTYPE html>
 <html lang="en">
@@ -280,7 +494,7 @@ $mood = match (true) {
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta name="robots" content="noindex">
-<title><?= e($info['state']) ?> – ephpm_kv</title>
+<title><?= e($isWell ? 'No trouble' : $troubles[0]->what) ?> – ephpm_kv</title>
 <style nonce="<?= $nonce ?>">
 :root { color-scheme: light dark; --line: #8884; --graph: #0969da; --muted: #656d76; --good: #1a7f37; --fair: #9a6700; --bad: #cf222e }
 @media (prefers-color-scheme: dark) { :root { --graph: #58a6ff; --muted: #9198a1; --good: #3fb950; --fair: #d29922; --bad: #f85149 } }
@@ -292,7 +506,10 @@ td { overflow-wrap: anywhere }
 th { font-weight: 600 } tbody th, table:not(:has(thead)) th { width: min(17rem, 55%); overflow-wrap: anywhere; font-weight: 400 }
 td.number, th.number { text-align: right; font-variant-numeric: tabular-nums }
 meter { width: 100%; height: 1.2rem }
-.state { font-weight: 700 } .good { color: var(--good) } .fair { color: var(--fair) } .bad { color: var(--bad) }
+.card { --level: var(--muted); border-left: .35rem solid var(--level); background: #8881; margin: .6rem 0; padding: .5rem .8rem }
+.card h2, .card p { margin: .15rem 0; overflow-wrap: anywhere } .card h2 { line-height: 1.3 } .card h2 span { color: var(--level) }
+.well { --level: var(--good) } .warning { --level: var(--fair) } .trouble { --level: var(--bad) }
+.good { color: var(--good) } .fair { color: var(--fair) } .bad { color: var(--bad) }
 footer { margin-top: 2rem }
 footer, small { color: var(--muted) }
 h1, h3, p { overflow-wrap: anywhere }
@@ -320,18 +537,21 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 </head>
 <body>
 <h1>ephpm_kv <?= e($info['version'] ?? '') ?> on <?= e(($info['node_id'] ?? '') ?: php_uname('n')) ?></h1>
-<p><span class="state <?= $mood ?>"><?= e($info['state']) ?></span><?= e($why) ?></p>
+<?php if ($isWell): ?>
+<section class="card well"><h2><span>No trouble <?= $troubles ? 'now' : 'found' ?></span></h2>
+<p><?= match (true) {
+    !$clustered => 'This host works alone: no cluster is configured.',
+    count($hosts) === 1 => 'This host is the only one of its cluster.',
+    default => 'All ' . count($hosts) . ' hosts answer. Memory and snapshots are checked for this host only.',
+} ?></p></section>
+<?php endif ?>
+<?= implode(array_map(card(...), $troubles)) ?>
 <?php if ($works): ?>
-<?php foreach ($memoryTroubles as $text): ?>
-<p class="bad">Memory trouble with <?= e($text) ?></p>
-<?php endforeach ?>
 
 <?php $span = max(60, ...array_map(static fn(array $host): float => $host['history'][0]['age'] ?? 0, $hosts)) ?>
 <h2>Hosts <small>in the last <?= duration($span) ?></small></h2>
 <?php foreach ($hosts as $host): ?>
-<?php $reason = $clustered ? $host['reason'] : '' ?>
-<h3><?= e($host['node_id']) ?> <small><?= e($host['state'] . ($host['version'] === '' ? '' : ", version {$host['version']}")) ?></small></h3>
-<?= $reason === '' ? '' : '<p class="fair">' . e($reason) . '</p>' ?>
+<h3><?= e($host['node_id']) ?> <small><?= e($host['state'] === 'unknown' ? 'no answer' : "$host[state], version $host[version]") ?></small></h3>
 <?php if ($host['history'] !== []): ?>
 <div class="graphs">
 <?php foreach (['calls' => 'Calls', 'remote' => 'To other hosts', 'degraded' => 'Degraded', 'refused' => 'Refused'] as $field => $title): ?>
@@ -340,6 +560,9 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 <?= graph('Memory', $host['history'], 'memory_used', $span, $host['memory_total']) ?>
 </div>
 <?php endif ?>
+<?php endforeach ?>
+<?php foreach (array_filter($info['members'], static fn(array $it): bool => !$it['live'] && !$it['client']) as $member): ?>
+<h3><?= e($member['node_id']) ?> <small class="bad">gone</small></h3>
 <?php endforeach ?>
 
 <h2 id="keys">Keys</h2>
@@ -366,12 +589,12 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 <h2>Memory</h2>
 <?php // Before release 0.3.0, full memory evicts sessions and locks. ?>
 <p><meter value="<?= $info['memory_used'] ?>" max="<?= max(1, $info['memory_total']) ?>"
-  <?= $kinds && !$memoryTroubles ? '' : 'high="' . 0.8 * $info['memory_total'] . '" optimum="0"' ?>></meter>
+  <?= $kinds && !$hasMemoryTrouble ? '' : 'high="' . 0.8 * $info['memory_total'] . '" optimum="0"' ?>></meter>
 <?= e(bytes($info['memory_used'])) ?> of <?= e(bytes($info['memory_total'])) ?> in use,
 <?= number($info['entries']) ?> entries</p>
 <?php if ($kinds): ?>
 <p>Full memory is normal: a cache takes all that is free, and gives way to other keys.
-<?= $memoryTroubles ? '<span class="bad">The top of this page names the trouble.</span>' : 'There is no trouble.' ?></p>
+<?= $hasMemoryTrouble ? '<span class="bad">The top of this page names the trouble.</span>' : 'Memory causes no trouble.' ?></p>
 <?= listing(array_map(static fn(string $kind, array $it): array => [
     'Kind' => e(strtr($kind, '_', ' ')),
     'Memory' => e(bytes($it['bytes'])),
@@ -431,19 +654,22 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
     'Replication lag' => e(seconds($samples['ephpm_kv_replication_lag_seconds'] ?? 0)),
 ]) ?>
 
-<h2>Trouble</h2>
+<h2>Faults since the start</h2>
 <?php
-    $trouble = ['Answered without the owner (degraded)' => number($samples['ephpm_kv_degraded_total'] ?? 0, true)];
-    foreach (array_filter(by_label($samples, 'ephpm_kv_degraded_reasons_total', 'reason')) as $reason => $count) {
-        $trouble["Degraded: $reason"] = number($count, true);
+    $causes = [
+        'refused' => 'a host refused the connection', 'silent' => 'a host did not answer in time', 'not_joined' => 'this host had not joined',
+        'no_quorum' => 'there was no quorum', 'wrong_secret' => 'a host had another secret', 'other_protocol' => 'releases were too far apart',
+        'settings' => 'settings were wrong', 'no_node' => 'this host\'s node was paused or dead', 'moving' => 'the key was changing hosts',
+        'memory_full' => 'memory was full', 'unresolved' => 'a host was killed', 'window_ended' => 'the key had expired (harmless for limits)',
+    ];
+    $rows = ['Degraded answers' => number($samples['ephpm_kv_degraded_total'] ?? 0)];
+    foreach (['degraded_reasons' => 'Degraded', 'lost' => 'Increments lost'] as $metric => $label) {
+        foreach (array_filter(by_label($samples, "ephpm_kv_{$metric}_total", 'reason')) as $reason => $count) {
+            $rows["$label because " . ($causes[$reason] ?? "of $reason")] = number($count);
+        }
     }
-    foreach (by_label($samples, 'ephpm_kv_lost_total', 'reason') as $reason => $count) {
-        $trouble["Lost: $reason"] = number($count, true);
-    }
-    echo facts($trouble + [
-        'Shares that wait for an owner' => number($samples['ephpm_kv_shares_pending'] ?? 0, true),
-        'Unresolved increments' => number($samples['ephpm_kv_unresolved'] ?? 0, true),
-        'Shares merged' => number($samples['ephpm_kv_shares_merged_total'] ?? 0),
+    echo facts($rows + [
+        'Counts delivered after a fault' => number($samples['ephpm_kv_shares_merged_total'] ?? 0),
         'Writes refused because memory is full' => number($samples['ephpm_kv_memory_full_total'] ?? 0, true),
         ...$kinds ? [] : ['Values evicted' => number($samples['ephpm_kv_evictions_total'] ?? 0)],
         'Locks taken over from dead processes' => number($samples['ephpm_kv_lock_recoveries_total'] ?? 0),

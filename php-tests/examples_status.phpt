@@ -40,28 +40,28 @@ serve("status.php", $open, $hostile, function ($ask) {
     $deadline = microtime(true) + 15;
     do {
         [$status, $head, $body] = $ask("refresh=7");
-    } while (!str_contains($body, ">ready<") && microtime(true) < $deadline && usleep(20000) === null);
+    } while (!str_contains($body, ">ready, version") && microtime(true) < $deadline && usleep(20000) === null);
     echo "$status ", header_line($head, "Refresh"), ", ", header_line($head, "Cache-Control"), "\n";
     $text = preg_replace('/\s+/', " ", html_entity_decode(strip_tags(strstr($body, "<body>"))));
     foreach (["ready", "<b>&'node</b> (this host)", "16,384 (100 %)", "'><script>alert(1)</script>",
         "in use, 0 entries", "incr0 0 0"] as $expected) {
         echo str_contains($text, $expected) ? "has" : "lacks", " $expected\n";
     }
-    var_dump(preg_match('/<script|<b>|Warning|Notice|Deprecated|src=|href=|url\(/i', $body));
+    var_dump(preg_match('/<script|<b>|Warning: |Notice|Deprecated|src=|href=|url\(/i', $body));
     var_dump(substr_count($body, "</table>"));
 });
 
 echo "no secret\n";
 serve("status.php", $open, ["ephpm_kv.secret" => "hush"], function ($ask) {
     [$status, , $body] = $ask("refresh=0&x[]=");
-    var_dump($status, str_contains($body, "hush"), str_contains($body, ">alone<"));
+    var_dump($status, str_contains($body, "hush"), str_contains($body, ">alone, version"));
 });
 
 echo "without the extension\n";
 foreach ([["ephpm_kv.enabled" => "0"], ["missing"]] as $settings) {
     serve("status.php", $open, $settings, function ($ask) {
         [$status, $head, $body] = $ask();
-        preg_match('/<p>(.*)<\/p>/', $body, $line);
+        preg_match('/<p>(.*?)<\/p>/', $body, $line);
         echo "$status ", strip_tags($line[1]), ", ", preg_match('/Warning|Notice|Fatal/', $body), ", ",
             header_line($head, "Refresh"), "\n";
     });
@@ -96,5 +96,5 @@ int(200)
 bool(false)
 bool(true)
 without the extension
-200 disabled: ephpm_kv.enabled is 0, 0, no Refresh
-200 missing: the extension is not loaded in this PHP, 0, no Refresh
+200 It reports: ephpm_kv.enabled is 0., 0, no Refresh
+200 It reports: the extension is not loaded in this PHP., 0, no Refresh

@@ -37,7 +37,8 @@ final class Server
         $this->process = proc_open([...$this->php(), '-S', '127.0.0.1:0', '-t', $this->directory], [['null'], $log, $log], $pipes);
         preg_match('~http://[\d.:]+~', self::await('~http://[\d.:]+\)~', fn(): string => file_get_contents($log[1])), $url);
         $this->url = $url[0];
-        $this->run('ephpm_kv_exists("the first request starts the node");');
+        // The first request starts the node.
+        $this->run('ephpm_kv_info();');
     }
 
     public function __destruct()

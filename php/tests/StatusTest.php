@@ -1,0 +1,178 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Tests;
+
+use PHPUnit\Framework\TestCase;
+
+/** The status page and `ephpm-kv status` begin with what is wrong, in words. MemoryReportTest has the full memory. */
+final class StatusTest extends TestCase
+{
+    public function testKilledHostsAreNamedUntilTheyAreBack(): void
+    {
+        $addresses = self::freeAddresses(3);
+        $start = static fn(int $number, string $name): Server => new Server([
+            'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => $name, 'join_wait_ms' => 0, 'timeout_ms' => 1000,
+        ]);
+        [$web1, $web2] = [$start(0, 'web1'), $start(1, 'web2')];
+        self::awaitReady($web1, $web2);
+        $this->assertSays($web1, "Warning: A host of ephpm_kv.join has not joined No member is known as $addresses[2]");
+
+        $web3 = $start(2, '<i>web3');
+        self::awaitReady($web1, $web2, $web3);
+        $this->assertSays($web1, 'No trouble');
+
+        $web3->kill();
+        $this->assertSays($web1, "Warning: <i>web3 \($addresses[2]\) is gone: dead.* 2 of 3 members.*What to do: Start PHP there");
+        $page = $web1->page();
+        $this->assertStringContainsString('<title>&lt;i&gt;web3', $page);
+        $this->assertDoesNotMatchRegularExpression('/<i>|card well/', $page);
+
+        $web2->kill();
+        $count = 'for ($i = 0; $i < 50; $i++) ephpm_kv_incr("hits:$i");';
+        Server::await('/less than half/', static fn(): string => $web1->run('return ephpm_kv_info()["reason"];'));
+        $web1->run($count);
+        $this->assertSays($web1, 'Trouble: .*web2 .* are gone.*Trouble: No quorum on web1 .*ephpm-kv forget'
+            . '.*Warning: \d+ degraded answers in the last minute on web1.*Warning: Undelivered increments for \d+ counters');
+        $json = json_decode($web1->command('status', '--json')[1], true);
+        $this->assertSame(['ready', 'trouble', 'No quorum on web1'], [$json['state'], $json['troubles'][1]['level'], $json['troubles'][1]['what']]);
+
+        [$web2, $web3] = [$start(1, 'web2'), $start(2, 'web3-new')];
+        $this->assertSays($web1, '(?!.*(gone|Trouble:))');
+    }
+
+    public function testAFailingSnapshotIsNamed(): void
+    {
+        mkdir($directory = sys_get_temp_dir() . '/' . uniqid('ephpm-kv-snapshot'));
+        $quoted = escapeshellarg($directory);
+        $server = new Server(['snapshot' => "$directory/file", 'snapshot_interval' => 1]);
+        try {
+            $this->assertSays($server, 'No trouble');
+            // Permissions would not stop root. The node may write a file while the directory is removed.
+            Server::await('/^replaced$/', static fn(): string => (string)exec("rm -rf $quoted && touch $quoted && echo replaced"));
+            $server->run('ephpm_kv_incr("hits");');
+            $this->assertSays($server, "Trouble: Snapshots fail on this host $directory/file: .*A restart can lose");
+            $this->assertSays(new Server(['snapshot' => "$directory/other"]), 'Trouble: This host writes no snapshot');
+        } finally {
+            $server->kill();
+            exec("rm -rf $quoted");
+        }
+    }
+
+    public function testAHostWithAnotherSecretSaysSo(): void
+    {
+        $addresses = self::freeAddresses(2);
+        $settings = ['join' => implode(',', $addresses), 'join_wait_ms' => 0];
+        $hosts = array_map(static fn(string $it): Server => new Server(['bind' => $it, 'secret' => md5($it)] + $settings), $addresses);
+        $this->assertSays($hosts[0], 'Trouble: Secrets do not match.*Give all hosts the same secret');
+    }
+
+    public function testThePageAndTheCommandHaveTheSameRules(): void
+    {
+        $this->assertSame(self::sharedLines(Server::PAGE), self::sharedLines(Server::COMMAND));
+    }
+
+    /**
+     * @dataProvider facts
+     * @param array<string, mixed> $changes to the facts of a healthy cluster of web1 and web2
+     */
+    public function testFactsBecomeWords(array $changes, string ...$expected): void
+    {
+        function_exists('Shared\troubles') || eval('declare(strict_types=1); namespace Shared; ' . self::sharedLines(Server::PAGE));
+        $history = [['age' => 300.0, 'calls' => 0, 'degraded' => 0], ['age' => 60.0, 'calls' => 50, 'degraded' => 9], ['age' => 0.0, 'calls' => 1050, 'degraded' => 9]];
+        $host = ['state' => 'ready', 'reason' => '', 'version' => '0.3.0', 'history' => $history];
+        $member = ['live' => true, 'client' => false, 'owner_slots' => 8192];
+        $facts = array_replace_recursive([
+            'info' => [
+                'node_id' => 'web1', 'state' => 'ready', 'reason' => '', 'clustered' => true, 'memory_used' => 10, 'memory_total' => 100,
+                'members' => [['node_id' => 'web1', 'address' => '10.0.0.1:7400'] + $member, ['node_id' => 'web2', 'address' => '10.0.0.2:7400'] + $member],
+                'snapshot' => '/file', 'snapshot_time' => time() - ($changes['snapshot_age'] ?? 0), 'snapshot_error' => '',
+            ],
+            'hosts' => [['node_id' => 'web1'] + $host, ['node_id' => 'web2'] + $host],
+            'samples' => [],
+            'settings' => ['ephpm_kv.join' => '10.0.0.1, alias.example:7400', 'ephpm_kv.snapshot_interval' => '60'],
+        ], array_diff_key($changes, ['snapshot_age' => 0]));
+        $found = array_map(static fn(object $it): string => "$it->level: $it->what", \Shared\troubles(...$facts));
+        $this->assertSame($expected, $found);
+    }
+
+    public static function facts(): array
+    {
+        $web2 = static fn(string $state, string $reason): array => ['hosts' => [1 => compact('state', 'reason')]];
+        $degraded = static fn(int $total): array => ['hosts' => [1 => ['history' => [2 => ['degraded' => $total]]]]];
+        $metric = static fn(string $name, float $value): array => ['samples' => ["ephpm_kv_$name" => $value]];
+        $guest = ['node_id' => 'web2#7', 'address' => '10.0.0.2:41000', 'live' => false, 'client' => true, 'owner_slots' => 0];
+        return [
+            'healthy' => [[]],
+            'an ended guest' => [['info' => ['members' => [2 => $guest]]]],
+            'a gone owner' => [['info' => ['members' => [1 => ['live' => false]]]], 'trouble: web2 (10.0.0.2:7400) is gone: dead, stopped or cut off'],
+            'no answer' => [$web2('unknown', 'it is silent on TCP'), 'trouble: web2 (10.0.0.2:7400) does not answer'],
+            'a closed port' => [$web2('ready', 'some answers are degraded; web1 has refused'), 'trouble: Calls to another host fail on web2'],
+            'a paused node' => [['info' => ['reason' => "this host's node is paused or dead"]], 'trouble: The node is paused or dead on web1'],
+            'protocols' => [$web2('ready', 'web3 is live and speaks protocol 4, 2 here'), 'trouble: Releases do not match on web2'],
+            'no room' => [$web2('joining', 'catching up: no memory for the keys of web1'), "trouble: The cluster's keys do not fit on web2"],
+            'no seed' => [$web2('joining', 'no node of ephpm_kv.join has answered'), 'trouble: No other host is found on web2'],
+            'an ended node' => [['info' => ['state' => 'alone']], 'trouble: The node does not run on web1'],
+            'joining' => [$web2('joining', 'starting'), 'warning: The join is not finished on web2'],
+            'leaving' => [$web2('leaving', ''), 'warning: A stop or a reload is under way on web2'],
+            'an unknown reason' => [$web2('ready', 'of a later release'), 'warning: Answers may be degraded on web2'],
+            'release 0.1.0' => [['hosts' => [1 => ['state' => 'live', 'version' => '0.1.0']]], 'warning: The hosts run different releases'],
+            'one timeout' => [$degraded(10), 'earlier: 1 degraded answer in the last minute on web2'],
+            'many timeouts' => [$degraded(19), 'warning: 10 degraded answers in the last minute on web2'],
+            'a snapshot in time' => [['snapshot_age' => 100]],
+            'a late snapshot' => [['snapshot_age' => 200], 'warning: The snapshot is overdue on this host'],
+            'a snapshot only at the stop' => [['snapshot_age' => 9999, 'settings' => ['ephpm_kv.snapshot_interval' => '0']]],
+            'an old snapshot after a start' => [['snapshot_age' => 9999, 'hosts' => [['history' => [['age' => 80.0]]]]]],
+            'the clock' => [['snapshot_age' => -3600], 'warning: The clock of this host was set back'],
+            'lag' => [$metric('replication_lag_seconds', 4.2), 'warning: Copies are 4 seconds behind this host'],
+            'unresolved' => [$metric('unresolved', 3), 'warning: No confirmation for 3 increments'],
+            'lost by a kill' => [$metric('lost_total{reason="unresolved"}', 3), 'earlier: 3 increments lost with a killed host'],
+            'lost with the window' => [$metric('lost_total{reason="window_ended"}', 3)],
+            'past evictions come last' => [
+                ['info' => ['memory' => ['sessions' => ['evictions' => 5, 'refusals' => 0]], 'snapshot_error' => 'disk full']],
+                'trouble: Snapshots fail on this host', 'earlier: Full memory has evicted 5 sessions',
+            ],
+        ];
+    }
+
+    /** Waits until the text below the page's title begins with `$pattern`, and so does that below the command's first lines. */
+    private function assertSays(Server $server, string $pattern): void
+    {
+        $flat = static fn(string $text): string => trim(preg_replace('/\s+/', ' ', $text));
+        Server::await("~^$pattern~", static function () use ($server, $flat): string {
+            preg_match('~</h1>(.*?)<h2>Hosts~s', $server->page(), $top);
+            return $flat(html_entity_decode(preg_replace('/<[^>]+>/', ' ', $top[1]), ENT_QUOTES));
+        });
+        Server::await("~^$pattern~i", static function () use ($server, $flat): string {
+            preg_match('~\n\n(.*)\n\nNODE~s', $output = implode($server->command('status', '-c', 'php.ini')), $top);
+            return $flat($top[1] ?? self::fail($output));
+        });
+        $this->addToAssertionCount(2);
+    }
+
+    private static function awaitReady(Server ...$servers): void
+    {
+        foreach ($servers as $server) {
+            $state = '$it = ephpm_kv_info(); return "$it[state]$it[reason] of " . count($it["members"]);';
+            Server::await('/^ready of ' . count($servers) . '$/', static fn(): string => $server->run($state));
+        }
+    }
+
+    /** @return list<string> addresses whose ports are free for TCP and UDP, and below those that the kernel hands out */
+    private static function freeAddresses(int $count): array
+    {
+        for ($held = []; count($held) < $count;) {
+            $address = '127.0.0.1:' . random_int(10_000, 19_999);
+            $sockets = [@stream_socket_server("tcp://$address"), @stream_socket_server("udp://$address", flags: STREAM_SERVER_BIND)];
+            in_array(false, $sockets, true) || $held[$address] = $sockets;
+        }
+        return array_keys($held);
+    }
+
+    private static function sharedLines(string $file): string
+    {
+        self::assertSame(1, preg_match('~^// The command ephpm-kv and .*^// End of the shared lines~ms', file_get_contents($file), $lines));
+        return $lines[0];
+    }
+}
