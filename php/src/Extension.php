@@ -19,9 +19,15 @@ final class Extension
     private const TAKEOVER_MAX = 5;
     /** After a wait in vain, no write waits for so many seconds. */
     private const PAUSE = 60;
+    /** How long a change competes with other writes of its key, in seconds. */
+    private const CHANGE_MAX = 5;
+    /** A change that fails so often over the same value has no competitor: the store refuses it. */
+    private const REPEATS_MAX = 10;
 
     /** The end of that pause, by hrtime(). */
     private static int|float $pauseEnd = 0;
+    /** Until this time, by hrtime(), no further failure is logged. */
+    private static int|float $silenceEnd = 0;
     /** Whether the extension's writes take a kind. */
     private static bool $hasKinds;
 
@@ -55,13 +61,89 @@ final class Extension
         return function_exists('ephpm_kv_get_fresh') ? @ephpm_kv_get_fresh($key) : @ephpm_kv_get($key);
     }
 
-    /** False if the value is longer than `ephpm_kv.value_max`, or memory is full. */
+    /** False if the value is longer than `ephpm_kv.value_max`, or memory is full. The older value stays then. */
     public static function set(string $key, string $value, int|float|string $seconds, ?string $kind): bool
     {
+        return self::logged(static fn(): bool => ephpm_kv_set($key, $value, self::ttl($seconds), ...self::kind($kind))) ?? false;
+    }
+
+    /** Writes a cached value. If it cannot be stored, the older value is deleted: it is out of date. */
+    public static function cache(string $key, string $value, int|float|string $seconds, string $kind = 'cache'): bool
+    {
+        $stored = self::set($key, $value, $seconds, $kind);
+        $stored || self::delete($key);
+        return $stored;
+    }
+
+    /** True if the keys are gone, also if they were not there. */
+    public static function delete(string ...$keys): bool
+    {
+        return !in_array(null, array_map(static fn(string $key): ?int => self::logged(static fn(): int => ephpm_kv_del($key)), $keys), true);
+    }
+
+    /**
+     * Replaces a value by what `$change` makes of it, in one step. The key keeps its expiry and its kind; a new one is a cached value.
+     *
+     * @param \Closure(?string): (string|false|null) $change may run several times. Null is no key, and false gives up
+     * @return bool false if nothing has changed: `$change` gave up, the store refused, or no owner answered
+     */
+    public static function change(string $key, \Closure $change): bool
+    {
+        [$until, $repeats, $before] = [hrtime(true) + self::CHANGE_MAX * 1e9, 0, false];
+        for ($tries = 1; $repeats < self::REPEATS_MAX && hrtime(true) < $until; $tries++) {
+            $stored = self::fresh($key);
+            $new = $change($stored);
+            if ($new === false || $new === $stored) {
+                return $new !== false;
+            }
+            // A key that has expired since the read must not come back without an expiry.
+            $left = $stored === null || $new === null ? -1 : self::freshPttl($key);
+            $rest = [self::ttl($left / 1000), ...self::kind($stored === null ? 'cache' : null)];
+            $done = $left === -1 || $left > 0 ? self::logged(static fn(): bool => ephpm_kv_cas($key, $stored, $new, ...$rest)) : false;
+            if ($done !== false) {
+                return $done === true;
+            }
+            if (ephpm_kv_degraded()) {
+                break;
+            }
+            [$repeats, $before] = [$stored === $before ? $repeats + 1 : 0, $stored];
+            usleep(random_int(0, min(2_000, 100 * $tries)));
+        }
+        self::log('a value stays unchanged: its key has no reachable owner, or too many other writes');
+        return false;
+    }
+
+    /**
+     * Calls the extension, and logs a refusal. Frameworks would turn its warning into an exception.
+     *
+     * @template T
+     * @param \Closure(): T $call
+     * @return T|null null on a refusal, and for a value that is too long
+     */
+    public static function logged(\Closure $call): mixed
+    {
+        $refusal = null;
+        set_error_handler(static function (int $level, string $message) use (&$refusal): bool {
+            $refusal = $message;
+            return true;
+        }, E_WARNING | E_USER_WARNING);
         try {
-            return @ephpm_kv_set($key, $value, self::ttl($seconds), ...self::kind($kind));
-        } catch (\ValueError) {
-            return false;
+            $result = $call();
+        } catch (\ValueError $error) {
+            [$result, $refusal] = [null, $error->getMessage()];
+        } finally {
+            restore_error_handler();
+        }
+        $refusal === null || self::log($refusal);
+        return $refusal === null ? $result : null;
+    }
+
+    /** Writes to PHP's error log: at most one line a minute in each request. */
+    public static function log(string $failure): void
+    {
+        if (hrtime(true) >= self::$silenceEnd) {
+            self::$silenceEnd = hrtime(true) + 60e9;
+            error_log("ephpm/kv: $failure");
         }
     }
 
@@ -92,7 +174,8 @@ final class Extension
      */
     public static function claim(string $key, string $value, int|float|string|null $seconds, string $kind): bool
     {
-        $write = static fn(): bool => @ephpm_kv_setnx($key, $value, self::ttl($seconds), ...self::kind($kind));
+        $write = static fn(): bool
+            => self::logged(static fn(): bool => ephpm_kv_setnx($key, $value, self::ttl($seconds), ...self::kind($kind))) ?? false;
         return PHP_SAPI === 'cli' ? self::overTakeover($write) : $write();
     }
 
@@ -102,7 +185,13 @@ final class Extension
         if (!function_exists('ephpm_kv_del_prefix')) {
             return false;
         }
-        @ephpm_kv_del_prefix(substr($prefix, 0, self::KEY_MAX - 65));
-        return !ephpm_kv_degraded();
+        $deleted = self::logged(static fn(): int => ephpm_kv_del_prefix(substr($prefix, 0, self::KEY_MAX - 65)));
+        return $deleted !== null && !ephpm_kv_degraded();
+    }
+
+    /** The owner's remaining time of a key. This `cas` never changes anything, but its reply updates this host's copy. */
+    private static function freshPttl(string $key): int
+    {
+        return @ephpm_kv_cas($key, null, null) || ephpm_kv_degraded() ? -2 : @ephpm_kv_pttl($key);
     }
 }

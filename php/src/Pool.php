@@ -62,15 +62,13 @@ final class Pool implements CacheItemPoolInterface
     {
         $name = $this->name($key);
         unset($this->deferred[$key]);
-        @ephpm_kv_del($name);
-        return true;
+        return Extension::delete($name);
     }
 
     public function deleteItems(array $keys): bool
     {
         array_map(InvalidKey::check(...), $keys);
-        array_map($this->deleteItem(...), $keys);
-        return true;
+        return !in_array(false, array_map($this->deleteItem(...), $keys), true);
     }
 
     public function save(CacheItemInterface $item): bool
@@ -82,8 +80,7 @@ final class Pool implements CacheItemPoolInterface
         unset($this->deferred[$item->getKey()]);
         $left = $item->secondsLeft();
         if ($left !== null && $left <= 0) {
-            @ephpm_kv_del($name);
-            return true;
+            return Extension::delete($name);
         }
         $saved = $this->space->set($name, $item->get(), $left ?? 0);
         $saved && $item->markSaved();
@@ -99,7 +96,8 @@ final class Pool implements CacheItemPoolInterface
             $this->deferred[$item->getKey()] = (clone $item)->set(unserialize(serialize($item->get())));
             return true;
         } catch (\Exception) {
-            return false;
+            // It fails in the same way, and deletes the older value.
+            return $this->save($item);
         }
     }
 

@@ -12,7 +12,7 @@ use Psr\SimpleCache\CacheInterface;
  * PSR-16 over the keys of the cluster. Works with versions 1 to 3 of psr/simple-cache.
  *
  * Every value comes back with its type. Integers are stored bare, so `ephpm_kv_incr` can count in them. A value that cannot be
- * stored (longer than `ephpm_kv.value_max`, memory full) makes the method return false, without a warning.
+ * stored (longer than `ephpm_kv.value_max`, memory full) makes the method return false, and deletes the older value.
  */
 final class SimpleCache implements CacheInterface
 {
@@ -60,16 +60,14 @@ final class SimpleCache implements CacheInterface
         $name = $this->name($key);
         $seconds = self::seconds($ttl);
         if ($seconds !== null && $seconds <= 0) {
-            @ephpm_kv_del($name);
-            return true;
+            return Extension::delete($name);
         }
         return $this->space->set($name, $value, $seconds ?? 0);
     }
 
     public function delete($key): bool
     {
-        @ephpm_kv_del($this->name($key));
-        return true;
+        return Extension::delete($this->name($key));
     }
 
     public function clear(): bool
@@ -105,11 +103,7 @@ final class SimpleCache implements CacheInterface
 
     public function deleteMultiple($keys): bool
     {
-        $names = array_map($this->name(...), self::each($keys));
-        foreach ($names as $name) {
-            @ephpm_kv_del($name);
-        }
-        return true;
+        return Extension::delete(...array_map($this->name(...), self::each($keys)));
     }
 
     public function has($key): bool

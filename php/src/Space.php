@@ -50,7 +50,7 @@ final class Space
     /** Hides all keys in one step, and then frees their memory. What cannot be deleted safely is left to eviction. */
     public function clear(): bool
     {
-        $generation = @ephpm_kv_incr($this->generation);
+        $generation = Extension::logged(fn(): int|false => ephpm_kv_incr($this->generation)) ?? false;
         if ($generation !== false && strlen($this->prefix) <= self::PREFIX_MAX && function_exists('ephpm_kv_scan')) {
             $this->deleteOwn($this->prefix . ($generation - 1) . ':');
         }
@@ -63,13 +63,15 @@ final class Space
         return $this->decode($fresh ? Extension::fresh($name) : @ephpm_kv_get($name));
     }
 
-    /** False if the value cannot be serialized or stored. */
-    public function set(string $name, mixed $value, int|float $ttl, string $kind = 'cache'): bool
+    /** False if the value cannot be serialized or stored. The older value is deleted then. */
+    public function set(string $name, mixed $value, int|float $ttl): bool
     {
         $this->announce();
         try {
-            return Extension::set($name, self::encode($value), $ttl, $kind);
-        } catch (\Exception) {
+            return Extension::cache($name, self::encode($value), $ttl);
+        } catch (\Exception $exception) {
+            Extension::log("cannot serialize a value: {$exception->getMessage()}");
+            Extension::delete($name);
             return false;
         }
     }
@@ -84,7 +86,7 @@ final class Space
     public function decode(?string $stored): ?array
     {
         if ($stored === null || is_numeric($stored)) {
-            return $stored === null ? null : [(int)$stored];
+            return $stored === null ? null : [$stored + 0];
         }
         $callback = ini_set('unserialize_callback_func', self::class . '::refuseClass');
         try {

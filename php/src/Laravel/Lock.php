@@ -47,7 +47,7 @@ final class Lock extends \Illuminate\Cache\Lock
 
     public function forceRelease()
     {
-        @ephpm_kv_del($this->name);
+        Extension::delete($this->name);
     }
 
     protected function getCurrentOwner()

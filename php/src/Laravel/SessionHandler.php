@@ -63,25 +63,32 @@ final class SessionHandler implements \SessionHandlerInterface
         }
         $user = ($this->user)();
         if ($user !== null && "=$user" !== $before) {
-            Extension::set("$key:user", "=$user", $seconds + self::SPARE, kind: null);
+            // Without this key, an operator could not end the session.
+            self::store("$key:user", "=$user", $seconds + self::SPARE);
         } elseif ($before !== null && @ephpm_kv_ttl("$key:user") < $seconds + self::SPARE / 2) {
             @ephpm_kv_expire("$key:user", Extension::ttl($seconds + self::SPARE));
         }
-        // Laravel ignores a false, and the visitor would lose the session without a trace.
-        return Extension::set($key, $data, $seconds, kind: null)
-            ?: throw new \RuntimeException('ephpm_kv cannot store a session of ' . strlen($data) . ' bytes: see ephpm_kv.value_max and ephpm_kv.memory');
+        self::store($key, $data, $seconds);
+        return true;
     }
 
     public function destroy(string $id): bool
     {
-        @ephpm_kv_del($this->key($id));
-        @ephpm_kv_del($this->key($id) . ':user');
-        return true;
+        // Laravel ignores a false, and the session would outlive its logout.
+        return Extension::delete($this->key($id)) && Extension::delete($this->key($id) . ':user')
+            ?: throw new \RuntimeException("ephpm_kv cannot delete a session: see PHP's error log");
     }
 
     public function gc(int $max_lifetime): int
     {
         return 0;
+    }
+
+    /** Laravel ignores a false, and the visitor would lose the session without a trace. */
+    private static function store(string $key, string $data, float $seconds): void
+    {
+        Extension::set($key, $data, $seconds, kind: null)
+            || throw new \RuntimeException('ephpm_kv cannot store a session of ' . strlen($data) . ' bytes: see ephpm_kv.value_max and ephpm_kv.memory');
     }
 
     /** PHP's own ids have no dot, so no request can open this session as one of them. */

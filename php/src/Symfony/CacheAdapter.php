@@ -46,14 +46,16 @@ final class CacheAdapter extends AbstractAdapter
 
     protected function doDelete(array $ids): bool
     {
-        array_map(static fn(string $id): int => @ephpm_kv_del(self::name($id)), $ids);
-        return true;
+        return Extension::delete(...array_map(self::name(...), array_values($ids)));
     }
 
     protected function doSave(array $values, int $lifetime): array|bool
     {
-        foreach ($this->marshaller->marshall($values, $failed) as $id => $value) {
-            Extension::set(self::name((string)$id), $value, $lifetime, 'cache') || $failed[] = $id;
+        $values = $this->marshaller->marshall($values, $failed);
+        // The older values are out of date.
+        $this->doDelete(array_map(strval(...), $failed));
+        foreach ($values as $id => $value) {
+            Extension::cache(self::name((string)$id), $value, $lifetime) || $failed[] = $id;
         }
         return $failed;
     }

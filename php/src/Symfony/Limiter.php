@@ -82,15 +82,16 @@ final class Limiter implements LimiterInterface
 
     public function reset(): void
     {
-        @ephpm_ratelimit_reset($this->rule['key']);
-        @ephpm_kv_del($this->reservationsKey);
+        Extension::logged(fn(): bool => ephpm_ratelimit_reset($this->rule['key']));
+        Extension::delete($this->reservationsKey);
     }
 
     /** Takes the tokens after those that are reserved. Null: none are and there is no `$first`, or they cannot be stored. */
     private function queue(int $tokens, float $until, ?Reservations $first = null): ?Reservation
     {
-        for ($tries = 0; $tries < 100; $tries++) {
-            $stored = Extension::fresh($this->reservationsKey);
+        // A try that loses to another process does not count: the caller would go on to take tokens that are reserved.
+        for ($tries = 0, $stored = null; $tries < 100; $tries += (int)($stored === $before)) {
+            [$before, $stored] = [$stored, Extension::fresh($this->reservationsKey)];
             if ($stored === null && $first === null) {
                 return null;
             }

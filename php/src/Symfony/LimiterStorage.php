@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Symfony;
 
+use Ephpm\Kv\Extension;
 use Ephpm\Kv\Space;
 use Symfony\Component\RateLimiter\LimiterStateInterface;
 use Symfony\Component\RateLimiter\Storage\StorageInterface;
@@ -21,7 +22,9 @@ final class LimiterStorage implements StorageInterface
     public function save(LimiterStateInterface $limiterState): void
     {
         $seconds = $limiterState->getExpirationTime();
-        $this->space->set($this->space->name($limiterState->getId()), $limiterState, $seconds === null ? 0 : max(1, $seconds), 'limit');
+        $this->space->announce();
+        // If this fails, the older state stays: without it the client would have its whole limit again.
+        Extension::set($this->space->name($limiterState->getId()), serialize($limiterState), $seconds === null ? 0 : max(1, $seconds), 'limit');
     }
 
     public function fetch(string $limiterStateId): ?LimiterStateInterface
@@ -32,6 +35,6 @@ final class LimiterStorage implements StorageInterface
 
     public function delete(string $limiterStateId): void
     {
-        @ephpm_kv_del($this->space->name($limiterStateId));
+        Extension::delete($this->space->name($limiterStateId));
     }
 }
