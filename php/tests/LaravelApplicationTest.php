@@ -8,6 +8,8 @@ use Ephpm\Kv\Laravel\Provider;
 use Ephpm\Kv\Laravel\RateLimiter;
 use Ephpm\Kv\Laravel\SessionHandler;
 use Illuminate\Cache\CacheServiceProvider;
+use Illuminate\Cache\Events\CacheHit;
+use Illuminate\Cache\Events\KeyForgotten;
 use Illuminate\Config\Repository;
 use Illuminate\Contracts\Cache\CanFlushLocks;
 use Illuminate\Foundation\Application;
@@ -44,13 +46,53 @@ final class LaravelApplicationTest extends TestCase
         $this->assertSame([true, 2], [$laravels->tooManyAttempts('date', 1), $laravels->hit('date')]);
     }
 
-    public function testNumbersOfAnyTypeCountAndKeepTheirExpiry(): void
+    /** @dataProvider sums */
+    public function testAnIncrementGivesTheRightSumOrChangesNothing(mixed $value, mixed $amount, int|float|false $sum): void
     {
-        $cache = self::app('numbers-')['cache'];
-        foreach ([['5', 6], [5.0, 6], [5.5, 6], ['five', false], [INF, false], [PHP_INT_MAX, false]] as [$value, $expected]) {
+        $plain = self::app('numbers-')['cache']->store();
+        foreach ([$plain, $plain->tags('a')] as $cache) {
             $cache->put('n', $value, 60);
-            $this->assertSame([$value, $expected, $expected ?: $value], [$cache->get('n'), $cache->increment('n'), $cache->get('n')]);
-            $this->assertEqualsWithDelta(60, ephpm_kv_ttl($cache->name('n')), 3);
+            $this->assertSame([$sum, $sum === false ? $value : $sum], [$cache->increment('n', $amount), $cache->get('n')]);
+        }
+        $this->assertEqualsWithDelta(60, ephpm_kv_ttl($plain->name('n')), 3);
+    }
+
+    public static function sums(): array
+    {
+        return [
+            ['5', 1, 6], [5.0, 1, 6], [5, '2', 7], [5, 2.0, 7], [5, true, 6], [' 007', '1e2', 107],
+            [10.75, 1, 11.75], ['19.5', 5, 24.5], [10, 0.25, 10.25], [10, '-1.5', 8.5], [10.75, 0.25, 11], [0.5, -0.5, 0], [0.5, 0, 0.5],
+            ['9007199254740993', 1, 9007199254740994], [PHP_INT_MAX - 1, 1.0, PHP_INT_MAX],
+            ['five', 1, false], [[1], 1, false], [true, 1, false], [5, 'five', false], [5, '3 apples', false], [5, [1], false],
+            [INF, 1, false], [5, INF, false], [5, NAN, false], [PHP_INT_MAX, 1, false], [PHP_INT_MIN, -1, false], [5, 1e30, false],
+            [5, '9223372036854775808', false], ['12345678901234567.5', 1, false], [9007199254740993, 0.5, false], [1e15, 0.01, false],
+        ];
+    }
+
+    public function testADecrementIsTheOppositeOfAnIncrement(): void
+    {
+        $cache = self::app('less-')['cache']->store();
+        $this->assertSame([-0.5, -2, false, false, -2], [
+            $cache->decrement('n', 0.5), $cache->decrement('n', '1.5'), $cache->decrement('n', 'x'), $cache->decrement('n', PHP_INT_MIN), $cache->get('n'),
+        ]);
+        $this->assertSame(-1, ephpm_kv_ttl($cache->name('n')));
+        ephpm_kv_set($cache->name('n'), '10.75');
+        $this->assertSame([10.75, 9.75], [$cache->get('n'), $cache->decrement('n')]);
+    }
+
+    public function testAPullFiresLaravelsEventsAndKeepsALaterValue(): void
+    {
+        $app = self::app('pull-');
+        foreach ([$app['cache']->store(), $app['cache']->tags('a', 'b')] as $cache) {
+            $seen = [];
+            $app['events']->listen([CacheHit::class, KeyForgotten::class], static function (object $event) use (&$seen, $cache): void {
+                $seen[] = [$event::class, $event->key];
+                $event instanceof CacheHit && $cache->put('k', 'later', 60);
+            });
+            $cache->put('k', false, 60);
+            $this->assertSame([false, [[CacheHit::class, 'k'], [KeyForgotten::class, 'k']]], [$cache->pull('k', 'none'), $seen]);
+            array_map($app['events']->forget(...), [CacheHit::class, KeyForgotten::class]);
+            $this->assertSame(['later', 'none'], [$cache->pull('k'), $cache->pull('k', static fn(): string => 'none')]);
         }
     }
 

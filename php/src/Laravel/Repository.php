@@ -9,6 +9,8 @@ use Closure;
 /** Laravel's repository, in which one process computes a missing value while the others wait. */
 class Repository extends \Illuminate\Cache\Repository
 {
+    use Pulls;
+
     /** The prefix of the key in which Laravel notes the age of a flexible value. */
     public const CREATED = 'illuminate:cache:flexible:created:';
 

@@ -14,12 +14,14 @@ use Illuminate\Contracts\Cache\LockProvider;
  * A Laravel cache store over the keys of the cluster, with tags and locks. In `config/cache.php`:
  * `'stores' => ['cluster' => ['driver' => 'ephpm_kv', 'prefix' => 'shop:']]`.
  *
- * What cannot be done (memory full, a value that is too long) returns false, without a warning.
+ * What cannot be done (memory full, a value that is too long) returns false, and PHP's error log has the reason.
  */
 final class Store extends TaggableStore implements FlushesLocks, LockProvider
 {
     /** The longest value of an {@see add()} that counts as a lock, as with a plain `ephpm_kv_setnx()`. */
     private const LOCK_BYTES_MAX = 256;
+    /** From here on, a float cannot hold every integer. */
+    private const FLOAT_MAX = 2 ** 53;
 
     private Space $space;
 
@@ -81,7 +83,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function put($key, $value, $seconds)
     {
         $kind = is_int($value) && self::isCalledByLimiter() ? 'limit' : 'cache';
-        return Extension::set($this->nameToWrite((string)$key), Space::encode($value), max(1, $seconds), $kind);
+        return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), max(1, $seconds), $kind);
     }
 
     public function putMany(array $values, $seconds)
@@ -100,43 +102,61 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
      */
     public function add($key, $value, $seconds)
     {
-        try {
-            $stored = Space::encode($value);
-            $kind = match (true) {
-                is_int($value) && self::isCalledByLimiter() => 'limit',
-                $seconds > 0 && $value !== 0 && strlen($stored) <= self::LOCK_BYTES_MAX => 'lock',
-                default => 'cache',
-            };
-            return Extension::claim($this->nameToWrite((string)$key), $stored, $seconds, $kind);
-        } catch (\ValueError) {
-            return false;
-        }
+        $stored = Space::encode($value);
+        $kind = match (true) {
+            is_int($value) && self::isCalledByLimiter() => 'limit',
+            $seconds > 0 && $value !== 0 && strlen($stored) <= self::LOCK_BYTES_MAX => 'lock',
+            default => 'cache',
+        };
+        return Extension::claim($this->nameToWrite((string)$key), $stored, $seconds, $kind);
     }
 
-    /** A float or a numeric string becomes an integer first. False for any other value. */
+    /**
+     * Adds integers, floats and numeric strings. A whole sum is an integer.
+     *
+     * @return int|float|false false if nothing has changed: one of the two is no number, or the sum does not fit
+     */
     public function increment($key, $value = 1)
     {
-        $name = $this->nameToWrite((string)$key);
-        $sum = @ephpm_kv_incr($name, (int)$value, ...Extension::kind('cache'));
-        if ($sum !== false) {
-            return $sum;
-        }
-        $stored = Extension::fresh($name);
-        $number = $this->space->decode($stored)[0] ?? null;
-        if (!is_int($number) && is_numeric($number) && abs((float)$number) < PHP_INT_MAX) {
-            @ephpm_kv_cas($name, $stored, (string)(int)$number, Extension::ttl(@ephpm_kv_pttl($name) / 1000));
-        }
-        return @ephpm_kv_incr($name, (int)$value, ...Extension::kind('cache'));
+        return $this->count((string)$key, self::amount($value));
     }
 
+    /** @return int|float|false as with {@see increment()} */
     public function decrement($key, $value = 1)
     {
-        return $this->increment($key, -$value);
+        $amount = self::amount($value);
+        return $this->count((string)$key, $amount === null ? null : -$amount);
+    }
+
+    /** @internal deletes a key and returns its value; null for all other callers */
+    public function take(string $key): mixed
+    {
+        $stored = null;
+        $taken = Extension::change($this->name($key), static function (?string $found) use (&$stored): ?string {
+            $stored = $found;
+            return null;
+        });
+        return $taken ? $this->space->decode($stored)[0] ?? null : null;
+    }
+
+    /** @internal the value of a key; if there is none, the first caller's `$value` is stored. Null without the key's owner */
+    public function agree(string $key, mixed $value): mixed
+    {
+        $stored = null;
+        $agreed = Extension::change($this->nameToWrite($key), static function (?string $found) use (&$stored, $value): string {
+            return $stored = $found ?? Space::encode($value);
+        });
+        return $agreed ? $this->space->decode($stored)[0] ?? null : null;
+    }
+
+    public function tags($names)
+    {
+        return new TaggedCache($this, new TagSet($this, is_array($names) ? $names : func_get_args()));
     }
 
     public function forever($key, $value)
     {
-        return Extension::set($this->nameToWrite((string)$key), Space::encode($value), 0, 'cache');
+        return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), 0);
     }
 
     /** Gives a key that is there another time to live. */
@@ -147,7 +167,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function forget($key)
     {
-        return @ephpm_kv_del($this->name((string)$key)) === 1;
+        return Extension::logged(fn(): int => ephpm_kv_del($this->name((string)$key))) === 1;
     }
 
     /** Clears this store's keys and no others, and frees their memory. Locks are kept. */
@@ -185,6 +205,46 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function restoreLock($name, $owner)
     {
         return $this->lock($name, 0, $owner);
+    }
+
+    private function count(string $key, int|float|null $amount): int|float|false
+    {
+        $name = $this->nameToWrite($key);
+        $sum = is_int($amount) ? @ephpm_kv_incr($name, $amount, ...Extension::kind('cache')) : false;
+        if ($sum !== false || $amount === null) {
+            return $sum;
+        }
+        $changed = Extension::change($name, function (?string $stored) use ($amount, &$sum): string|false {
+            $number = $stored === null ? 0 : self::number($this->space->decode($stored)[0] ?? null);
+            $sum = $number === null ? false : self::sum($number, $amount);
+            return $sum === false ? false : Space::encode($sum);
+        });
+        return $changed ? $sum : false;
+    }
+
+    /** False if an integer would overflow, or a float would lose the amount or a whole digit. */
+    private static function sum(int|float $number, int|float $amount): int|float|false
+    {
+        $sum = $number + $amount;
+        $fits = is_int($sum) || max(abs($number), abs($amount), abs($sum)) < self::FLOAT_MAX && ($sum != $number || $amount == 0);
+        return $fits ? self::number($sum) ?? false : false;
+    }
+
+    /** As in PHP's own sums, true is 1, and false and null are 0. */
+    private static function amount(mixed $value): int|float|null
+    {
+        return self::number(is_bool($value) || $value === null ? (int)$value : $value);
+    }
+
+    /** An integer if the value is whole. Null if it is no number, or a float that may have lost whole digits. */
+    private static function number(mixed $value): int|float|null
+    {
+        $number = is_numeric($value) ? $value + 0 : null;
+        return match (true) {
+            !is_float($number) => $number,
+            is_nan($number) || abs($number) >= self::FLOAT_MAX => null,
+            default => floor($number) === $number ? (int)$number : $number,
+        };
     }
 
     /** Whether Laravel's own rate limiter has called the repository. Its keys and values look like any others. */

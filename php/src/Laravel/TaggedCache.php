@@ -1,0 +1,11 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Laravel;
+
+/** Laravel's tagged cache, in which one caller pulls a value. */
+final class TaggedCache extends \Illuminate\Cache\TaggedCache
+{
+    use Pulls;
+}
