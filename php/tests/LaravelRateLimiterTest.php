@@ -44,6 +44,47 @@ final class LaravelRateLimiterTest extends TestCase
         ]);
     }
 
+    public function testARefundGivesBackNoMoreThanWasTaken(): void
+    {
+        $this->assertSame([0, -2], [$this->limiter->decrement('user:1'), ephpm_kv_ttl('laravel:limit:user:1')], 'it opens no window');
+        $this->assertSame([2, 0, 0, 0, 1], [
+            $this->limiter->increment('user:1', 600, 2), $this->limiter->decrement('user:1', 5, 3), $this->limiter->increment('user:1', 5, -1),
+            $this->limiter->decrement('user:1', 5, PHP_INT_MAX), $this->limiter->hit('user:1', 600),
+        ]);
+        $this->assertEqualsWithDelta([600, 600], [ephpm_kv_ttl('laravel:limit:user:1'), $this->limiter->availableIn('user:1')], 3);
+    }
+
+    public function testAFractionOfAHitCounts(): void
+    {
+        $this->assertSame([1, 1], [$this->limiter->increment('user:1', 60, 0.5), $this->limiter->decrement('user:1', 60, 0.5)]);
+    }
+
+    public function testAnAttemptHasLaravelsResult(): void
+    {
+        $laravels = new \Illuminate\Cache\RateLimiter(new Repository(new ArrayStore()));
+        foreach ([null, false, 0, '', 'sent', 'one too many'] as $result) {
+            $this->assertSame($laravels->attempt('user:1', 5, fn() => $result), $this->limiter->attempt('user:1', 5, fn() => $result));
+        }
+    }
+
+    public function testAnAttemptThatThrowsIsGivenBackToItsOwnWindowOnly(): void
+    {
+        $fail = function (\Closure $before): int {
+            try {
+                $this->limiter->attempt('user:1', 5, static fn() => $before() . throw new \DomainException(), 1);
+            } catch (\DomainException) {
+                return $this->limiter->attempts('user:1');
+            }
+        };
+        $this->assertSame(0, $fail(static fn() => null));
+        $this->assertSame(1, $fail(function (): void {
+            for ($until = hrtime(true) + 10e9; ephpm_kv_exists('laravel:limit:user:1'); usleep(5_000)) {
+                $this->assertLessThan($until, hrtime(true), 'the window does not end');
+            }
+            $this->limiter->hit('user:1');
+        }));
+    }
+
     /** Over two ends of a window: at no moment is there a counter without its end. */
     public function testACounterAlwaysEnds(): void
     {

@@ -83,11 +83,7 @@ final class LaravelThrottleTest extends TestCase
 
     public function testLimitsMeanWhatTheyMeanInLaravel(): void
     {
-        // Laravel 12 has this property.
-        $after = new class ('', 1) extends Limit {
-            public $afterCallback;
-        };
-        $after->afterCallback = fn(): bool => $this->served === 3;
+        $after = (new LimitAfter('', 1))->after(fn(): bool => $this->served === 3);
         $cases = ['shared' => [Limit::perMinute(2), 2], 'zero' => [Limit::perMinute(0), 1], 'null' => [null, 5], 'after' => [$after, 3]];
         foreach ($cases as $name => [$limit, $expected]) {
             $this->limiter->for($name, static fn() => $limit);

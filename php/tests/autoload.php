@@ -14,3 +14,4 @@ foreach ($packages as $package) {
 require __DIR__ . '/contracts.php';
 require __DIR__ . '/Process.php';
 require __DIR__ . '/Server.php';
+require __DIR__ . '/LimitAfter.php';

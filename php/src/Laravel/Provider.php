@@ -8,7 +8,10 @@ use Illuminate\Contracts\Http\Kernel;
 use Illuminate\Routing\Middleware\ThrottleRequests;
 use Illuminate\Support\ServiceProvider;
 
-/** Adds the cache store and the session driver `ephpm_kv`. Where the limiter's store is ours, it installs {@see RateLimiter}. */
+/**
+ * Adds the cache store and the session driver `ephpm_kv`. Where the limiter's store is ours, it installs {@see RateLimiter} and
+ * {@see ExactThrottleRequests}.
+ */
 final class Provider extends ServiceProvider
 {
     public function register(): void
@@ -43,5 +46,7 @@ final class Provider extends ServiceProvider
             static fn($app) => new \Illuminate\Cache\RateLimiter($app['cache']->driver($app['config']->get('cache.limiter'))),
         );
         $this->app->extend(\Illuminate\Cache\RateLimiter::class, RateLimiter::inPlaceOf(...));
+        // The closure loads the class only when it is needed: an application may lack Laravel's routing.
+        $this->app->extend(ThrottleRequests::class, static fn(object $middleware): object => ExactThrottleRequests::inPlaceOf($middleware));
     }
 }

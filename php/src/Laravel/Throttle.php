@@ -14,7 +14,7 @@ use Symfony\Component\HttpFoundation\Response;
 
 /**
  * A throttle middleware that decides in one call, whatever number of limits there is: a request that is refused is counted by none
- * of them. (Laravel's own asks and counts in separate steps, so requests at once can be one too many.)
+ * of them. A limit with `after()` counts later, and a request has a {@see Place} in it meanwhile.
  *
  * `Throttle::class . ':100,1'` allows 100 requests a minute, `Throttle::class . ':api'` what `RateLimiter::for('api', ...)` says,
  * with its keys and responses. A third argument is the policy: fixed, sliding or gcra. Any other word is a prefix, as in Laravel.
@@ -40,7 +40,7 @@ final class Throttle
         [$policy, $name] = in_array($policy, ['fixed', 'sliding', 'gcra'], true) ? [$policy, $limit] : ['fixed', "$limit $policy"];
         // Two windows must not share a key.
         $name .= $named === null && (float)$minutes !== 1.0 ? "/$minutes" : '';
-        [$rules, $afterwards, $repeats] = [[], [], []];
+        [$rules, $afterwards, $places, $repeats] = [[], [], [], []];
         foreach ($limits as $index => $one) {
             // Laravel 11 counts in seconds.
             $seconds = $named === null ? 60 * (float)$minutes : ($one->decaySeconds ?? 60 * $one->decayMinutes);
@@ -50,7 +50,9 @@ final class Throttle
             $most = max(1, min(Extension::LIMIT_MAX, (int)$one->maxAttempts));
             $rules[$index] = [$key, $most, Extension::ttl(max(0.001, $seconds)), 1, $policy];
             if (isset($one->afterCallback)) {
-                $afterwards[$index] = @ephpm_ratelimit_peek($key, $most, $rules[$index][2], $policy);
+                $place = $places[] = new Place($key, $most, $rules[$index][2]);
+                $peeked = @ephpm_ratelimit_peek($key, $most, $rules[$index][2], $policy);
+                $afterwards[$index] = ['allowed' => $place->fitsInto($peeked['remaining'])] + $peeked;
             }
         }
         $isRefused = static fn(array $decision): bool => !$decision['allowed'];
