@@ -73,7 +73,8 @@ final class LaravelApplicationTest extends TestCase
     {
         $cache = self::app('less-')['cache']->store();
         $this->assertSame([-0.5, -2, false, false, -2], [
-            $cache->decrement('n', 0.5), $cache->decrement('n', '1.5'), $cache->decrement('n', 'x'), $cache->decrement('n', PHP_INT_MIN), $cache->get('n'),
+            $cache->decrement('n', 0.5), $cache->decrement('n', '1.5'),
+            $cache->decrement('n', 'x'), $cache->decrement('n', PHP_INT_MIN), $cache->get('n'),
         ]);
         $this->assertSame(-1, ephpm_kv_ttl($cache->name('n')));
         ephpm_kv_set($cache->name('n'), '10.75');

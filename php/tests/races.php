@@ -72,7 +72,9 @@ $races = [
         fn(string $key) => $limiter->increment($key, 600, 2),
     ),
     'increment' => fn() => rounds(
-        fn(string $key) => [$cache->increment($key, HOST % 2 ? 1 : 0.25), meet(), Extension::fresh($cache->name($key)), ephpm_kv_ttl($cache->name($key))],
+        fn(string $key) => [
+            $cache->increment($key, HOST % 2 ? 1 : 0.25), meet(), Extension::fresh($cache->name($key)), ephpm_kv_ttl($cache->name($key)),
+        ],
         fn(string $key) => $cache->put($key, '10.5', 600),
         // Each host has an older copy, without an expiry.
         fn(string $key) => $cache->forever($key, 0.5),

@@ -99,7 +99,8 @@ namespace Ephpm\Kv {
             [$simple, $pool] = [new SimpleCache(), new Pool()];
             return [
                 $simple->delete('k'), $simple->deleteMultiple(['k']), $simple->set('k', 1, 0), $pool->deleteItem('k'), $pool->deleteItems(['k']),
-                $pool->save($pool->getItem('k')->expiresAfter(0)), (new Symfony\CacheAdapter())->deleteItem('k'), thrown(fn() => $sessions->destroy('id')),
+                $pool->save($pool->getItem('k')->expiresAfter(0)), (new Symfony\CacheAdapter())->deleteItem('k'),
+                thrown(fn() => $sessions->destroy('id')),
             ];
         },
         'user' => function () use ($sessions): mixed {
@@ -121,7 +122,8 @@ namespace Ephpm\Kv {
         'no owner' => function () use ($laravel): array {
             $laravel->put('n', 1.5, 60);
             $GLOBALS['degraded'] = true;
-            return [$laravel->increment('n'), $laravel->pull('n'), $laravel->get('n'), $laravel->tags('new')->put('k', 1), $laravel->tags('new')->get('k')];
+            $tagged = $laravel->tags('new');
+            return [$laravel->increment('n'), $laravel->pull('n'), $laravel->get('n'), $tagged->put('k', 1), $tagged->get('k')];
         },
         'expired' => function () use ($laravel): array {
             $limiter = new Laravel\RateLimiter($laravel);

@@ -87,8 +87,9 @@ final class SessionHandler implements \SessionHandlerInterface
     /** Laravel ignores a false, and the visitor would lose the session without a trace. */
     private static function store(string $key, string $data, float $seconds): void
     {
-        Extension::set($key, $data, $seconds, kind: null)
-            || throw new \RuntimeException('ephpm_kv cannot store a session of ' . strlen($data) . ' bytes: see ephpm_kv.value_max and ephpm_kv.memory');
+        Extension::set($key, $data, $seconds, kind: null) || throw new \RuntimeException(
+            'ephpm_kv cannot store a session of ' . strlen($data) . ' bytes: see ephpm_kv.value_max and ephpm_kv.memory',
+        );
     }
 
     /** PHP's own ids have no dot, so no request can open this session as one of them. */
