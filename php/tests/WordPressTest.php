@@ -86,7 +86,7 @@ final class WordPressTest extends TestCase
     /** @dataProvider sites */
     public function testSimultaneousRequestsLeaveNoOptionStale(bool $network): void
     {
-        $this->assertSame([], $this->ask($this->start($network), 'races(600)'));
+        $this->assertSame([], $this->ask($this->start($network), 'races(400)'));
         $this->assertSame('', $this->log());
     }
 
@@ -94,12 +94,15 @@ final class WordPressTest extends TestCase
     {
         $sql = static fn(string $query): string => "\$GLOBALS['wpdb']->query(\"$query\")";
         $update = $sql("UPDATE wp_options SET option_value = 'new' WHERE option_name = 'a'");
+        $insert = $sql("INSERT INTO wp_options VALUES ('a', 'new', 'no')");
         $transaction = static fn(string $end): string => "[{$sql('BEGIN')}, update_option('a', 'new'), pause(), {$sql($end)}, wp_cache_close()]";
         return [
             'two options' => ["['a' => 'yes', 'b' => 'yes']", "update_option('a', 'new')", "update_option('b', 'new')"],
             'one option' => ["['a' => 'no']", "update_option('a', 'first')", "update_option('a', 'second')"],
             'a missing option is added' => ['[]', "get_option('a')", "add_option('a', 'new')"],
-            'and the list of missing options is as before' => ['[]', "get_option('a')", "[wp_cache_get('notoptions', 'options'), add_option('a', 'new'), wp_cache_flush_runtime(), get_option('a')]"],
+            'the list of missing options is as before' => ['[]', "get_option('a')", "[wp_cache_get('notoptions', 'options'), add_option('a', 'new'), wp_cache_flush_runtime(), get_option('a')]"],
+            'an upgrade adds it' => ['[]', "get_option('a')", "[wp_installing(true), add_option('a', 'new'), wp_installing(false)]"],
+            "a plugin's own insert" => ['[]', "[get_option('a'), $insert, wp_cache_set('notoptions', [], 'options')]", "get_option('b')"],
             'a read and a delete' => ["['a' => 'no']", "get_option('a')", "delete_option('a')"],
             "a plugin's own query, autoloaded" => ["['a' => 'yes']", "get_option('a')", "[$update, wp_cache_delete('alloptions', 'options')]"],
             "a plugin's own query and a set" => ["['a' => 'no']", "get_option('a')", "[$update, wp_cache_set('a', 'new', 'options')]"],

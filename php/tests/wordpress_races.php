@@ -151,13 +151,13 @@ function interrupted(array $options, Closure $first, Closure $second): array
 function queries_after_readers(): int
 {
     start_with(['a' => 'no'], false);
-    $read = static fn(): array => array_map(MULTISITE ? get_site_option(...) : get_option(...), ['a', 'b', 'c']);
+    $read = static fn(string ...$options): array => array_map(MULTISITE ? get_site_option(...) : get_option(...), $options);
     foreach (range(1, 3) as $_) {
-        $requests = [new Request(0, $read), new Request(1, $read)];
+        $requests = [new Request(0, static fn() => $read('a', 'b', 'c')), new Request(1, static fn() => $read('a', 'c', 'b'))];
         while ($requests = array_filter($requests, static fn(Request $request): bool => $request->run(1))) {
         }
     }
     $before = $GLOBALS['wpdb']->num_queries;
-    $read();
+    $read('a', 'b', 'c');
     return $GLOBALS['wpdb']->num_queries - $before;
 }

@@ -255,40 +255,36 @@ class WP_Object_Cache
             $wpdb->prepare("SELECT meta_value FROM $wpdb->sitemeta WHERE site_id = %d AND meta_key = %s", $network, $option),
             ['value' => "$network:$option", 'missing' => "$network:notoptions"],
         ];
-        $keys = array_map(fn(string $key): array => [$this->id($key, $group), $this->name($key, $group)], $keys);
-        $this->verify($is_new, $option, $query, $group, $keys);
-        $name = $keys['value'][1];
-        $this->changed[$name] = [$is_new || ($this->changed[$name][0] ?? false), $option, $query, $group, $keys];
+        $names = array_map(fn(string $key): string => $this->name($key, $group), $keys);
+        $this->verify($is_new, $option, $query, $group, $names);
+        $was_new = $this->changed[$names['value']][0] ?? false;
+        $this->changed[$names['value']] = [$is_new || $was_new, $option, $query, $group, $names];
     }
 
     /**
-     * Deletes each key that contradicts the database about one option.
+     * Deletes each key that contradicts the database about one option. It also deletes a stamp alone: its reader may have the old row.
      *
-     * @param array<'value'|'missing'|'all', array{int|string, string}> $keys the id and name of the option's key and of its lists
+     * @param array{value: string, missing: string, all?: string} $names the option's key, and those of the lists
      */
-    private function verify(bool $is_new, string $option, string $query, string $group, array $keys): void
+    private function verify(bool $is_new, string $option, string $query, string $group, array $names): void
     {
         global $wpdb;
         $suppressed = $wpdb->suppress_errors();
         $row = $wpdb->get_col($query);
         $wpdb->suppress_errors($suppressed);
         $saved = $row ? (string)$row[0] : null;
-        $is_saved = static fn(mixed $value): bool => (is_scalar($value) || $value === null) && (string)$value === $saved;
-        $agrees = static fn(string $role, mixed $value): bool => match ($role) {
-            'value' => $is_saved($group === 'options' ? $value : maybe_serialize($value)),
-            'missing' => is_array($value) && ($saved === null || !isset($value[$option])),
-            'all' => is_array($value) && (!isset($value[$option]) || $is_saved($value[$option])),
-        };
-        foreach ($keys as $role => [$id, $name]) {
-            if (array_key_exists($id, $this->cache[$group] ?? []) && !$agrees($role, $this->cache[$group][$id])) {
-                unset($this->cache[$group][$id]);
-            }
+        $is_saved = static fn(mixed $value): bool => is_scalar($value ?? '') && (string)$value === $saved;
+        foreach ($names as $role => $name) {
             $stored = @ephpm_kv_get_fresh($name);
             $is_known = !ephpm_kv_degraded();
             $value = self::decode($stored, $found);
-            // Another request may have found no row just before, and be about to list the option as missing.
-            $is_racing = $is_new && $role === 'missing';
-            if ($is_known && ($stored === null || $found && !$is_racing && $agrees($role, $value))) {
+            $agrees = $found && match ($role) {
+                'value' => $is_saved($group === 'options' ? $value : maybe_serialize($value)),
+                'all' => is_array($value) && (!isset($value[$option]) || $is_saved($value[$option])),
+                // Another request may have found no row just before an add, and be about to list the option as missing.
+                'missing' => is_array($value) && !$is_new && ($saved === null || !isset($value[$option])),
+            };
+            if ($is_known && ($stored === null || $agrees)) {
                 continue;
             }
             $this->seen[$name] = null;
@@ -311,7 +307,7 @@ class WP_Object_Cache
         if (!isset(self::OPTION_GROUPS[$group])) {
             $stored = $force ? @ephpm_kv_get_fresh($name) : @ephpm_kv_get($name);
         } elseif ($force || !self::is_stamp($stored = $this->seen[$name] ?? null)) {
-            $stored = $this->seen[$name] = self::read_option($name);
+            $stored = $this->seen[$name] = $this->read_option($name);
         }
         $value = self::decode($stored, $found);
         if ($found) {
@@ -323,12 +319,13 @@ class WP_Object_Cache
     }
 
     /** Reads at the owner, and stores a stamp if the key is absent. Without the owner it is null, so WordPress asks the database. */
-    private static function read_option(string $name): ?string
+    private function read_option(string $name): ?string
     {
         $stored = @ephpm_kv_get_fresh($name);
         if ($stored === null && !ephpm_kv_degraded()) {
             $stamp = self::stamp();
-            $stored = @ephpm_kv_cas($name, null, ...self::entry($stamp, self::FILL_SECONDS)) ? $stamp : @ephpm_kv_get_fresh($name);
+            $is_first = $this->attempt($name, static fn(): bool => ephpm_kv_cas($name, null, ...self::entry($stamp, self::FILL_SECONDS)));
+            $stored = $is_first ? $stamp : @ephpm_kv_get_fresh($name);
         }
         return ephpm_kv_degraded() ? null : $stored;
     }
