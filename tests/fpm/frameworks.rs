@@ -126,7 +126,7 @@ fn wordpress_shares_pages_transients_and_counters_while_a_host_dies() {
         at_once(hosts, |host| send(host, "PAGE", "")).iter().for_each(|page| assert!(page.contains(title), "{page}"));
     };
     send(&hosts[0], "INSTALL", "1");
-    // The first request adds options. Simultaneous ones would race for WordPress's list of missing options.
+    // The first request adds options.
     send(&hosts[0], "CODE", "1");
     visit(&hosts, "<h1>Hello world!");
     for (code, expected) in [
