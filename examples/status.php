@@ -238,7 +238,9 @@ function troubles(array $info, array $hosts, array $samples, array $settings): a
 /** @return iterable<Trouble> */
 function missing_hosts(array $info, array $hosts, string $join): iterable
 {
-    $members = array_filter($info['members'], static fn(array $it): bool => !$it['client']);
+    // A host that has left in order is missed only if join names it.
+    $known = array_filter($info['members'], static fn(array $it): bool => empty($it['left']));
+    $members = array_filter($known, static fn(array $it): bool => !$it['client']);
     $live = array_filter($members, static fn(array $it): bool => $it['live']);
     $label = static fn(array $it): string => $it['node_id'] . ($it['node_id'] === $it['address'] ? '' : " ($it[address])");
     // A live member at the same address has replaced a gone one.
@@ -251,8 +253,7 @@ function missing_hosts(array $info, array $hosts, string $join): iterable
             'This host sees ' . count($live) . ' of ' . (count($live) + count($gone)) . ' members.'
                 . ($isTakenOver ? ' They serve all keys.' : '')
                 . ($isTakenOver && count($live) <= 2 ? ' The cluster may not survive another failure.' : ''),
-            'Start PHP there and send it a request. If it runs, run "ephpm-kv why" there. '
-                . 'A host that you removed on purpose stays listed until this server restarts.',
+            'Start PHP there and send it a request. If it runs, run "ephpm-kv why" there.',
         );
     }
     $unknown = array_column(array_filter($hosts, static fn(array $it): bool => $it['state'] === 'unknown' && $it['reason'] !== ''), 'node_id');
@@ -268,12 +269,12 @@ function missing_hosts(array $info, array $hosts, string $join): iterable
     // A host that died before this one started is no member. A name in join may be a member's alias, so the numbers decide.
     $seeds = preg_split('/[\s,]+/', $join, flags: PREG_SPLIT_NO_EMPTY);
     $bare = static fn(string $address): string => preg_replace('/:\d+$/', '', $address);
-    $names = [...array_column($info['members'], 'address'), ...array_column($info['members'], 'node_id')];
+    $names = [...array_column($known, 'address'), ...array_column($known, 'node_id')];
     $unseen = array_values(array_diff(array_unique($seeds), $names, array_map($bare, $names)));
     if ($info['clustered'] && $info['state'] === 'ready' && $unseen && count(array_unique($seeds)) > count($members)) {
         yield new Trouble(
             Trouble::WARNING,
-            'A host of ephpm_kv.join has not joined',
+            'A host of ephpm_kv.join is missing',
             'No member is known as ' . named($unseen) . '.',
             'Start PHP there and send it a request, or take it out of ephpm_kv.join.',
         );
@@ -561,7 +562,7 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 </div>
 <?php endif ?>
 <?php endforeach ?>
-<?php foreach (array_filter($info['members'], static fn(array $it): bool => !$it['live'] && !$it['client']) as $member): ?>
+<?php foreach (array_filter($info['members'], static fn(array $it): bool => !$it['live'] && !$it['client'] && empty($it['left'])) as $member): ?>
 <h3><?= e($member['node_id']) ?> <small class="bad">gone</small></h3>
 <?php endforeach ?>
 
@@ -618,7 +619,7 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 <?= listing(array_map(static fn(array $member): array => [
     'Node' => e($member['node_id']) . ($member['node_id'] === $info['node_id'] ? ' (this host)' : ''),
     'Address' => e($member['address']),
-    'State' => $member['live'] ? '<span class="good">live</span>' : '<span class="bad">gone</span>',
+    'State' => $member['live'] ? '<span class="good">live</span>' : (empty($member['left']) ? '<span class="bad">gone</span>' : 'left'),
     'Role' => $member['client'] ? 'client' : 'member',
     'Slots owned' => number($member['owner_slots']) . ' (' . round($member['owner_slots'] / 163.84, 1) . ' %)',
 ], $info['members']), 'No node has started.') ?>

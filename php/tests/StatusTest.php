@@ -17,7 +17,7 @@ final class StatusTest extends TestCase
         ]);
         [$web1, $web2] = [$start(0, 'web1'), $start(1, 'web2')];
         self::awaitReady($web1, $web2);
-        $this->assertSays($web1, "Warning: A host of ephpm_kv.join has not joined No member is known as $addresses[2]");
+        $this->assertSays($web1, "Warning: A host of ephpm_kv.join is missing No member is known as $addresses[2]");
 
         $web3 = $start(2, '<i>web3');
         self::awaitReady($web1, $web2, $web3);
@@ -106,6 +106,7 @@ final class StatusTest extends TestCase
         return [
             'healthy' => [[]],
             'an ended guest' => [['info' => ['members' => [2 => $guest]]]],
+            'a host that has left' => [['info' => ['members' => [2 => ['client' => false, 'left' => true] + $guest]]]],
             'a gone owner' => [['info' => ['members' => [1 => ['live' => false]]]], 'trouble: web2 (10.0.0.2:7400) is gone: dead, stopped or cut off'],
             'no answer' => [$web2('unknown', 'it is silent on TCP'), 'trouble: web2 (10.0.0.2:7400) does not answer'],
             'a closed port' => [$web2('ready', 'some answers are degraded; web1 has refused'), 'trouble: Calls to another host fail on web2'],
