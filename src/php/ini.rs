@@ -10,8 +10,8 @@ use ext_php_rs::flags::IniEntryPermission;
 use ext_php_rs::zend::IniEntryDef;
 use kv_request_limits::settings::{self as limits, RequestLimitSettings};
 use kv_store::config::secret::Keyring;
-use kv_store::config::settings::{self, Setting};
-use kv_store::config::{Config, address, parse};
+use kv_store::config::settings::{self, Reading, Setting};
+use kv_store::config::{Config, Role, address, parse};
 use kv_store::log_throttle::LogThrottle;
 use kv_store::record::LIMIT_PREFIX;
 use parking_lot::Mutex;
@@ -19,13 +19,14 @@ use zeroize::Zeroize;
 
 use super::ffi;
 use super::ffi::bytes_of;
+use super::ini_entries::{Entries, letters};
 use super::text::Shown;
 
 /// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
 const NAMESPACE: &str = "ephpm_kv.namespace";
 
 /// The entry whose value PHP does not keep.
-const SECRET: &CStr = c"ephpm_kv.secret";
+pub(super) const SECRET: &CStr = c"ephpm_kv.secret";
 
 /// Holds the text of the secret from registration until the settings are read.
 static WRITTEN_SECRET: Mutex<Option<String>> = Mutex::new(None);
@@ -45,16 +46,26 @@ unsafe impl Sync for Definitions {}
 /// Afterwards PHP no longer has the secrets.
 pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     static DEFINITIONS: OnceLock<Definitions> = OnceLock::new();
-    LIMITS.store(ptr::null_mut(), Ordering::Release);
     let is_cli = super::sapi_name() == "cli";
     let entries = super::ini_entries::read(is_cli);
     REGISTERING.store(true, Ordering::Relaxed);
     IniEntryDef::register(&DEFINITIONS.get_or_init(define).0, module_number);
     REGISTERING.store(false, Ordering::Relaxed);
     forget_secret();
-    let get =
-        |name: &str| entries.values.get(name).cloned().or_else(|| text_of(name).filter(|_| name != settings::BIND));
-    let (mut config, keyring) = settings::read(get, &address::System);
+    let get = |name: &str| {
+        let secret = if name.as_bytes() == SECRET.to_bytes() { WRITTEN_SECRET.lock().take() } else { None };
+        secret.or_else(|| entries.values.get(name).cloned())
+    };
+    let Reading { mut config, keyring, complaints, weak_secret } = settings::read(get, &address::System);
+    complaints.iter().for_each(|complaint| super::warn_at_startup(complaint));
+    // A script is usually a guest of a server, which has logged this. From cron, each run would send a mail.
+    if let Some(why) = weak_secret.filter(|_| config.starts_cluster() && (!is_cli || config.role == Role::Member)) {
+        super::log(
+            libc::LOG_WARNING,
+            format_args!("weak secret: {why}; replace it with the output of: openssl rand -base64 32"),
+        );
+    }
+    read_limits(&entries);
     let lacks_bind = get(settings::BIND).is_none() && get(settings::JOIN).is_some_and(|join| !join.is_empty());
     if lacks_bind && !is_cli {
         super::warn_at_startup("ephpm_kv.join is set, but ephpm_kv.bind is not: this host counts alone");
@@ -71,6 +82,21 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     set_namespace(config.namespace.as_bytes());
     VALUE_MAX.store(config.value_max as usize, Ordering::Relaxed);
     (config, keyring)
+}
+
+/// Reads the `ephpm_ratelimit.` entries, and warns about invalid values.
+fn read_limits(entries: &Entries) {
+    let mut read = RequestLimitSettings::default();
+    for setting in limits::all() {
+        if let Some(Err(fault)) = entries.values.get(setting.name).map(|value| read.set(setting, value)) {
+            super::warn_at_startup(&format!("{fault}; limits that depend on it refuse no request"));
+        }
+    }
+    // A mistyped name leaves a default in place, as an invalid value does.
+    for name in entries.unknown.iter().filter(|name| letters(name).contains("ratelimit")) {
+        read.faults.insert(name.clone(), format!("{} is not a setting", Shown(name.as_bytes())));
+    }
+    LIMITS.store(Box::leak(Box::new(read)), Ordering::Release);
 }
 
 /// The path of the loaded php.ini; empty: there is none.
@@ -102,7 +128,7 @@ fn forget_secret() {
 }
 
 /// Whether the entries are being registered. A thread-safe PHP validates them again for each new thread, and the
-/// warnings must not repeat then.
+/// secret must not be kept again then.
 static REGISTERING: AtomicBool = AtomicBool::new(false);
 
 static VALUE_MAX: AtomicUsize = AtomicUsize::new(0);
@@ -137,9 +163,6 @@ fn leak_c_str(text: &str) -> &'static CStr {
 }
 
 fn text_of(name: &str) -> Option<String> {
-    if name.as_bytes() == SECRET.to_bytes() {
-        return WRITTEN_SECRET.lock().take();
-    }
     let name = CString::new(name).ok()?;
     // SAFETY: the name is a C string of the given length; the result is NULL or text that PHP owns and we copy.
     unsafe {
@@ -188,31 +211,17 @@ fn check_at_startup(setting: &Setting, value: &[u8]) -> c_int {
     let text = String::from_utf8_lossy(value);
     if setting.name.as_bytes() == SECRET.to_bytes() && !value.is_empty() {
         if REGISTERING.load(Ordering::Relaxed) {
-            if !setting.allows(&text) {
-                super::warn_at_startup(&setting.complaint(&text));
-            }
             HAS_SECRET.store(true, Ordering::Relaxed);
             *WRITTEN_SECRET.lock() = Some(text.into_owned());
         }
         // PHP takes the default, which is empty.
         return ffi::FAILURE;
     }
-    // A mistake in `bind` or `join` becomes the reason why no cluster starts.
-    if setting.allows(&text) || setting.defines_cluster() {
-        return ffi::SUCCESS;
-    }
-    complain(setting, &text);
-    // Keeps an invalid path, so that the cluster refuses to start instead of starting unencrypted.
-    if setting.hidden { ffi::SUCCESS } else { ffi::FAILURE }
+    // `ini_get()` shows the default in place of an invalid value, unless that value stops the cluster from starting.
+    if setting.allows(&text) || setting.defines_cluster() || setting.hidden { ffi::SUCCESS } else { ffi::FAILURE }
 }
 
-fn complain<D: Default>(setting: &Setting<D>, value: &str) {
-    if REGISTERING.load(Ordering::Relaxed) {
-        super::warn_at_startup(&setting.complaint(value));
-    }
-}
-
-/// Like [`on_modify`], for the `ephpm_ratelimit.` settings, which take effect at once.
+/// Like [`on_modify`], for the `ephpm_ratelimit.` settings. A pool's value takes effect at once.
 unsafe extern "C" fn on_modify_limits(
     _entry: *mut zend_ini_entry,
     value: *mut zend_string,
@@ -226,7 +235,7 @@ unsafe extern "C" fn on_modify_limits(
     let value = String::from_utf8_lossy(if value.is_null() { b"" } else { unsafe { bytes_of(value) } });
     match stage {
         ffi::INI_STAGE_SHUTDOWN | ffi::INI_STAGE_DEACTIVATE => return ffi::SUCCESS,
-        ffi::INI_STAGE_STARTUP => {}
+        ffi::INI_STAGE_STARTUP => return if setting.allows(&value) { ffi::SUCCESS } else { ffi::FAILURE },
         ffi::INI_STAGE_ACTIVATE if !in_request() => {}
         _ => {
             static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
@@ -238,18 +247,12 @@ unsafe extern "C" fn on_modify_limits(
         }
     }
     let mut changed = request_limits().clone();
-    if (setting.apply)(&mut changed, &value).is_none() {
-        if stage == ffi::INI_STAGE_ACTIVATE {
-            let (Setting { name, allowed, .. }, value) = (setting, Shown(value.as_bytes()));
-            super::log(libc::LOG_WARNING, format_args!("{name}: \"{value}\" is not allowed for a pool ({allowed})"));
-        }
-        complain(setting, &value);
-        return ffi::FAILURE;
-    }
+    let result = changed.set(setting, &value);
     if changed != *request_limits() {
         LIMITS.store(Box::leak(Box::new(changed)), Ordering::Release);
     }
-    ffi::SUCCESS
+    // php-fpm logs a failure, and the pool's first request logs the cause.
+    if result.is_ok() { ffi::SUCCESS } else { ffi::FAILURE }
 }
 
 static LIMITS: AtomicPtr<RequestLimitSettings> = AtomicPtr::new(ptr::null_mut());

@@ -1,4 +1,4 @@
-//! Reads the entries that PHP would not give the module: other spellings of a name, arrays, and dropped text.
+//! Reads the entries of php.ini, with those that PHP would not give the module: other spellings of a name, arrays, and dropped text.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -14,7 +14,7 @@ use super::{ffi, ini};
 /// The entries that are meant for this module.
 #[derive(Default)]
 pub struct Entries {
-    /// By the right name: `bind`, `join`, and the entries with another spelling.
+    /// By the right name. `ephpm_kv.secret` is missing if it has that name: see `ini`.
     pub values: BTreeMap<&'static str, String>,
     /// Names that begin as ours do, and that no setting has.
     pub unknown: Vec<String>,
@@ -29,8 +29,13 @@ fn text_of(value: &Zval) -> String {
     }
 }
 
-fn letters(name: &str) -> String {
+/// A name without the parts that people spell in several ways.
+pub fn letters(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
+}
+
+fn names() -> impl Iterator<Item = &'static str> {
+    settings::all().map(|setting| setting.name).chain(limits::all().iter().map(|setting| setting.name))
 }
 
 /// Call it before the entries are registered. It takes arrays out of PHP's table: PHP would read one as a string.
@@ -45,15 +50,14 @@ pub fn read(is_cli: bool) -> Entries {
             return Ok(());
         };
         let typed = letters(&name);
-        match settings::all().find(|setting| letters(setting.name) == typed) {
-            Some(setting) if setting.name == name && !entry.value.is_array() => {
-                exact.push((setting.name, setting.defines_cluster().then(|| text_of(entry.value))))
+        match names().find(|known| letters(known) == typed) {
+            Some(known) if known == name && !entry.value.is_array() => {
+                exact.push((known, (known.as_bytes() != ini::SECRET.to_bytes()).then(|| text_of(entry.value))))
             }
-            Some(setting) => {
-                entries.values.insert(setting.name, text_of(entry.value));
+            Some(known) => {
+                entries.values.insert(known, text_of(entry.value));
                 to_remove.push(name);
             }
-            None if limits::all().iter().any(|setting| setting.name == name) && !entry.value.is_array() => {}
             None => {
                 to_remove.extend(entry.value.is_array().then(|| name.clone()));
                 entries.addresses.extend(are_addresses(&text_of(entry.value)).then(|| name.clone()));
@@ -71,12 +75,19 @@ pub fn read(is_cli: bool) -> Entries {
         unsafe { ffi::zend_hash_str_del(table, name.as_ptr().cast(), name.len()) };
     }
     // A script without a cluster should not read every file again.
-    if !is_cli || !entries.values.is_empty() {
+    if !is_cli || [BIND, JOIN].iter().any(|name| entries.values.contains_key(name)) {
         let text = text_of_files();
         for name in [BIND, JOIN] {
             let parsed = entries.values.get(name).map(String::as_str);
-            let typed = as_typed(&text, name, parsed).filter(|_| name == JOIN || parsed.is_none_or(str::is_empty));
+            let typed = as_typed(&text, name, parsed, are_addresses)
+                .filter(|_| name == JOIN || parsed.is_none_or(str::is_empty));
             entries.values.extend(typed.map(|typed| (name, typed)));
+        }
+        for setting in limits::all() {
+            let parsed = entries.values.get(setting.name).map(String::as_str);
+            let is_list = limits::LISTS.contains(&setting.name);
+            let continues = |more: &str| is_list && !more.is_empty() && setting.allows(more);
+            entries.values.extend(as_typed(&text, setting.name, parsed, continues).map(|typed| (setting.name, typed)));
         }
     }
     entries

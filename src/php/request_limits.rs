@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
+use std::fmt::Display;
 use std::panic::catch_unwind;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
@@ -18,16 +19,20 @@ use ext_php_rs::ffi::{
     zend_compile_string, zend_is_auto_global, zend_op_array,
 };
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+use kv_request_limits::Variables;
+use kv_request_limits::client::Client;
 use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
 use kv_request_limits::location::Location;
-use kv_request_limits::settings::{Degraded, Part};
+use kv_request_limits::proxy_watch::ProxyWatch;
+use kv_request_limits::settings::{Degraded, Part, RequestLimitSettings};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
+use rustix::mm::{MapFlags, ProtFlags};
 
 use super::limit::{limit_key, undecided};
 use super::text::{Shown, StackText};
-use super::{ffi, host, ini, log_throttled};
+use super::{ffi, host, ini, log, log_throttled};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -50,9 +55,18 @@ static WRAPPED: AtomicBool = AtomicBool::new(false);
 /// The wrapped [`ffi::Compiler`].
 static COMPILER: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
+/// Shared by the server's processes, so that the server logs its warning once. Null in scripts.
+static WATCH: AtomicPtr<ProxyWatch> = AtomicPtr::new(ptr::null_mut());
+
 /// Call it at every module startup, when PHP has reset its compiler hook.
 pub fn start() {
     WRAPPED.store(false, Ordering::Release);
+    if super::sapi_name() != "cli" {
+        let (size, protection) = (size_of::<ProxyWatch>(), ProtFlags::READ | ProtFlags::WRITE);
+        // SAFETY: a fresh mapping, which is never unmapped.
+        let page = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), size, protection, MapFlags::SHARED) };
+        WATCH.store(page.unwrap_or(ptr::null_mut()).cast(), Ordering::Release);
+    }
 }
 
 /// Starts a request. Only a request `from_client` is limited.
@@ -114,21 +128,24 @@ struct HttpAnswer {
 /// Applies the limit to this request. `None`: the response stays unchanged.
 fn decide() -> Option<HttpAnswer> {
     let settings = ini::request_limits();
-    let location = location();
-    if location.is_none() && settings.limit == 0 {
-        return None;
-    }
+    let location = location().inspect_err(log_unlimited).ok()?;
+    let rule = settings.rule(location.as_ref()).inspect_err(log_unlimited).ok()??;
     let server = server_variables(settings.key.iter().any(|part| *part != Part::Ip));
-    let limited = settings.limited(location, &|name| variable(server, name))?;
+    let given = |name: &str| variable(server, name).filter(|value| !value.is_empty());
+    let client = Client::of(settings, &given)?;
+    let Some(limited) = settings.limited(rule, location.as_ref().and_then(Location::name), &client, &given) else {
+        watch(settings, &client, &given, false);
+        return None;
+    };
     let decided = host().limit_request(limit_key(&limited.key), &limited.rule);
     if let Err(refusal) = decided {
         if refusal == Refusal::Disabled {
             return None;
         }
-        static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-        log_throttled(&THROTTLE, format_args!("requests are not limited: {refusal}"));
+        log_unlimited(&refusal);
     }
     let (mut decision, degraded) = decided.unwrap_or_else(|_| (undecided(&limited.rule), true));
+    watch(settings, &client, &given, !decision.allowed);
     match settings.degraded {
         Degraded::Open if degraded => decision.allowed = true,
         Degraded::Closed if degraded => (decision.allowed, decision.remaining) = (false, 0),
@@ -151,16 +168,32 @@ fn decide() -> Option<HttpAnswer> {
     Some(HttpAnswer { refused: (!allowed).then_some(settings.status), fields })
 }
 
-/// Reads the limit that the web server sets for this location. A client cannot set it: its headers start with `HTTP_`.
-fn location() -> Option<Location> {
-    let [name, _] = Location::VARIABLES;
-    let text = Location::VARIABLES.into_iter().find_map(sapi_variable).filter(|text| !text.is_empty())?;
-    let location = std::str::from_utf8(&text).ok().and_then(Location::parse);
-    if location.is_none() {
-        static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-        log_throttled(&THROTTLE, format_args!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED));
+fn log_unlimited(why: &impl Display) {
+    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+    log_throttled(&THROTTLE, format_args!("requests are not limited: {why}"));
+}
+
+/// Warns once if the visitors of a proxy count as one client.
+fn watch(settings: &RequestLimitSettings, client: &Client, given: Variables, is_over_limit: bool) {
+    // SAFETY: null, or a page that stays mapped and is used only as this value, for which zeros are valid.
+    let Some(watch) = (unsafe { WATCH.load(Ordering::Acquire).as_ref() }) else { return };
+    if let Some(advice) = watch.observe(settings, client, given, is_over_limit) {
+        let proxy = client.peer.network(128);
+        let proxy = Shown(proxy.as_bytes());
+        log(libc::LOG_WARNING, format_args!("all visitors behind {proxy} count as one client: {advice}"));
     }
-    location
+}
+
+/// Reads the limit that the web server sets for this location. A client cannot set it: its headers start with `HTTP_`.
+/// Error: the value is invalid.
+fn location() -> Result<Option<Location>, String> {
+    let [name, _] = Location::VARIABLES;
+    let text = Location::VARIABLES.into_iter().find_map(sapi_variable).unwrap_or_default();
+    if text.trim_ascii().is_empty() {
+        return Ok(None);
+    }
+    let location = str::from_utf8(&text).ok().and_then(Location::parse);
+    location.map(Some).ok_or_else(|| format!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED))
 }
 
 /// Reads one request variable, if the SAPI has `getenv`.

@@ -22,7 +22,7 @@ struct Entry {
 fn entry<D: Default>(setting: &'static Setting<D>) -> Entry {
     let Setting { name, default, meaning, allowed, .. } = setting;
     let shown = if default.is_empty() { String::new() } else { format!("`{default}`") };
-    let complaint = |value: &str| (!setting.allows(value)).then(|| setting.complaint(value));
+    let complaint = |value: &str| (!setting.allows(value)).then(|| setting.fault(value));
     Entry {
         name,
         default,
@@ -48,6 +48,13 @@ fn page() -> String {
          [Operations](OPERATIONS.md) helps to choose: [memory](OPERATIONS.md#memory), [ports](OPERATIONS.md#the-network),\n\
          [the secret](OPERATIONS.md#the-secret), [pools](OPERATIONS.md#several-pools-users-masters), [the log](OPERATIONS.md#the-log),\n\
          [changes on a running cluster](OPERATIONS.md#planned-work).\n\n\
+         ## Words and lists\n\n\
+         - Capitals do not matter in a word such as `observe` or in an entry's name, and neither do blanks or quotes around a word.\n\
+         - Commas, semicolons, blanks or line breaks separate the items of a list. Several lines of `name[]=item` are a list too.\n  \
+         Outside quotes, a semicolon after a blank begins a comment. In a pool's file, put a list in quotes and on one line.\n\
+         - Numbers, paths, ids and the namespace are taken as they are typed. Only commas separate secrets.\n\
+         - An invalid value gives a [warning](LOG.md#warnings-of-phps-start-up), and the default applies. But with an invalid `bind`, `join`\n  \
+         or secret no cluster starts, and [a limit with unclear settings](LIMITS.md#unclear-settings) refuses no request.\n\n\
          ## The cluster\n\n{}\n\
          ## Limits for requests\n\n\
          [How they work](LIMITS.md). These can be set for each php-fpm pool.\n\n{}",

@@ -24,6 +24,7 @@ mod recycled_workers;
 mod reload;
 mod request_limits;
 mod restart;
+mod secret_file;
 mod sessions;
 mod snapshot_cluster;
 mod snapshot_files;

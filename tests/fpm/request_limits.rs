@@ -181,7 +181,7 @@ fn only_the_operator_can_configure_request_limits() {
     let unclear = [send(&client, at("many")()), send(&client, at("many")())];
     let told = unclear.each_ref().map(|reply| reply.errors.contains("EPHPM_RATELIMIT: \"many\" is not allowed"));
     assert_eq!(told, [true, false], "once a minute: {unclear:?}");
-    assert_eq!(unclear[1].header("RateLimit-Policy"), Some("\"2/3600\";q=2;w=3600"), "the pool's limit holds");
+    assert!(unclear.iter().all(|reply| reply.status == 200 && reply.header("RateLimit").is_none()), "{unclear:?}");
 
     // The key is the user that PHP reports. Without a user it is the address.
     let users = hosts[0].client(3);
@@ -204,6 +204,26 @@ fn only_the_operator_can_configure_request_limits() {
     let before = client.metric(rejected);
     assert_eq!(send(&hosts[0].client(2), from("192.0.2.1")).status, 200);
     assert_eq!(client.metric(rejected), before + 1.0, "what is only watched is counted as well");
+}
+
+#[test]
+fn the_server_logs_once_that_all_visitors_look_like_its_proxy() {
+    let header = "php_admin_value[ephpm_ratelimit.address_header] = X-Real-IP";
+    let pools = [
+        Pool::new("named", 1, "www-data").line(header),
+        // Each request has a new process.
+        Pool::new("unnamed", 2, "www-data").line("pm.max_requests = 1"),
+    ];
+    let hosts = start_all(&[limited(&plans(1)[0], 1, &["ephpm_ratelimit.trusted_proxies=10.0.0.1"]).pools(pools)]);
+    let visitors = |pool: usize| -> (usize, String) {
+        let request = |number| from("10.0.0.1").param("HTTP_X_REAL_IP", format!("192.0.2.{number}"));
+        let replies: Vec<Reply> = (1..=8).map(|number| send(&hosts[0].client(pool), request(number))).collect();
+        (replies.iter().filter(|it| it.status == 200).count(), replies.into_iter().map(|it| it.errors).collect())
+    };
+    assert_eq!(visitors(0), (8, String::new()));
+    let (passed, log) = visitors(1);
+    assert_eq!((passed, log.matches("all visitors behind 10.0.0.1 count as one client").count()), (1, 1), "{log}");
+    assert!(log.contains("ephpm_ratelimit.address_header"), "{log}");
 }
 
 #[test]

@@ -1,10 +1,11 @@
-//! php.ini as people type it: each form is understood, or answers are degraded with a reason that names the entry.
+//! php.ini as people type it: each form is understood, or refused with a reason that names the entry.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 
-use support::fpm::master::{Fpm, Plan, php};
-use support::fpm::{becomes, plans, ready};
+use support::fpm::client::Request;
+use support::fpm::master::{Fpm, Plan, Pool, php};
+use support::fpm::{becomes, plans, ready, standalone};
 
 /// The lines of the second host, and the words of its reason; none if it must join the first host. In the lines, `ME`
 /// and `PEER` are their addresses, `PORT` is the port of the first, and `FREE` is one that no host has.
@@ -41,7 +42,10 @@ const FORMS: [(&str, &str); 29] = [
 ];
 
 /// The same for the content of the secret file. The first host has `hush`.
-const SECRETS: [(&[u8], &str); 9] = [
+const SECRETS: [(&[u8], &str); 12] = [
+    (b"# Ansible managed, do not edit\nhush\n; until May\n", ""),
+    (b"# hush hush\n", "ephpm_kv.secret_file.*only comments"),
+    (&[b'a'; 16_385], "ephpm_kv.secret_file.*more than 16384 bytes"),
     (b"\xef\xbb\xbfhush", ""),
     (b"hush\r\n", ""),
     (b"\"hush\"\n", ""),
@@ -53,8 +57,61 @@ const SECRETS: [(&[u8], &str); 9] = [
     (b"\"hush", "another secret .ephpm_kv.secret"),
 ];
 
+/// Lines of php.ini after `limit=1`, or of the pool if they begin with `php_admin_value`. Then the words of the log if
+/// the limit is unclear; none if it must count each visitor of the proxy 10.0.0.1. `rl.` is `ephpm_ratelimit.`.
+const LIMITS: [(&str, &str); 19] = [
+    ("rl.trusted_proxies=192.0.2.0/29 10.0.0.1", ""),
+    ("rl.trusted_proxies=::1;10.0.0.1 ; the balancer", ""),
+    ("rl.trusted_proxies=\"::1\",\n  10.0.0.1", ""),
+    ("rl.trusted_proxies=\n::1\n10.0.0.1", ""),
+    ("rl.trusted_proxies[]=10.0.0.1\nrl.trusted_proxies[]=::1", ""),
+    ("rl.trusted_proxies : 10.0.0.1", ""),
+    ("Ephpm_RateLimit.Trusted-Proxies=10.0.0.1\nrl.policy=GCRA\nrl.key=IP\nrl.mode=Enforce", ""),
+    ("rl.trusted_proxies=10.0.0.1\nrl.limit=1;100\nrl.exclude=::1 ;198.51.100.1", ""),
+    ("rl.trusted_proxies=lb\nphp_admin_value[rl.trusted_proxies] = \"::1; 10.0.0.1\"", ""),
+    ("rl.trusted_proxies=10.0.0.1 lb", "rl.trusted_proxies: \"10.0.0.1 lb\" is not allowed"),
+    ("rl.trusted_proxies[]=10.0.0.1\nrl.trusted_proxies[]=lb", "rl.trusted_proxies: \"10.0.0.1,lb\" is not allowed"),
+    ("rl.trusted_proxy=10.0.0.1", "rl.trusted_proxy is not a setting"),
+    ("rl.mode=off", "rl.mode: \"\" is not allowed"),
+    ("rl.MODE=watch", "rl.mode: \"watch\" is not allowed"),
+    ("rl.mode: watch", "rl.mode: \"watch\" is not allowed"),
+    ("rl.limit=1,000", "rl.limit: \"1,000\" is not allowed"),
+    ("rl.window=1s", "rl.window: \"1s\" is not allowed"),
+    ("php_admin_value[rl.mode] = watch", "rl.mode: \"watch\" is not allowed"),
+    ("php_admin_value[rl.limit] = 1k", "rl.limit: \"1k\" is not allowed"),
+];
+
+#[test]
+fn each_form_of_a_limit_counts_each_visitor_or_refuses_none_and_says_why() {
+    for (lines, words) in LIMITS {
+        let [lines, words] = [lines, words].map(|text| text.replace("rl.", "ephpm_ratelimit."));
+        let (ini, of_pool) = lines.split_at(lines.find("php_admin_value").unwrap_or(lines.len()));
+        let pool = Pool::new("www", 1, "www-data").line(of_pool);
+        let host = Fpm::start(&standalone().php(&["ephpm_ratelimit.limit=1", ini]).pools([pool]));
+        let replies = ["198.51.100.1", "198.51.100.2", "198.51.100.1"].map(|visitor| {
+            let request = Request::new("limited.php").param("REMOTE_ADDR", "10.0.0.1");
+            host.client(0).send(request.param("HTTP_X_FORWARDED_FOR", visitor)).expect("a reply")
+        });
+        let (statuses, log) = (replies.each_ref().map(|reply| reply.status), host.log());
+        if words.is_empty() {
+            assert_eq!((statuses, replies[0].errors.as_str()), ([200, 200, 429], ""), "{lines}");
+            assert!(!log.contains("Warning") || !of_pool.is_empty(), "{lines}: {log}");
+        } else {
+            assert_eq!(statuses, [200; 3], "{lines}");
+            assert!(replies[0].errors.contains(&format!("requests are not limited: {words}")), "{lines}: {replies:?}");
+            assert!(log.contains(&words) || !of_pool.is_empty(), "{lines}: {log}");
+        }
+    }
+}
+
+#[test]
+fn an_invalid_value_is_reported_under_every_spelling_of_its_name() {
+    let log = Fpm::start(&standalone().php(&["EPHPM_KV.ROLE=owner", "ephpm_kv.runtime[]=fiber"])).log();
+    assert!(log.contains("ephpm_kv.role: \"owner\" is not") && log.contains("ephpm_kv.runtime: \"fiber\" is"), "{log}");
+}
+
 fn joins_or_says_why(lines: &str, secret: &[u8], words: &str) {
-    println!("{lines:?} with {:?}", secret.escape_ascii().to_string());
+    println!("{lines:?} with {:.60}", secret.escape_ascii().to_string());
     let [first, second] = <[Plan; 2]>::try_from(plans(2)).expect("two plans");
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), secret)

@@ -1,89 +1,86 @@
 //! Identifies the client of a request: by the connection's address, or the one that trusted proxies forward.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv6Net};
+use ipnet::Ipv6Net;
 
-/// A set of addresses and networks, optionally including Unix socket peers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Networks {
-    networks: Vec<IpNet>,
-    unix: bool,
-}
+use super::Variables;
+pub use super::address::{Networks, address};
+use super::forwarded::{X_FORWARDED_FOR, hops};
+use super::settings::RequestLimitSettings;
 
-impl Networks {
-    /// Parses comma-separated addresses and networks. If `unix_allowed`, the word `unix` matches Unix socket peers.
-    pub fn parse(text: &str, unix_allowed: bool) -> Option<Self> {
-        let mut parsed = Self::default();
-        for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
-            match item {
-                "unix" if unix_allowed => parsed.unix = true,
-                _ => parsed.networks.push(item.parse().ok().or_else(|| item.parse().ok().map(IpAddr::into))?),
-            }
-        }
-        Some(parsed)
-    }
-
-    /// Whether an address is in one of them.
-    pub fn contains(&self, address: IpAddr) -> bool {
-        self.networks.iter().any(|network| network.contains(&address))
-    }
-}
-
-/// The client of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Client {
+/// The other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Peer {
     /// An IP address. An IPv4-mapped IPv6 address is stored as IPv4.
     Address(IpAddr),
     /// Any other `REMOTE_ADDR`, such as `unix:` for nginx's Unix sockets.
     Other(String),
 }
 
-/// Parses an address with an optional port.
-pub fn address(text: &str) -> Option<IpAddr> {
-    let text = text.trim();
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let parsed = bare.parse().ok().or_else(|| text.parse().ok().map(|with_port: SocketAddr| with_port.ip()));
-    parsed.map(|address: IpAddr| address.to_canonical())
+/// How the client was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The connection comes from it, and it is no trusted proxy.
+    Connection,
+    /// A trusted proxy named it.
+    Header,
+    /// The connection comes from a trusted proxy that forwards no address, as in its own health check.
+    Proxy,
+    /// A trusted proxy forwards a client whose address is unknown. The proxy stands in for that client.
+    Unknown,
+}
+
+/// The client of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Client {
+    /// Its address.
+    pub peer: Peer,
+    /// How it was found.
+    pub source: Source,
 }
 
 impl Client {
-    /// Finds the client behind `remote`. If `remote` is a `trusted` proxy, reads `X-Forwarded-For` from right to left
-    /// and returns the first untrusted address. If a proxy forwarded an invalid address, that proxy is the client.
-    pub fn of(remote: &[u8], forwarded: impl FnOnce() -> Option<Vec<u8>>, trusted: &Networks) -> Self {
-        let remote = String::from_utf8_lossy(remote);
-        let mut client = address(&remote).map_or_else(|| Self::Other(remote.into_owned()), Self::Address);
-        if !client.is_trusted(trusted) {
-            return client;
+    /// Finds the client. If the connection comes from a trusted proxy, reads the address header from right to left and
+    /// returns the first untrusted address. `None`: the script has no client, such as a worker's own script.
+    pub fn of(settings: &RequestLimitSettings, given: Variables) -> Option<Self> {
+        let RequestLimitSettings { trusted_proxies: trusted, address_header: header, .. } = settings;
+        let remote = String::from_utf8_lossy(&given("REMOTE_ADDR")?).into_owned();
+        let mut peer = Peer::parse(&remote).unwrap_or(Peer::Other(remote));
+        if !peer.is_in(trusted) {
+            return Some(Self { peer, source: Source::Connection });
         }
-        let forwarded = forwarded().unwrap_or_default();
-        for item in String::from_utf8_lossy(&forwarded).rsplit(',') {
-            let Some(address) = address(item) else { break };
-            client = Self::Address(address);
-            if !client.is_trusted(trusted) {
+        let Some(value) = given(header) else {
+            // A visitor that bypasses a CDN reaches the load balancer without the CDN's header.
+            let source = if given(X_FORWARDED_FOR).is_some() { Source::Unknown } else { Source::Proxy };
+            return Some(Self { peer, source });
+        };
+        let mut source = Source::Unknown;
+        for hop in hops(header, &String::from_utf8_lossy(&value)) {
+            let Some(next) = Peer::parse(hop) else { return Some(Self { peer, source: Source::Unknown }) };
+            (peer, source) = (next, Source::Header);
+            if !peer.is_in(trusted) {
                 break;
             }
         }
-        client
+        Some(Self { peer, source })
+    }
+}
+
+impl Peer {
+    /// Parses an [`address`], or nginx's name for the peer of a Unix socket.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        address(text).map(Self::Address).or_else(|| text.starts_with("unix:").then(|| Self::Other(text.into())))
     }
 
-    fn is_trusted(&self, trusted: &Networks) -> bool {
+    pub(crate) fn is_in(&self, networks: &Networks) -> bool {
         match self {
-            Self::Address(address) => trusted.contains(*address),
-            Self::Other(name) => trusted.unix && name.starts_with("unix:"),
+            Self::Address(address) => networks.contains(*address),
+            Self::Other(name) => networks.unix && name.starts_with("unix:"),
         }
     }
 
-    /// Its address, if it has one.
-    pub fn address(&self) -> Option<IpAddr> {
-        match self {
-            Self::Address(address) => Some(*address),
-            Self::Other(_) => None,
-        }
-    }
-
-    /// The client's identity in a key. For IPv6 it is the network of `ipv6_prefix` bits, since one client has all of
-    /// it.
+    /// Its identity in a key. For IPv6 it is the network of `ipv6_prefix` bits, since one client has all of it.
     pub fn network(&self, ipv6_prefix: u8) -> String {
         match self {
             Self::Address(IpAddr::V6(address)) if ipv6_prefix < 128 => {
@@ -98,27 +95,32 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{settings, variables};
 
-    fn client(remote: &str, forwarded: &str, trusted: &str) -> String {
-        let trusted = Networks::parse(trusted, true).expect(trusted);
-        Client::of(remote.as_bytes(), || Some(forwarded.as_bytes().to_vec()), &trusted).network(64)
+    fn client(entries: &[(&str, &str)], request: &[(&str, &str)]) -> String {
+        Client::of(&settings(entries), &variables(request)).expect("a client").peer.network(64)
     }
 
     #[test]
     fn the_right_most_untrusted_address_is_the_client() {
-        let proxies = "10.0.0.0/8, 2001:db8:1::/48,unix";
+        let client = |remote, forwarded, trusted| {
+            client(&[("trusted_proxies", trusted)], &[("REMOTE_ADDR", remote), (X_FORWARDED_FOR, forwarded)])
+        };
+        let proxies = "10.0.0.0/8, 2001:db8:1::/48,unix, fe80::/10";
         for (remote, forwarded, expected) in [
             ("192.0.2.1", "198.51.100.7", "192.0.2.1"),
             ("10.0.0.1", "198.51.100.7", "198.51.100.7"),
             ("10.0.0.1", "203.0.113.9, 198.51.100.7,10.0.0.2", "198.51.100.7"),
+            ("10.0.0.1", "203.0.113.9 198.51.100.7, , 10.0.0.2,", "198.51.100.7"),
             ("10.0.0.1", "10.0.0.3, 10.0.0.2", "10.0.0.3"),
             ("10.0.0.1", "", "10.0.0.1"),
             ("10.0.0.1", "198.51.100.7, unknown", "10.0.0.1"),
             ("10.0.0.1", "198.51.100.7, unknown, 10.0.0.2", "10.0.0.2"),
             ("10.0.0.1", "198.51.100.7:8080", "198.51.100.7"),
+            ("10.0.0.1", "198.51.100.7, unix:", "198.51.100.7"),
             ("::ffff:10.0.0.1", "::ffff:198.51.100.7", "198.51.100.7"),
             ("2001:db8:1::1", "[2001:db8:2:3:4::5]:443", "2001:db8:2:3::/64"),
-            ("2001:db8:1::1", "[2001:db8:2:3:4::5]", "2001:db8:2:3::/64"),
+            ("fe80::1%eth0", "\"[2001:db8:2:3:4::5]\"", "2001:db8:2:3::/64"),
             ("unix:", "198.51.100.7", "198.51.100.7"),
         ] {
             assert_eq!(client(remote, forwarded, proxies), expected, "{remote} forwards {forwarded}");
@@ -128,12 +130,23 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_written_as_usual() {
-        for bad in ["10.0.0.0/33", "localhost", "10.0.0", "unix"] {
-            assert_eq!(Networks::parse(bad, false), None, "{bad}");
+    fn only_the_named_header_of_a_trusted_proxy_counts() {
+        let headers = [
+            (X_FORWARDED_FOR, "192.0.2.1"),
+            ("HTTP_X_REAL_IP", "203.0.113.9, 192.0.2.2"),
+            ("HTTP_CF_CONNECTING_IP", "2001:db8::3"),
+            ("HTTP_FORWARDED", "for=203.0.113.9, for=\"192.0.2.4:80\";proto=https, for=10.0.0.2"),
+        ];
+        for (header, expected) in [
+            ("X-Forwarded-For", "192.0.2.1"),
+            ("X-Real-IP", "192.0.2.2"),
+            ("CF-Connecting-IP", "2001:db8::/64"),
+            ("Forwarded", "192.0.2.4"),
+            ("True-Client-IP", "10.0.0.1"),
+        ] {
+            let entries = [("trusted_proxies", "10.0.0.0/8"), ("address_header", header)];
+            let from = |remote| client(&entries, &[&headers[..], &[("REMOTE_ADDR", remote)]].concat());
+            assert_eq!([from("10.0.0.1"), from("198.51.100.7")], [expected, "198.51.100.7"], "{header}");
         }
-        let networks = Networks::parse(" 192.0.2.1 ,2001:db8::/32,", false).unwrap();
-        let within = |address: &str| networks.contains(address.parse().unwrap());
-        assert!(within("192.0.2.1") && within("2001:db8:ffff::1") && !within("192.0.2.2") && !within("2001:db9::"));
     }
 }

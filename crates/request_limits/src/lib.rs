@@ -2,18 +2,24 @@
 //! callback.
 //!
 //! [`settings`] has the `ephpm_ratelimit.` entries of php.ini, [`location`] parses the web server's per-location limit,
-//! [`client`] identifies the client, and [`fields`] formats the response headers.
+//! [`client`] identifies the client, [`proxy_watch`] notices when that fails, and [`fields`] formats the response headers.
 
+mod address;
 pub mod client;
 pub mod fields;
+mod forwarded;
 pub mod location;
+pub mod proxy_watch;
 pub mod settings;
 
-use client::Client;
+use client::{Client, Peer, Source};
+use ipnet::IpNet;
 use kv_store::ratelimit::{Policy, Rule};
-use location::Location;
 use settings::{Part, RequestLimitSettings};
 use sha2::{Digest, Sha256};
+
+/// Looks up a name in a request's `$_SERVER`. An empty value is `None`.
+pub type Variables<'a> = &'a dyn Fn(&str) -> Option<Vec<u8>>;
 
 /// The limit that applies to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,52 +36,73 @@ pub struct RequestLimit {
 /// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
 const CLIENT_MAX: usize = 64;
 
+/// Precedes a variable's value that looks like an address, to keep it apart from the client with that address.
+/// [`escape`] cannot produce it. Other values have no mark, because hosts of release 0.2.0 must have the same keys.
+const VALUE_MARK: &[u8] = b"%=";
+
 impl RequestLimitSettings {
-    /// Returns the limit for a request; `None`: unlimited. `location` is the web server's override. `variable` looks up
-    /// a name in `$_SERVER`.
-    pub fn limited(
-        &self,
-        location: Option<Location>,
-        variable: &dyn Fn(&str) -> Option<Vec<u8>>,
-    ) -> Option<RequestLimit> {
-        let (name, rule) = match location {
-            Some(Location::Unlimited) => return None,
-            Some(Location::RequestLimit { name, limit, window_ms, policy }) => {
-                (name, Rule { limit, window_ms, policy: policy.unwrap_or(self.policy) })
-            }
-            None => (None, self.rule()?),
-        };
-        let given = |name: &str| variable(name).filter(|value| !value.is_empty());
+    /// Returns the limit for a request of `client` under `rule`; `None`: the request is exempt. `name` is that of the
+    /// location's limit.
+    pub fn limited(&self, rule: Rule, name: Option<&str>, client: &Client, given: Variables) -> Option<RequestLimit> {
         let is_preflight = given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
             && given("REQUEST_METHOD").is_some_and(|method| method == b"OPTIONS")
             && given("CONTENT_LENGTH").is_none_or(|len| len == b"0")
             && given("HTTP_TRANSFER_ENCODING").is_none();
-        if is_preflight && !self.count_preflights {
+        if is_preflight && !self.count_preflights || self.is_excluded(client, given) {
             return None;
         }
-        // A script without a client, such as a worker's own script, is not limited.
-        let client = Client::of(&given("REMOTE_ADDR")?, || variable("HTTP_X_FORWARDED_FOR"), &self.trusted_proxies);
-        if client.address().is_some_and(|address| self.exclude.contains(address)) {
-            return None;
-        }
-        let network = || client.network(self.ipv6_prefix).into_bytes();
+        let network = || client.peer.network(self.ipv6_prefix).into_bytes();
         let values = self.key.iter().map(|part| match part {
             Part::Ip => network(),
             // Falls back to the address, so that clients without the variable do not share one limit.
-            Part::Variable(name) => given(name).map_or_else(network, |value| escape(&value)),
+            Part::Variable(name) => given(name).map_or_else(network, |value| self.value_in_key(name, &value)),
         });
         let identity = shortened(values.collect::<Vec<_>>().join(&b'|'));
         let mut written = format!("{}/{}", rule.limit, rule.window_ms as f64 / 1_000.0);
         if rule.policy != Policy::Fixed {
             written = format!("{written} {}", rule.policy.name());
         }
-        let suffix = name.as_ref().map_or(String::new(), |name| format!(" {name}"));
+        let suffix = name.map_or(String::new(), |name| format!(" {name}"));
         let key = [format!("request:{written}{suffix}:").as_bytes(), &identity].concat();
-        Some(RequestLimit { name: name.unwrap_or(written), rule, key })
+        Some(RequestLimit { name: name.map_or(written, str::to_owned), rule, key })
+    }
+
+    /// Whether the client's address is a part of this request's key.
+    pub fn counts_by_address(&self, given: Variables) -> bool {
+        self.key.iter().any(|part| match part {
+            Part::Ip => true,
+            Part::Variable(name) => given(name).is_none(),
+        })
+    }
+
+    fn is_excluded(&self, client: &Client, given: Variables) -> bool {
+        let in_key = match (client.source, &self.key[..]) {
+            (Source::Unknown, _) => return false,
+            // A trusted proxy that sends no address header may name the client in the key's header. A client gains
+            // nothing by forging that: such a proxy would pass on a forged address header too.
+            (Source::Proxy, [Part::Variable(name)]) => given(name).and_then(|value| address_in(name, &value)),
+            _ => None,
+        };
+        [in_key.as_ref(), Some(&client.peer)].into_iter().flatten().any(|peer| peer.is_in(&self.exclude))
+    }
+
+    fn value_in_key(&self, name: &str, value: &[u8]) -> Vec<u8> {
+        let text = String::from_utf8_lossy(value);
+        let looks_like_address = || text.parse::<IpNet>().is_ok() || Peer::parse(&text).is_some();
+        match address_in(name, value) {
+            Some(peer) => [VALUE_MARK, peer.network(self.ipv6_prefix).as_bytes()].concat(),
+            None if name != "REMOTE_ADDR" && looks_like_address() => [VALUE_MARK, &escape(value)].concat(),
+            None => escape(value),
+        }
     }
 }
 
-/// The form that a variable's value has in a key, if it identifies the client alone.
+/// The address that is the value of the variable `name`, if that is a header.
+fn address_in(name: &str, value: &[u8]) -> Option<Peer> {
+    str::from_utf8(value).ok().filter(|_| name.starts_with("HTTP_")).and_then(address::address).map(Peer::Address)
+}
+
+/// The form that a variable's value has in a key, if it identifies the client alone and is no address.
 pub fn identity_of(value: &[u8]) -> Vec<u8> {
     shortened(escape(value))
 }
@@ -99,24 +126,31 @@ fn escape(value: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use super::location::Location;
     use super::*;
 
-    fn settings(pairs: &[(&str, &str)]) -> RequestLimitSettings {
+    pub fn settings(pairs: &[(&str, &str)]) -> RequestLimitSettings {
         let mut settings = RequestLimitSettings::default();
         for (name, value) in pairs {
             let entry = settings::all().iter().find(|entry| entry.name == format!("ephpm_ratelimit.{name}"));
-            (entry.expect(name).apply)(&mut settings, value).expect(value);
+            settings.set(entry.expect(name), value).expect(value);
         }
         settings
     }
 
-    fn key(settings: &RequestLimitSettings, location: Option<&str>, request: &[(&str, &str)]) -> Option<String> {
-        let variable = |name: &str| {
-            let found = request.iter().find(|(key, _)| *key == name);
+    pub fn variables<'a>(request: &'a [(&str, &str)]) -> impl Fn(&str) -> Option<Vec<u8>> + 'a {
+        |name| {
+            let found = request.iter().find(|(key, value)| *key == name && !value.is_empty());
             found.map(|(_, value)| value.as_bytes().to_vec())
-        };
+        }
+    }
+
+    fn key(settings: &RequestLimitSettings, location: Option<&str>, request: &[(&str, &str)]) -> Option<String> {
+        let variable = variables(request);
         let location = location.map(|text| Location::parse(text).expect(text));
-        let limited = settings.limited(location, &variable)?;
+        let rule = settings.rule(location.as_ref()).expect("clear settings")?;
+        let client = Client::of(settings, &variable)?;
+        let limited = settings.limited(rule, location.as_ref().and_then(Location::name), &client, &variable)?;
         Some(String::from_utf8(limited.key).expect("text"))
     }
 
@@ -168,5 +202,62 @@ mod tests {
         assert_eq!(key(&settings, None, &forged).unwrap(), "request:10/60:192.0.2.1");
         let proxied = [("REMOTE_ADDR", "10.0.0.1"), ("HTTP_X_FORWARDED_FOR", "10.1.2.3, 192.0.2.7")];
         assert_eq!(key(&settings, None, &proxied).unwrap(), "request:10/60:192.0.2.7");
+    }
+
+    #[test]
+    fn a_value_never_has_the_limit_of_an_address() {
+        for (setting, name) in [("header:X-Api-Key", "HTTP_X_API_KEY"), ("server:PHP_AUTH_USER", "PHP_AUTH_USER")] {
+            let settings = settings(&[("limit", "10"), ("key", setting), ("trusted_proxies", "10.0.0.1")]);
+            for victim in ["192.0.2.7", "2001:db8::1", "unix:"] {
+                let theirs = key(&settings, None, &[("REMOTE_ADDR", victim)]).unwrap();
+                for value in [victim, theirs.strip_prefix("request:10/60:").unwrap()] {
+                    for from in ["198.51.100.1", "10.0.0.1", victim] {
+                        let sent = key(&settings, None, &[("REMOTE_ADDR", from), (name, value)]).unwrap();
+                        assert_ne!(sent, theirs, "{from} sends {name}: {value}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_client_cannot_hide_behind_an_excluded_proxy() {
+        let settings = settings(&[("limit", "10"), ("exclude", "10.0.0.0/8"), ("trusted_proxies", "10.0.0.0/24")]);
+        let via = |forwarded| key(&settings, None, &[("REMOTE_ADDR", "10.0.0.1"), ("HTTP_X_FORWARDED_FOR", forwarded)]);
+        assert_eq!(via("unknown").as_deref(), Some("request:10/60:10.0.0.1"));
+        assert_eq!(via("10.9.9.9, unknown, 10.0.0.2").as_deref(), Some("request:10/60:10.0.0.2"));
+        assert_eq!([via(""), via("10.0.0.2")], [None, None], "a proxy's own request");
+    }
+
+    #[test]
+    fn a_request_that_bypasses_the_cdn_is_not_the_excluded_proxy() {
+        let cdn = ("address_header", "CF-Connecting-IP");
+        let settings = settings(&[("limit", "10"), ("exclude", "10.0.0.1"), ("trusted_proxies", "10.0.0.1"), cdn]);
+        let request = [("REMOTE_ADDR", "10.0.0.1"), ("HTTP_X_FORWARDED_FOR", "192.0.2.7")];
+        assert_eq!(key(&settings, None, &request).unwrap(), "request:10/60:10.0.0.1");
+    }
+
+    #[test]
+    fn an_address_in_the_keys_header_is_one_client_and_only_a_proxy_can_exclude_it() {
+        let entries = [("limit", "10"), ("key", "header:X"), ("trusted_proxies", "10.0.0.1"), ("exclude", "192.0.2.9")];
+        let settings = settings(&entries);
+        let key = |from, forwarded, value| {
+            key(&settings, None, &[("REMOTE_ADDR", from), ("HTTP_X_FORWARDED_FOR", forwarded), ("HTTP_X", value)])
+        };
+        assert_eq!(key("10.0.0.1", "", "192.0.2.8:50001").unwrap(), "request:10/60:%=192.0.2.8");
+        assert_eq!(key("10.0.0.1", "", "2001:db8:1:2::3").unwrap(), "request:10/60:%=2001:db8:1:2::/64");
+        assert_eq!(key("10.0.0.1", "", "%=192.0.2.8").unwrap(), "request:10/60:%25=192.0.2.8");
+        assert_eq!(key("10.0.0.1", "", "192.0.2.9"), None);
+        for (from, forwarded) in
+            [("198.51.100.1", ""), ("10.0.0.1", "198.51.100.1"), ("10.0.0.1", "unknown"), ("10.0.0.1", "10.0.0.1")]
+        {
+            assert!(key(from, forwarded, "192.0.2.9").is_some(), "{from} forwards {forwarded:?}");
+        }
+    }
+
+    #[test]
+    fn remote_addr_as_a_variable_is_the_address() {
+        let settings = settings(&[("limit", "10"), ("key", "server:REMOTE_ADDR")]);
+        assert_eq!(key(&settings, None, &[("REMOTE_ADDR", "192.0.2.1")]).unwrap(), "request:10/60:192.0.2.1");
     }
 }

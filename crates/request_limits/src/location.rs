@@ -3,14 +3,14 @@
 use kv_store::config::parse;
 use kv_store::ratelimit::Policy;
 
-use super::settings::{limit, seconds};
+use super::settings::{self, limit, seconds};
 
 /// The limit of one location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     /// `off`
     Unlimited,
-    /// `LIMIT/SECONDS`, then optionally a policy and `name=NAME` in any order, separated by blanks.
+    /// `LIMIT/SECONDS`, then optionally a policy and `name=NAME` in any order. Only a blank ends a name.
     RequestLimit {
         /// Locations with the same rule share a count, unless their names differ.
         name: Option<String>,
@@ -30,25 +30,38 @@ impl Location {
     /// Describes the syntax of [`parse`](Self::parse), for warnings.
     pub const ALLOWED: &str = "off, or LIMIT/SECONDS with an optional policy and name=NAME after it";
 
+    /// The name that the web server gave the limit.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Unlimited => None,
+            Self::RequestLimit { name, .. } => name.as_deref(),
+        }
+    }
+
     /// Returns `None` if `text` is invalid.
     pub fn parse(text: &str) -> Option<Self> {
-        let mut words = text.split_ascii_whitespace();
-        let rule = words.next()?;
-        if rule == "off" {
-            return words.next().is_none().then_some(Self::Unlimited);
+        let (mut words, mut names) = (Vec::new(), Vec::new());
+        for part in text.split_ascii_whitespace() {
+            let (list, name) = part.split_at(part.to_ascii_lowercase().find("name=").unwrap_or(part.len()));
+            words.extend(parse::items(list));
+            names.extend(name.get("name=".len()..));
+        }
+        let (rule, policies) = words.split_first()?;
+        if parse::word(rule) == "off" {
+            return (policies.is_empty() && names.is_empty()).then_some(Self::Unlimited);
         }
         let (count, window) = rule.split_once('/')?;
         let (limit, window_ms) = (limit(count).filter(|limit| *limit > 0)?, seconds(window)?);
-        let (mut name, mut policy) = (None, None);
-        for word in words {
-            let is_duplicate = match word.strip_prefix("name=") {
-                Some(text) => name.replace(parse::id(text).filter(|id| !id.contains(['"', '\\', ':']))?).is_some(),
-                None => policy.replace(Policy::of(word.as_bytes())?).is_some(),
-            };
-            if is_duplicate {
-                return None;
-            }
-        }
+        let name = match names[..] {
+            [] => None,
+            [name] => Some(parse::id(name).filter(|id| !id.contains(['"', '\\', ':']))?),
+            _ => return None,
+        };
+        let policy = match policies {
+            [] => None,
+            [policy] => Some(settings::policy(policy)?),
+            _ => return None,
+        };
         Some(Self::RequestLimit { name, limit, window_ms, policy })
     }
 }
@@ -67,6 +80,9 @@ mod tests {
         assert_eq!(Location::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Some(Policy::Gcra)));
         assert_eq!(Location::parse("5/1 name=a sliding"), limited("a", 5, 1_000, Some(Policy::Sliding)));
         assert_eq!(Location::parse("off"), Some(Location::Unlimited));
+        assert_eq!(Location::parse(" 'OFF' "), Some(Location::Unlimited));
+        assert_eq!(Location::parse("5/1, Sliding;Name=A"), limited("A", 5, 1_000, Some(Policy::Sliding)));
+        assert_eq!(Location::parse("5/1 name=a,name=b;"), limited("a,name=b;", 5, 1_000, None));
         for bad in [
             "",
             "100",

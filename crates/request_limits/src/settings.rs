@@ -1,11 +1,18 @@
 //! The settings of `ephpm_ratelimit.` in php.ini.
 
+use std::collections::BTreeMap;
+
 use kv_store::config::parse;
 use kv_store::config::settings::{Setting, put};
 use kv_store::ratelimit::{LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::settings;
 
-use super::client::Networks;
+use super::address::Networks;
+use super::forwarded::X_FORWARDED_FOR;
+use super::location::Location;
+
+/// The names of the entries whose value is a list.
+pub const LISTS: [&str; 3] = ["ephpm_ratelimit.key", "ephpm_ratelimit.trusted_proxies", "ephpm_ratelimit.exclude"];
 
 /// One part of a client's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +45,10 @@ pub struct RequestLimitSettings {
     pub policy: Policy,
     /// The parts that identify a client.
     pub key: Vec<Part>,
-    /// Proxies whose `X-Forwarded-For` is trusted.
+    /// Proxies whose `address_header` is trusted.
     pub trusted_proxies: Networks,
+    /// The `$_SERVER` name of the header in which they name the client.
+    pub address_header: String,
     /// Length in bits of the IPv6 prefix that identifies a client.
     pub ipv6_prefix: u8,
     /// Clients without a limit.
@@ -54,6 +63,8 @@ pub struct RequestLimitSettings {
     pub headers: bool,
     /// Whether CORS preflights are limited like other requests.
     pub count_preflights: bool,
+    /// What is wrong with each entry that has an invalid value or an unknown name, by its name.
+    pub faults: BTreeMap<String, String>,
 }
 
 impl Default for RequestLimitSettings {
@@ -64,6 +75,7 @@ impl Default for RequestLimitSettings {
             policy: Policy::Fixed,
             key: vec![Part::Ip],
             trusted_proxies: Networks::default(),
+            address_header: X_FORWARDED_FOR.into(),
             ipv6_prefix: 64,
             exclude: Networks::default(),
             status: 429,
@@ -71,15 +83,41 @@ impl Default for RequestLimitSettings {
             degraded: Degraded::Local,
             headers: true,
             count_preflights: false,
+            faults: BTreeMap::new(),
         }
     }
 }
 
 impl RequestLimitSettings {
-    /// The rule for requests without a per-location limit; `None`: unlimited.
-    pub fn rule(&self) -> Option<Rule> {
+    /// Takes the value of an entry. If it is invalid, returns the fault, which stays until the entry gets a valid value.
+    pub fn set(&mut self, setting: &Setting<Self>, value: &str) -> Result<(), String> {
+        self.faults.remove(setting.name);
+        (setting.apply)(self, value).ok_or_else(|| {
+            let fault = setting.fault(value);
+            self.faults.insert(setting.name.into(), fault.clone());
+            fault
+        })
+    }
+
+    /// The rule of a request. `location` is the web server's override. `None`: unlimited.
+    ///
+    /// Error: an entry that this limit depends on is unclear. The caller must not refuse the request then, because the
+    /// entry's default may make all visitors one client, or enforce a limit that was only to be observed.
+    pub fn rule(&self, location: Option<&Location>) -> Result<Option<Rule>, &str> {
         let Self { limit, window_ms, policy, .. } = *self;
-        (limit > 0).then_some(Rule { limit, window_ms, policy })
+        let (rule, overridden): (_, &[&str]) = match location {
+            Some(Location::Unlimited) => return Ok(None),
+            Some(&Location::RequestLimit { limit, window_ms, policy: None, .. }) => {
+                (Rule { limit, window_ms, policy }, &[".limit", ".window"])
+            }
+            Some(&Location::RequestLimit { limit, window_ms, policy: Some(policy), .. }) => {
+                (Rule { limit, window_ms, policy }, &[".limit", ".window", ".policy"])
+            }
+            None if limit == 0 && !self.faults.contains_key("ephpm_ratelimit.limit") => return Ok(None),
+            None => (Rule { limit, window_ms, policy }, &[]),
+        };
+        let mut faults = self.faults.iter().filter(|(name, _)| !overridden.iter().any(|end| name.ends_with(end)));
+        faults.next().map_or(Ok(Some(rule)), |(_, fault)| Err(fault))
     }
 }
 
@@ -97,21 +135,35 @@ pub(super) fn seconds(text: &str) -> Option<u64> {
     (1..=WINDOW_MS_MAX).contains(&ms).then_some(ms)
 }
 
+/// Parses the name of a policy.
+pub(super) fn policy(text: &str) -> Option<Policy> {
+    Policy::of(parse::word(text).as_bytes())
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !b":,;".contains(&byte))
+}
+
+/// Parses the name of a header. Returns its name in `$_SERVER`.
+fn header(text: &str) -> Option<String> {
+    let name = parse::word(text);
+    is_name(&name).then(|| format!("HTTP_{}", name.to_ascii_uppercase().replace('-', "_")))
+}
+
 fn parts(text: &str) -> Option<Vec<Part>> {
-    let named = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
     let part = |item: &str| match item.split_once(':') {
-        None if item == "ip" => Some(Part::Ip),
-        Some(("header", name)) if named(name) => {
-            Some(Part::Variable(format!("HTTP_{}", name.to_ascii_uppercase().replace('-', "_"))))
-        }
-        Some(("server", name)) if named(name) => Some(Part::Variable(name.to_owned())),
-        _ => None,
+        None => (parse::word(item) == "ip").then_some(Part::Ip),
+        Some((kind, name)) => match parse::word(kind).as_str() {
+            "header" => header(name).map(Part::Variable),
+            "server" if is_name(name) => Some(Part::Variable(name.to_owned())),
+            _ => None,
+        },
     };
-    text.split(',').map(str::trim).map(part).collect()
+    parse::items(&parse::tighten_colons(text)).map(part).collect::<Option<Vec<_>>>().filter(|parts| !parts.is_empty())
 }
 
 fn enforce(text: &str) -> Option<bool> {
-    match text {
+    match parse::word(text).as_str() {
         "enforce" => Some(true),
         "observe" => Some(false),
         _ => None,
@@ -119,7 +171,7 @@ fn enforce(text: &str) -> Option<bool> {
 }
 
 fn degraded(text: &str) -> Option<Degraded> {
-    match text {
+    match parse::word(text).as_str() {
         "local" => Some(Degraded::Local),
         "open" => Some(Degraded::Open),
         "closed" => Some(Degraded::Closed),
@@ -129,21 +181,24 @@ fn degraded(text: &str) -> Option<Degraded> {
 
 /// The table, in the order of the documentation.
 pub fn all() -> &'static [Setting<RequestLimitSettings>] {
-    static ALL: [Setting<RequestLimitSettings>; 12] = settings! { "ephpm_ratelimit.":
+    static ALL: [Setting<RequestLimitSettings>; 13] = settings! { "ephpm_ratelimit.":
         "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295",
             |settings, value| put(&mut settings.limit, limit(value));
         "window", "60", "length of the window in seconds", "0.001 to 315576000",
             |settings, value| put(&mut settings.window_ms, seconds(value));
         "policy", "fixed", "how requests are counted", "fixed, sliding or gcra",
-            |settings, value| put(&mut settings.policy, Policy::of(value.as_bytes()));
-        "key", "ip", "what identifies a client", "ip, header:NAME and server:NAME, comma separated",
+            |settings, value| put(&mut settings.policy, policy(value));
+        "key", "ip", "what identifies a client", "a list of ip, header:NAME and server:NAME",
             |settings, value| put(&mut settings.key, parts(value));
-        "trusted_proxies", "", "whose X-Forwarded-For is believed",
-            "addresses, networks and unix, comma separated, or empty",
+        "trusted_proxies", "", "proxies that may name the client",
+            "a list of addresses, networks and unix, or empty",
             |settings, value| put(&mut settings.trusted_proxies, Networks::parse(value, true));
+        "address_header", "X-Forwarded-For", "header in which a trusted proxy names the client",
+            "the name of one header, such as X-Real-IP, CF-Connecting-IP or Forwarded",
+            |settings, value| put(&mut settings.address_header, header(value));
         "ipv6_prefix", "64", "so many bits of an IPv6 address are one client", "1 to 128",
             |settings, value| put(&mut settings.ipv6_prefix, parse::integer(value, 1..=128).map(|n| n as u8));
-        "exclude", "", "clients without a limit", "addresses and networks, comma separated, or empty",
+        "exclude", "", "clients without a limit", "a list of addresses and networks, or empty",
             |settings, value| put(&mut settings.exclude, Networks::parse(value, false));
         "status", "429", "HTTP status of what is over the limit", "400 to 599",
             |settings, value| put(&mut settings.status, parse::integer(value, 400..=599).map(|n| n as u16));
@@ -173,36 +228,31 @@ mod tests {
         assert_eq!(settings, RequestLimitSettings::default());
     }
 
+    fn set(settings: &mut RequestLimitSettings, name: &str, value: &str) -> Result<(), String> {
+        settings.set(all().iter().find(|entry| entry.name.ends_with(name)).expect(name), value)
+    }
+
     #[test]
-    fn a_bad_value_changes_nothing() {
-        let bad = [
-            ("limit", "-1"),
-            ("window", "0"),
-            ("window", "0.0001"),
-            ("policy", "leaky"),
-            ("key", ""),
-            ("key", "ip,,ip"),
-            ("key", "header:"),
-            ("key", "cookie:a"),
-            ("trusted_proxies", "example.org"),
-            ("ipv6_prefix", "0"),
-            ("exclude", "unix"),
-            ("status", "200"),
-            ("mode", "on"),
-            ("degraded", "yes"),
-            ("headers", "2"),
-            ("count_preflights", "2"),
-        ];
-        for (name, value) in bad {
-            let entry = all().iter().find(|entry| entry.name == format!("ephpm_ratelimit.{name}")).expect(name);
-            let mut settings = RequestLimitSettings::default();
-            assert!(
-                (entry.apply)(&mut settings, value).is_none() && settings == RequestLimitSettings::default(),
-                "{name}={value}"
-            );
-            assert!(entry.complaint(value).contains(entry.allowed));
+    fn an_unclear_entry_suspends_each_limit_that_depends_on_it() {
+        let [own_rule, own_policy] = ["5/1", "5/1 gcra"].map(|text| Location::parse(text).unwrap());
+        for entry in all() {
+            let mut settings = RequestLimitSettings { limit: 7, ..RequestLimitSettings::default() };
+            let fault = settings.set(entry, "? ?").unwrap_err();
+            assert_eq!(settings.rule(None), Err(fault.as_str()));
+            let is_among = |names: &[&str]| names.contains(&entry.name.trim_start_matches("ephpm_ratelimit."));
+            assert_eq!(settings.rule(Some(&own_rule)).is_ok(), is_among(&["limit", "window"]), "{fault}");
+            assert_eq!(settings.rule(Some(&own_policy)).is_ok(), is_among(&["limit", "window", "policy"]), "{fault}");
+            assert_eq!(settings.rule(Some(&Location::Unlimited)), Ok(None));
+            settings.set(entry, entry.default).unwrap();
+            assert!(settings.rule(None).is_ok(), "a pool can correct {}", entry.name);
         }
-        assert!(all().iter().all(|entry| bad.iter().any(|(name, _)| entry.name.ends_with(name))));
+    }
+
+    #[test]
+    fn without_a_limit_only_an_unclear_limit_matters() {
+        let mut settings = RequestLimitSettings::default();
+        assert!(set(&mut settings, ".mode", "?").is_err() && settings.rule(None) == Ok(None));
+        assert!(set(&mut settings, ".limit", "?").is_err() && settings.rule(None).is_err());
     }
 
     #[test]

@@ -1,30 +1,36 @@
-//! Finds addresses in the text of php.ini that PHP's parser drops without a word.
+//! Finds values in the text of php.ini that PHP's parser drops without a word.
 //!
 //! Outside quotes, a semicolon begins a comment and a line break ends the value. A line without `=` is ignored. Each of
-//! these can leave a host by itself.
+//! these can leave a host by itself, or a proxy untrusted.
 
 use super::parse;
 
-/// The value of the entry `name` as it was typed, if that is more than `parsed`, the value that PHP has.
-pub fn as_typed(text: &str, name: &str, parsed: Option<&str>) -> Option<String> {
-    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+/// The value of the entry `name` as it was typed, if that is more than `parsed`, the value that PHP has. `continues`
+/// says whether a text after the value consists of more items of its list.
+pub fn as_typed(text: &str, name: &str, parsed: Option<&str>, continues: impl Fn(&str) -> bool) -> Option<String> {
+    let lines: Vec<&str> = text.lines().map(without_comment).collect();
     let (at, rest) = lines.iter().enumerate().rev().find_map(|(at, line)| {
         let (head, rest) = line.split_at_checked(name.len())?;
         (head.eq_ignore_ascii_case(name) && rest.starts_with([' ', '\t', '=', ':'])).then(|| (at, rest.trim_start()))
     })?;
-    let value = rest.trim_start_matches(['=', ':']).trim_start();
+    let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
     let (first, after) = value.split_once(';').unwrap_or((value, ""));
+    let first = first.replace('"', "");
     // Otherwise a later file or an option has replaced this line.
     if rest.starts_with('=').then(|| first.trim()) != parsed {
         return None;
     }
-    // After a blank, a semicolon is a comment on purpose.
-    let on_line =
-        after.split(';').take_while(|part| !first.is_empty() && !first.ends_with([' ', '\t']) && are_addresses(part));
-    let below = lines[at + 1..].iter().copied().take_while(|line| !line.starts_with(';') && are_addresses(line));
+    let on_line = after.split(';').take_while(|part| !first.is_empty() && continues(part));
+    let below = lines[at + 1..].iter().copied().take_while(|line| !line.starts_with(';') && continues(line));
     let parts: Vec<&str> =
         [first.trim()].into_iter().chain(on_line).chain(below).filter(|part| !part.is_empty()).collect();
     Some(parts.join(",")).filter(|typed| Some(typed.as_str()) != parsed)
+}
+
+/// After a blank, a semicolon is a comment on purpose.
+fn without_comment(line: &str) -> &str {
+    let end = [" ;", "\t;"].into_iter().filter_map(|mark| line.find(mark)).min();
+    line[..end.unwrap_or(line.len())].trim()
 }
 
 /// Whether the text is a list of addresses. Any word is a valid host name, so each must have a digit or a dot.
@@ -37,7 +43,7 @@ pub fn are_addresses(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::as_typed;
+    use super::*;
 
     #[test]
     fn comments_and_later_values_stay_as_php_reads_them() {
@@ -49,7 +55,14 @@ mod tests {
             "join=c:3;b:2",
             "join_wait=1;b:2",
         ] {
-            assert_eq!(as_typed(text, "join", Some("a:1")), None, "{text}");
+            assert_eq!(as_typed(text, "join", Some("a:1"), are_addresses), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_list_goes_on_until_a_comment() {
+        for text in ["join=::1;b:2 ;c:3", "join = \"::1\" ; first\n  b:2\t; second host\n ;c:3\nd:4"] {
+            assert_eq!(as_typed(text, "join", Some("::1"), are_addresses).as_deref(), Some("::1,b:2"), "{text}");
         }
     }
 }

@@ -7,6 +7,7 @@ pub mod address;
 pub mod ini_text;
 pub mod parse;
 pub mod secret;
+mod secret_file;
 pub mod settings;
 
 use std::net::SocketAddr;

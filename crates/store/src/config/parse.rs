@@ -1,4 +1,6 @@
 //! Parses php.ini values. Every parser returns `None` for an invalid value.
+//!
+//! Every word goes through [`word`] and every list through [`items`], so that all entries follow one rule.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
@@ -19,9 +21,28 @@ const SOCKET_PATH_LEN_MAX: usize = 107;
 /// Straight quotes, and those that come with text from a web page.
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 
+fn is_padding(c: char) -> bool {
+    c.is_whitespace() || QUOTES.contains(&c)
+}
+
+/// A word in lower case, without the blanks and quotes around it. Those alone are not the empty word, which is `off`.
+pub fn word(value: &str) -> String {
+    Some(value.trim_matches(is_padding)).filter(|word| !word.is_empty()).unwrap_or(value).to_ascii_lowercase()
+}
+
+/// The items of a list. Commas, semicolons, blanks, line breaks, backslashes and quotes separate them.
+pub fn items(value: &str) -> impl Iterator<Item = &str> {
+    value.split(|c| is_padding(c) || [',', ';', '\\'].contains(&c)).filter(|item| !item.is_empty())
+}
+
+/// Removes the blanks around colons, which [`items`] would take for the end of an item.
+pub fn tighten_colons(value: &str) -> String {
+    value.split(':').map(str::trim).collect::<Vec<_>>().join(":")
+}
+
 /// A boolean. PHP's ini parser turns unquoted on, yes and true into `1`, and off, no, false and none into "".
 pub fn switch(value: &str) -> Option<bool> {
-    match value.to_ascii_lowercase().as_str() {
+    match word(value).as_str() {
         "1" | "on" | "yes" | "true" => Some(true),
         "" | "0" | "off" | "no" | "false" | "none" => Some(false),
         _ => None,
@@ -62,7 +83,7 @@ pub fn namespace(value: &str) -> Option<String> {
 /// `host:port`: a name, an IPv4 address, or an IPv6 address in brackets. Without a port it is 0. `*`, or no host before a
 /// port, is the wildcard. Capitals, quotes, blanks around the colon and `tcp://` do not matter.
 pub fn host_port(value: &str) -> Option<HostPort> {
-    let value = value.trim_matches(|c: char| c.is_whitespace() || QUOTES.contains(&c)).to_ascii_lowercase();
+    let value = word(value);
     let value = ["tcp://", "udp://"].iter().find_map(|scheme| value.strip_prefix(scheme)).unwrap_or(&value);
     // The end of `fd00::1:7400` may be a port.
     let has_port =
@@ -86,11 +107,9 @@ pub fn host_port(value: &str) -> Option<HostPort> {
     Some(HostPort { host, port: port as u16 })
 }
 
-/// [`dialable`] addresses, separated by commas, semicolons, blanks or line breaks.
+/// A list of [`dialable`] addresses.
 pub fn seeds(value: &str) -> Option<Vec<HostPort>> {
-    let value = value.split(':').map(str::trim).collect::<Vec<_>>().join(":");
-    let separates = |c: char| c.is_whitespace() || [',', ';', '\\'].contains(&c) || QUOTES.contains(&c);
-    value.split(separates).filter(|item| !item.is_empty()).map(dialable).collect()
+    items(&tighten_colons(value)).map(dialable).collect()
 }
 
 /// As [`host_port`], but not a wildcard address: something that can be dialled.
@@ -117,7 +136,7 @@ fn host_name(host: &str) -> Option<String> {
 
 /// `auto`, `member` or `client`.
 pub fn role(value: &str) -> Option<Role> {
-    match value.to_ascii_lowercase().as_str() {
+    match word(value).as_str() {
         "auto" => Some(Role::Auto),
         "member" => Some(Role::Member),
         "client" => Some(Role::Client),
@@ -127,7 +146,7 @@ pub fn role(value: &str) -> Option<Role> {
 
 /// `auto`, `thread` or `process`.
 pub fn runtime(value: &str) -> Option<Runtime> {
-    match value.to_ascii_lowercase().as_str() {
+    match word(value).as_str() {
         "auto" => Some(Runtime::Auto),
         "thread" => Some(Runtime::Thread),
         "process" => Some(Runtime::Process),
@@ -137,7 +156,7 @@ pub fn runtime(value: &str) -> Option<Runtime> {
 
 /// `auto`, `off` (which PHP's ini parser turns into ""), `@name` or an absolute path of at most 107 bytes.
 pub fn socket(value: &str) -> Option<SocketName> {
-    match value.to_ascii_lowercase().as_str() {
+    match word(value).as_str() {
         "auto" => Some(SocketName::Auto),
         "off" | "" => Some(SocketName::Off),
         _ if value.starts_with('@') => {
@@ -151,7 +170,7 @@ pub fn socket(value: &str) -> Option<SocketName> {
 pub fn snapshot(value: &str) -> Option<SnapshotPath> {
     match switch(value) {
         Some(false) => Some(SnapshotPath::Off),
-        None if !value.eq_ignore_ascii_case("auto") => {
+        None if word(value) != "auto" => {
             absolute(value).filter(|path| path.file_name().is_some() && !value.ends_with('/')).map(SnapshotPath::Path)
         }
         _ => Some(SnapshotPath::Auto),
@@ -160,7 +179,7 @@ pub fn snapshot(value: &str) -> Option<SnapshotPath> {
 
 /// `stderr`, `syslog` or an absolute path.
 pub fn log(value: &str) -> Option<LogTarget> {
-    match value.to_ascii_lowercase().as_str() {
+    match word(value).as_str() {
         "stderr" => Some(LogTarget::Stderr),
         "syslog" => Some(LogTarget::Syslog),
         _ => absolute(value).map(LogTarget::File),
@@ -169,7 +188,7 @@ pub fn log(value: &str) -> Option<LogTarget> {
 
 /// `error`, `warn`, `info`, `debug` or `trace`.
 pub fn log_level(value: &str) -> Option<tracing::Level> {
-    match value.to_ascii_lowercase().as_str() {
+    match word(value).as_str() {
         "error" => Some(tracing::Level::ERROR),
         "warn" => Some(tracing::Level::WARN),
         "info" => Some(tracing::Level::INFO),

@@ -1,9 +1,5 @@
 //! Derives one key from each secret in php.ini or in the secret file. The layers above see only the keys.
 
-use std::io::Read;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-
 use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::{Zeroize, Zeroizing};
@@ -11,11 +7,11 @@ use zeroize::{Zeroize, Zeroizing};
 /// Most secrets at a time. A rotation needs only two.
 pub const SECRETS_MAX: usize = 4;
 
-/// Most bytes that are read from the secret file.
-const FILE_LEN_MAX: u64 = 16 << 10;
+/// A secret with fewer bytes gets a warning.
+const STRONG_LEN: usize = 16;
 
 /// Some editors begin a file with this mark.
-const BOM: &str = "\u{feff}";
+pub(super) const BOM: &str = "\u{feff}";
 /// Length of a key in bytes.
 pub const KEY_LEN: usize = 32;
 
@@ -96,29 +92,20 @@ fn bare(secret: &str) -> &str {
     ['"', '\''].into_iter().find_map(|quote| secret.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(secret)
 }
 
-/// Derives keys from a file of secrets separated by commas or newlines. Errors, for the operator: the file is
-/// unreadable, it grants access beyond its owner and group, or [`keys`] rejects its content.
-pub fn keys_in(path: &Path) -> Result<Keyring, String> {
-    let fail = |why: &dyn std::fmt::Display| format!("ephpm_kv.secret_file {}: {why}", path.display());
-    let file = std::fs::File::open(path).map_err(|error| fail(&error))?;
-    let about = file.metadata().map_err(|error| fail(&error))?;
-    if !about.is_file() {
-        return Err(fail(&"not a file"));
-    }
-    if about.mode() & 0o007 != 0 {
-        return Err(fail(&"every user of this host may use it; chmod o-rwx"));
-    }
-    let mut text = Zeroizing::new(String::with_capacity(FILE_LEN_MAX as usize));
-    file.take(FILE_LEN_MAX).read_to_string(&mut text).map_err(|error| fail(&error))?;
-    let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start_matches(BOM).trim().is_empty()).collect();
-    let found = keys(&Zeroizing::new(lines.join(","))).filter(|keys| !keys.is_empty());
-    found.ok_or_else(|| fail(&format!("holds no secrets, 1 to {SECRETS_MAX} of them, separated by commas")))
+/// Says which of the comma-separated secrets is easy to guess, and why. The text shows no part of a secret.
+pub(super) fn weakness(text: &str) -> Option<String> {
+    let secrets = text.split(',').map(|secret| bare(secret.trim())).filter(|secret| !secret.is_empty());
+    secrets.zip(1..).find_map(|(secret, number)| {
+        if secret.contains(char::is_whitespace) {
+            Some(format!("secret {number} has blanks, like prose (a comment needs its own line, and # before it)"))
+        } else {
+            (secret.len() < STRONG_LEN).then(|| format!("secret {number} is too short (under {STRONG_LEN} bytes)"))
+        }
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     #[test]
@@ -142,17 +129,18 @@ mod tests {
     }
 
     #[test]
-    fn a_file_must_be_closed_to_others() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "new\nold,\n").unwrap();
-        let mode = |mode| std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(mode)).unwrap();
-        mode(0o644);
-        assert!(keys_in(file.path()).unwrap_err().contains("chmod o-rwx"));
-        mode(0o640);
-        assert!(keys_in(file.path()).unwrap_err().contains("holds no secrets"), "an empty one after the comma");
-        std::fs::write(file.path(), "new\n\nold\n").unwrap();
-        assert_eq!(keys_in(file.path()).unwrap(), keys("new,old").unwrap());
-        assert!(keys_in(Path::new("/nowhere/hush")).unwrap_err().contains("/nowhere/hush: No such file"));
-        assert!(keys_in(Path::new("/tmp")).unwrap_err().contains("not a file"));
+    fn short_secrets_and_prose_are_weak() {
+        const STRONG: &str = "q1Zk3v0P8yJm5c2R";
+        for text in ["", STRONG, &format!("{BOM}\"{STRONG}\" , {STRONG}")] {
+            assert_eq!(weakness(text), None, "{text}");
+        }
+        for (text, words) in [
+            (format!("'{}'", &STRONG[1..]), "secret 1 is too short"),
+            (format!("{STRONG},changeme"), "secret 2 is too short"),
+            (format!("This file is managed by Puppet,{STRONG}"), "secret 1 has blanks"),
+            (format!("{STRONG} # production"), "secret 1 has blanks"),
+        ] {
+            assert!(weakness(&text).is_some_and(|why| why.starts_with(words)), "{text}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use zeroize::Zeroize;
 
 use super::address::{self, Network};
 use super::secret::{self, Keyring, SECRETS_MAX};
-use super::{Config, HostPort, parse};
+use super::{Config, HostPort, parse, secret_file};
 
 /// The name of the entry that starts a cluster.
 pub const BIND: &str = "ephpm_kv.bind";
@@ -14,6 +14,8 @@ pub const BIND: &str = "ephpm_kv.bind";
 pub const JOIN: &str = "ephpm_kv.join";
 /// The port of a `bind` without one.
 const DEFAULT_PORT: u16 = 7400;
+/// Most characters of a value that a warning shows.
+const SHOWN_MAX: usize = 80;
 
 /// One entry of php.ini, whose value goes into a `D`.
 pub struct Setting<D: 'static = Draft> {
@@ -37,27 +39,51 @@ impl<D: Default> Setting<D> {
         (self.apply)(&mut D::default(), value).is_some()
     }
 
+    /// Says that `value` is invalid. It names the entry, the value unless it is hidden, and the allowed values.
+    pub fn fault(&self, value: &str) -> String {
+        let Self { name, allowed, .. } = self;
+        if self.hidden {
+            return format!("{name}: the value is not allowed ({allowed})");
+        }
+        // In a long list, the invalid item may lie beyond the part that is shown.
+        let item = parse::items(value).find(|item| !self.allows(item)).filter(|_| value.len() > SHOWN_MAX);
+        let shown: String = item.unwrap_or(value).chars().take(SHOWN_MAX).flat_map(char::escape_default).collect();
+        format!("{name}: \"{shown}\" is not allowed ({allowed})")
+    }
+}
+
+impl Setting {
     /// Whether its default would leave a host by itself. An invalid value then stops the cluster from starting.
     pub fn defines_cluster(&self) -> bool {
         [BIND, JOIN].contains(&self.name)
     }
 
-    /// The warning about an invalid value. It names the entry, the value, the allowed values and the fallback.
-    pub fn complaint(&self, value: &str) -> String {
-        let Self { name, default, allowed, hidden, .. } = self;
-        if *hidden {
-            return format!("{name}: the value is not allowed ({allowed}); no cluster is started");
+    /// The warning about an invalid value: its [`fault`](Self::fault), and what happens instead.
+    fn complaint(&self, value: &str) -> String {
+        let fault = self.fault(value);
+        match self.default {
+            _ if self.hidden => format!("{fault}; no cluster is started"),
+            "" => format!("{fault}; the default is used: none"),
+            default => format!("{fault}; the default is used: \"{default}\""),
         }
-        let shown: String = value.chars().take(80).flat_map(char::escape_default).collect();
-        if self.defines_cluster() {
-            return format!("{name}: \"{shown}\" is not allowed ({allowed})");
-        }
-        let used = if default.is_empty() { "none".to_owned() } else { format!("\"{default}\"") };
-        format!("{name}: \"{shown}\" is not allowed ({allowed}); the default is used: {used}")
     }
 }
 
+/// The result of [`read`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Reading {
+    /// The settings.
+    pub config: Config,
+    /// The keys of the secrets.
+    pub keyring: Keyring,
+    /// One warning for each invalid value, except for `bind` and `join`: see [`Config::refusal`].
+    pub complaints: Vec<String>,
+    /// Names the entry with a secret that is easy to guess, and says why.
+    pub weak_secret: Option<String>,
+}
+
 /// The settings while they are being read. Addresses are unresolved, and secrets are kept outside the [`Config`].
+#[derive(Debug, PartialEq, Eq)]
 pub struct Draft {
     config: Config,
     bind: Option<HostPort>,
@@ -66,12 +92,13 @@ pub struct Draft {
     secret: Option<Keyring>,
     /// `None`: the value is invalid. `Some(None)`: it is not set.
     secret_file: Option<Option<PathBuf>>,
+    weak_secret: Option<String>,
 }
 
 impl Default for Draft {
     fn default() -> Self {
         let (secret, secret_file) = (Some(Keyring::new()), Some(None));
-        Self { config: Config::default(), bind: None, advertise: None, secret, secret_file }
+        Self { config: Config::default(), bind: None, advertise: None, secret, secret_file, weak_secret: None }
     }
 }
 
@@ -79,13 +106,15 @@ impl Draft {
     /// Returns the keys of the secrets, or why the cluster must not start. An invalid secret is an error, so that a
     /// typo cannot start an unencrypted cluster.
     fn keyring(&mut self) -> Result<Keyring, String> {
-        let unclear = |setting: &Setting| format!("{}: the value is not allowed ({})", setting.name, setting.allowed);
-        let written = self.secret.take().ok_or_else(|| unclear(&SECRET))?;
-        let Some(path) = self.secret_file.take().ok_or_else(|| unclear(&SECRET_FILE))? else { return Ok(written) };
+        let written = self.secret.take().ok_or_else(|| SECRET.fault(""))?;
+        let Some(path) = self.secret_file.take().ok_or_else(|| SECRET_FILE.fault(""))? else { return Ok(written) };
         if !written.is_empty() {
             return Err("ephpm_kv.secret and ephpm_kv.secret_file are both set: which is it?".into());
         }
-        secret::keys_in(&path)
+        let of_file = |why: String| format!("{} {}: {why}", SECRET_FILE.name, path.display());
+        let text = secret_file::read(&path).map_err(of_file)?;
+        self.weak_secret = secret::weakness(&text).map(of_file);
+        secret::keys(&text).ok_or_else(|| of_file(format!("holds an empty secret, or more than {SECRETS_MAX}")))
     }
 }
 
@@ -125,7 +154,7 @@ static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.bind, optional(value, parse::host_port));
     "advertise", "", "address that peers dial; empty for the one of bind", "host:port without wildcard, or empty",
         |draft, value| put(&mut draft.advertise, optional(value, parse::dialable));
-    "join", "", "seed nodes, separated by commas or blanks; without a port, that of bind", "host:port,host:port... or empty",
+    "join", "", "list of seed nodes; without a port, that of bind", "host:port,host:port... or empty",
         |draft, value| put(&mut draft.config.join, parse::seeds(value));
     "join_wait_ms", "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
         |draft, value| put(&mut draft.config.join_wait_ms, parse::integer(value, 0..=60_000));
@@ -196,6 +225,7 @@ static SECRET: Setting = Setting {
     hidden: true,
     apply: |draft, value| {
         draft.secret = secret::keys(value);
+        draft.weak_secret = secret::weakness(value).map(|why| format!("ephpm_kv.secret: {why}"));
         draft.secret.as_ref().map(|_| ())
     },
 };
@@ -203,7 +233,7 @@ static SECRET: Setting = Setting {
 static SECRET_FILE: Setting = Setting {
     name: "ephpm_kv.secret_file",
     default: "",
-    meaning: "file that holds the secret, or several",
+    meaning: "file that holds the secret, or several; at most 16 KiB, with comments on lines that begin with `#`",
     allowed: "an absolute path",
     hidden: true,
     apply: |draft, value| {
@@ -224,13 +254,15 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
 ///
 /// An invalid value counts as not set, but an invalid secret, `bind` or `join` stops the cluster from starting.
 /// `network` resolves addresses. If the cluster must not start, [`Config::refusal`] has the reason.
-pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Config, Keyring) {
-    let (mut draft, mut mistake) = (Draft::default(), None);
+pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> Reading {
+    let (mut draft, mut mistake, mut complaints) = (Draft::default(), None, Vec::new());
     for setting in all() {
         if let Some(mut value) = get(setting.name) {
             // A parser that returns None has left the default in place.
-            if (setting.apply)(&mut draft, &value).is_none() && setting.defines_cluster() {
-                mistake.get_or_insert_with(|| setting.complaint(&value));
+            match (setting.apply)(&mut draft, &value) {
+                Some(()) => {}
+                None if setting.defines_cluster() => _ = mistake.get_or_insert_with(|| setting.fault(&value)),
+                None => complaints.push(setting.complaint(&value)),
             }
             if setting.hidden {
                 value.zeroize();
@@ -238,7 +270,7 @@ pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Con
         }
     }
     let keyring = draft.keyring();
-    let Draft { mut config, mut bind, mut advertise, .. } = draft;
+    let Draft { mut config, mut bind, mut advertise, weak_secret, .. } = draft;
     let port = bind.as_ref().map(|bind| bind.port).filter(|port| *port != 0).unwrap_or(DEFAULT_PORT);
     bind.iter_mut()
         .chain(&mut advertise)
@@ -261,7 +293,7 @@ pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> (Con
             config.refusal = Some(refusal.clone());
         }
     }
-    (config, keyring.unwrap_or_default())
+    Reading { config, keyring: keyring.unwrap_or_default(), complaints, weak_secret }
 }
 
 #[cfg(test)]
@@ -286,13 +318,13 @@ mod tests {
     }
 
     fn from(pairs: &[(&str, &str)]) -> Config {
-        read(|name| pairs.iter().find(|(key, _)| name == *key).map(|(_, value)| (*value).to_owned()), &Nowhere).0
+        read(|name| pairs.iter().find(|(key, _)| name == *key).map(|(_, value)| (*value).to_owned()), &Nowhere).config
     }
 
     #[test]
     fn the_defaults_of_the_table_are_the_default_config() {
         let table = read(|name| all().find(|s| s.name == name).map(|s| s.default.to_owned()), &Nowhere);
-        assert_eq!(table, (Config::default(), Keyring::new()));
+        assert_eq!(table, Reading::default());
         assert_eq!(from(&[]), Config::default());
     }
 
@@ -307,41 +339,10 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_value_leaves_the_default_and_is_explained() {
-        let bad = [
-            ("enabled", "maybe"),
-            ("memory", "1M"),
-            ("advertise", "0.0.0.0:1"),
-            ("node_id", "two words"),
-            ("cluster_id", ""),
-            ("insecure", "2"),
-            ("role", "owner"),
-            ("runtime", "fiber"),
-            ("timeout_ms", "0"),
-            ("gossip_interval_ms", "19"),
-            ("replicate_ms", "1001"),
-            ("replicas", "17"),
-            ("copy_all_max", "0"),
-            ("small_value_max", "65537"),
-            ("value_max", "17M"),
-            ("sweep_interval", "1h"),
-            ("socket", "kv.sock"),
-            ("leave_timeout_ms", "-1"),
-            ("session_lock_ttl", "-1"),
-            ("session_lock_wait", "forever"),
-            ("log", "file.log"),
-            ("log_level", "loud"),
-        ];
-        for (name, value) in bad {
-            let name = format!("ephpm_kv.{name}");
-            let setting = all().find(|setting| setting.name == name).expect(&name);
-            assert!(!setting.allows(value), "{name}={value}");
-            assert_eq!(from(&[(&name, value)]), Config::default(), "{name}={value}");
-            let text = setting.complaint(value);
-            assert!(text.contains(&name) && text.contains(value) && text.contains(setting.allowed), "{text}");
-        }
-        let long = "n".repeat(65);
-        assert_eq!(from(&[("ephpm_kv.namespace", &long)]).namespace, "");
+    fn the_fault_of_a_long_list_shows_the_invalid_item() {
+        let join = all().find(|setting| setting.name == JOIN).unwrap();
+        let fault = join.fault(&format!("{} 10.0.0.256", "10.0.0.1, ".repeat(20)));
+        assert!(fault.starts_with("ephpm_kv.join: \"10.0.0.256\" is not allowed"), "{fault}");
     }
 
     #[test]

@@ -1,0 +1,126 @@
+//! The values of every php.ini entry as people type them: each is understood, or refused with the cause.
+//!
+//! The forms that PHP's own parser changes are in `tests/fpm/typed_settings.rs`.
+
+use std::fmt::Debug;
+
+use kv_request_limits::settings as limits;
+use kv_store::config::settings::{self, Setting};
+
+/// An entry, the spellings of one value that is not its default, and values that it refuses.
+type Row = (&'static str, &'static [&'static str], &'static [&'static str]);
+
+const ON: &[&str] = &["1", "On", "YES", " true ", "'on'"];
+const OFF: &[&str] = &["0", "", "Off", "NO", " false ", "“none”"];
+const NO_SWITCH: &[&str] = &["2", "-1", "maybe", " ", "''", "on off"];
+const NO_MILLISECONDS: &[&str] = &["", "-1", "1.5", "50ms", "1e3", "1,000", "60001"];
+const NO_SECONDS: &[&str] = &["", "-1", "1.5", "5s", "1h", "never", "86401"];
+const TOO_LONG: &str = "nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn";
+const NETWORKS: &[&str] = &[
+    "10.0.0.0/8,2001:db8::,::1",
+    "10.0.0.0/8 2001:db8:: ::1",
+    "10.0.0.0/8;2001:DB8::/128; [::1]",
+    " 10.0.0.0/8 ,, 2001:db8::,::1, ",
+    "10.0.0.0/8\r\n\t2001:db8:: \\\n::1",
+    "“10.0.0.0/8”, '2001:db8::', \"::1\"",
+    "::ffff:10.0.0.0/104,2001:db8::,::1",
+];
+
+const CLUSTER: &[Row] = &[
+    ("enabled", OFF, NO_SWITCH),
+    ("memory", &["1G", "1g", "1024M", "1073741824"], &["", "1M", "65G", "1 G", "1GB", "1.5G"]),
+    ("bind", &["0.0.0.0:7401", "*:7401", ":7401", "7401", " 'TCP://* : 7401' "], &["a:1,b:2", "a:0", "::1:7401", " "]),
+    ("advertise", &["web1:7401", "WEB1 : 7401", "“tcp://web1:7401”"], &["0.0.0.0:7401", "*", "a b"]),
+    ("join", &["a:1,b:2", "a:1 b:2", "A : 1;b:2", "a:1,,\r\n b:2,", "'a:1' “b:2”"], &["a:1,b:", "*:1", "a:99999"]),
+    ("join_wait_ms", &["500", "0500"], NO_MILLISECONDS),
+    ("two_host_failover", ON, NO_SWITCH),
+    ("node_id", &["Web1"], &["web 1", "hüte", TOO_LONG]),
+    ("cluster_id", &["Shop"], &["", "my shop", "“shop”", TOO_LONG]),
+    ("insecure", ON, NO_SWITCH),
+    ("role", &["member", "Member", " MEMBER ", "“member”"], &["", "owner", "member,client"]),
+    ("runtime", &["thread", "Thread", " 'thread' "], &["", "threads", "fiber"]),
+    ("timeout_ms", &["500"], NO_MILLISECONDS),
+    ("gossip_interval_ms", &["500"], NO_MILLISECONDS),
+    ("replicate_ms", &["500"], NO_MILLISECONDS),
+    ("replicas", &["3"], &["", "17", "all"]),
+    ("copy_all_max", &["3"], &["", "0", "257"]),
+    ("small_value_max", &["1K", "1k", "1024"], &["31", "65K", "1KB"]),
+    ("value_max", &["2M", "2m", "2048K"], &["0", "17M", "2 M"]),
+    ("sweep_interval", &["5"], NO_SECONDS),
+    ("socket", &["off", "", "OFF", " 'off' "], &["kv.sock", "@", " "]),
+    ("snapshot", OFF, &["kv.snapshot", "/var/lib/", " "]),
+    ("snapshot_interval", &["5"], NO_SECONDS),
+    ("leave_timeout_ms", &["500"], NO_MILLISECONDS),
+    ("namespace", &["Blog "], &[TOO_LONG, "\0blog"]),
+    ("session_lock_ttl", &["5"], NO_SECONDS),
+    ("session_lock_wait", &["5"], NO_SECONDS),
+    ("log", &["syslog", "Syslog", " “SYSLOG” "], &["", "kv.log"]),
+    ("log_level", &["debug", "DEBUG", " 'Debug' "], &["", "2", "loud"]),
+    ("secret", &["hush,still", " hush , still "], &["hush,,still", "hush,", "\"\"", "hush,b,c,d,e"]),
+    ("secret_file", &["/etc/Hush"], &["hush", "~/hush"]),
+];
+
+const LIMITS: &[Row] = &[
+    ("limit", &["100", "0100"], &["", "-1", "1,000", "100/60", "1k", "4294967296"]),
+    ("window", &["1.5", "1.500"], &["", "0", "1,5", "0.0001", "60s", "1m"]),
+    ("policy", &["gcra", "GCRA", " 'Gcra' "], &["", "leaky", "gcra,fixed"]),
+    (
+        "key",
+        &[
+            "ip,header:X-Api-Key,server:PHP_AUTH_USER",
+            "IP Header:x-api-key SERVER:PHP_AUTH_USER",
+            "ip; header: X_API_KEY;\nserver : PHP_AUTH_USER,",
+            "'ip',,“header:X-Api-Key” server:PHP_AUTH_USER",
+        ],
+        &["", ",", "header:", "X-Api-Key", "header:X Api", "cookie:a", "header:A+header:B"],
+    ),
+    ("trusted_proxies", NETWORKS, &["*", "lb.example.org", "10.0.0.0/33", "10.0.0.*", "10.0.0.1-10.0.0.9", "::1 10.0"]),
+    ("trusted_proxies", &["unix", "UNIX", "unix:"], &["unix:/run/lb.sock"]),
+    ("address_header", &["X-Real-IP", "x-real-ip", " 'X_REAL_IP' "], &["", "X-Real-IP:", "X-Real-IP,Forwarded", "a b"]),
+    ("ipv6_prefix", &["56"], &["", "0", "129", "/56"]),
+    ("exclude", NETWORKS, &["unix", "localhost", "10.0.0.0 / 8"]),
+    ("status", &["503"], &["", "200", "429 Too Many Requests"]),
+    ("mode", &["observe", "Observe", " OBSERVE ", "“observe”"], &["", "1", "log", "dry-run"]),
+    ("degraded", &["open", "Open", " 'open' "], &["", "1", "allow"]),
+    ("headers", OFF, NO_SWITCH),
+    ("count_preflights", ON, NO_SWITCH),
+];
+
+fn check<D: Default + Debug + PartialEq>(entries: Vec<&Setting<D>>, rows: &[Row]) {
+    let mut checked = 0;
+    for setting @ Setting { name, allowed, .. } in entries {
+        let rows: Vec<&Row> = rows.iter().filter(|row| name.ends_with(&format!(".{}", row.0))).collect();
+        assert!(!rows.is_empty(), "{name} has no row");
+        checked += rows.len();
+        let read = |value: &str| {
+            let mut read = D::default();
+            ((setting.apply)(&mut read, value).is_some(), read)
+        };
+        for (_, spellings, refused) in rows {
+            let (_, meant) = read(spellings[0]);
+            assert!(meant != D::default() && !refused.is_empty(), "the row of {name} proves nothing");
+            for value in *spellings {
+                let (is_allowed, read) = read(value);
+                assert!(is_allowed && read == meant, "{name}={value:?}: {read:?}");
+            }
+            for value in *refused {
+                let (is_allowed, read) = read(value);
+                // An invalid secret is remembered, so that no cluster starts.
+                assert!(!is_allowed && (read == D::default()) != setting.hidden, "{name}={value:?}: {read:?}");
+                let shown = if setting.hidden { "the value".into() } else { format!("\"{}\"", value.escape_default()) };
+                assert_eq!(setting.fault(value), format!("{name}: {shown} is not allowed ({allowed})"));
+            }
+        }
+    }
+    assert_eq!(checked, rows.len(), "a row has no entry");
+}
+
+#[test]
+fn every_entry_of_the_cluster_understands_or_refuses_each_form() {
+    check(settings::all().collect(), CLUSTER);
+}
+
+#[test]
+fn every_entry_of_the_limits_understands_or_refuses_each_form() {
+    check(limits::all().iter().collect(), LIMITS);
+}
