@@ -74,6 +74,7 @@ conda) conda ;;
 test)
     want faketime has_file '/usr/lib/*/faketime/libfaketimeMT.so.1'
     want "php$version-fpm" has_file '/usr/sbin/php-fpm*'
+    want nginx has_file /usr/sbin/nginx
     want apache2 has_file /usr/sbin/apache2
     want "libapache2-mod-php$version" has_file '/usr/lib/apache2/modules/libphp*.so'
     want "php$version-opcache" extension_file opcache
@@ -132,7 +133,7 @@ if ((${#need[@]})); then
     has apt-get >/dev/null || refuse 'Not a Debian system: please install what these packages contain and try again.'
     ((EUID == 0)) || refuse "Please run as root, once: apt-get install --no-install-recommends ${need[*]}"
     export DEBIAN_FRONTEND=noninteractive
-    # Keeps redis-server, php-fpm and apache2 from starting services; tests and benchmarks start their own.
+    # Keeps redis-server, php-fpm, nginx and apache2 from starting services; tests and benchmarks start their own.
     policy=/usr/sbin/policy-rc.d
     if [[ ! -e $policy ]]; then
         trap 'rm -f "$policy"' EXIT

@@ -12,13 +12,14 @@ use crate::pages::{Block, blocks};
 const BEFORE: &str = "$ip = '192.0.2.7';\n";
 
 /// Blocks that are neither PHP nor settings of ours, by how they begin, and why they are not run.
-const NOT_RUN: [(&str, &str); 13] = [
+const NOT_RUN: [(&str, &str); 14] = [
     ("make", "builds, installs or tests everything, as root"),
     ("(umask 077; openssl rand", "writes to /etc as root"),
     ("$ ephpm-kv why", "needs a cluster whose majority has died"),
     ("# nftables", "changes a firewall as root"),
     ("[Service]", "is for systemd"),
-    ("map $request_uri", "is for nginx"),
+    ("map $request_uri", "is run by tests/servers/locations.rs"),
+    ("<If ", "is run by tests/servers/locations.rs"),
     ("location = ", "is for nginx"),
     ("services:", "needs a Symfony application"),
     ("scrape_configs:", "is for Prometheus"),

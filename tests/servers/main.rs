@@ -1,6 +1,6 @@
 //! Tests Apache, `php -S` and CLI scripts as the hosts of real clusters on loopback.
 //!
-//! The tests need Apache with mod_php and the module built with `--features testing`: `make test-module`. Sizes are for
+//! The tests need Apache with mod_php, nginx, and the module built with `--features testing`: `make test-module`. Sizes are for
 //! a small machine; `EPHPM_KV_TEST_SECONDS` and `EPHPM_KV_RELOADS` make them larger. Without root, `make test` counts
 //! the tests that need it as skipped.
 
@@ -8,6 +8,7 @@ mod apache;
 mod attach;
 mod cli_server;
 mod forks;
+mod locations;
 mod refused;
 mod request_limits;
 mod scripts;

@@ -25,7 +25,8 @@ impl Server for Http {
         let mut stream = connected.map_err(|error| Failure::Refused(error.to_string()))?;
         stream.set_write_timeout(Some(limit)).expect("a timeout");
         let (script, query) = (&request.script, request.query());
-        let mut head = format!("GET /{script}?{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
+        let mark = if query.is_empty() { "" } else { "?" };
+        let mut head = format!("GET /{script}{mark}{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
         for (name, value) in &request.params {
             let name = name.strip_prefix("HTTP_").expect("a header").replace('_', "-");
             head += &format!("{name}: {value}\r\n");

@@ -87,6 +87,7 @@ fn apache_conf(dir: &Path, port: u16) -> String {
         module("mpm_prefork", "mod_mpm_prefork"),
         module("authz_core", "mod_authz_core"),
         module("env", "mod_env"),
+        module("rewrite", "mod_rewrite"),
         module("php", "libphp8.2"),
     ];
     format!(
@@ -94,7 +95,7 @@ fn apache_conf(dir: &Path, port: u16) -> String {
          User www-data\nGroup www-data\nErrorLog {dir}/log\nLogLevel notice\nDocumentRoot {dir}/www\n\
          PHPIniDir {dir}/php.ini\nKeepAlive Off\nStartServers 4\nMinSpareServers 1\nMaxSpareServers 10\n\
          MaxRequestWorkers 4\n<Directory {dir}/www>\nRequire all granted\nAllowOverride FileInfo\n</Directory>\n\
-         <FilesMatch \"\\.php$\">\nSetHandler application/x-httpd-php\n</FilesMatch>\n",
+         <FilesMatch \"\\.php$\">\nSetHandler application/x-httpd-php\n</FilesMatch>\nIncludeOptional {dir}/site.conf\n",
         modules.concat()
     )
 }

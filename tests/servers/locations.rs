@@ -1,0 +1,128 @@
+//! The lines of `docs/LIMITS.md` for nginx and Apache hold for every spelling of a path.
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use support::fpm::client::{Client, Request};
+use support::fpm::master::{Fpm, Plan};
+use support::fpm::standalone;
+use support::sources::root;
+use support::{poll, ports};
+
+use crate::web::http::Http;
+use crate::web::server::{Kind, WebServer};
+
+/// Paths, and how many of ten requests run a script: the login allows 5, and the pool 7.
+const PATHS: [(&str, usize); 22] = [
+    ("login", 5),
+    ("login/", 5),
+    ("login?next=%00", 5),
+    ("LOGIN", 5),
+    ("%6cogin", 5),
+    ("l%4Fgi%6E", 5),
+    ("/login", 5),
+    ("login%20", 5),
+    ("index.php/login", 5),
+    ("index.php/%6cogin", 5),
+    ("health/../login", 5),
+    ("a%3f/../login", 5),
+    ("login/../search.php", 5),
+    ("search.php", 7),
+    ("search.php?q=login%6c", 7),
+    ("login-tips/caf%C3%A9", 7),
+    ("health/../search.php", 7),
+    ("search/../health", 7),
+    ("health/search", 7),
+    ("health?route=search", 7),
+    ("HEALTH", 7),
+    ("health", 10),
+];
+
+fn lines_of_the_manual(language: &str) -> String {
+    let page = fs::read_to_string(root().join("docs/LIMITS.md")).expect("the page");
+    let (_, block) = page.split_once(&format!("```{language}\n")).expect(language);
+    block.split("```").next().unwrap_or_default().to_owned()
+}
+
+fn plan() -> Plan {
+    standalone().php(&["ephpm_ratelimit.limit=7", "ephpm_ratelimit.trusted_proxies=127.0.0.1"])
+}
+
+/// Requests each path from an address of its own in `network`. `index.php` is the front controller.
+fn assert_limits_hold(client: &Client, www: &Path, network: &str) {
+    for script in ["index.php", "search.php"] {
+        fs::write(www.join(script), "<?php echo 'ran';").expect(script);
+    }
+    let passed = |(number, (path, _)): (usize, &(&'static str, usize))| {
+        let request = Request::new(path).param("HTTP_X_FORWARDED_FOR", format!("{network}.{number}"));
+        (*path, (0..10).filter(|_| client.send(request.clone()).expect(path).body == "ran").count())
+    };
+    assert_eq!(PATHS.iter().enumerate().map(passed).collect::<Vec<_>>(), PATHS);
+}
+
+/// An nginx of one process. Dropping the value kills it.
+struct Nginx(Child);
+
+impl Drop for Nginx {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn the_nginx_lines_of_the_manual_hold() {
+    let fpm = Fpm::start(&plan());
+    let lines = lines_of_the_manual("nginx");
+    let (map, parameter) = lines.split_once("\n}\n").expect("a map");
+    let (dir, socket, port) = (fpm.path().display(), fpm.listen_path(0), ports::free_port());
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};"));
+    let conf = format!(
+        "daemon off; master_process off; pid nginx.pid; events {{}}
+        http {{
+            access_log off; {}
+            {map}
+            }}
+            server {{
+                listen 127.0.0.1:{port}; root {dir}/www;
+                location / {{ try_files $uri /index.php?$query_string; }}
+                location ~ \\.php(/|$) {{
+                    fastcgi_split_path_info ^(.+?\\.php)(/.*)$;
+                    include /etc/nginx/fastcgi.conf;
+                    {parameter}
+                    fastcgi_pass unix:{};
+                }}
+            }}
+        }}",
+        temporary.concat(),
+        socket.display()
+    );
+    fs::write(fpm.path().join("nginx.conf"), conf).expect("nginx.conf");
+    let mut command = Command::new("/usr/sbin/nginx");
+    let mut nginx =
+        Nginx(command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(fpm.path()).spawn().expect("nginx"));
+    poll("nginx listens", Duration::from_secs(20), || {
+        assert_eq!(nginx.0.try_wait().expect("a status"), None, "nginx has ended");
+        TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string())
+    });
+    assert_limits_hold(&Client::new("nginx", "www", Http { port }), &fpm.path().join("www"), "192.0.2");
+}
+
+#[test]
+fn the_apache_lines_of_the_manual_hold() {
+    let server = WebServer::start(Kind::Apache, &plan());
+    let (www, lines) = (server.path().join("www"), lines_of_the_manual("apache"));
+    let front = "RewriteEngine On\nRewriteCond %{REQUEST_FILENAME} !-f\nRewriteRule ^ index.php [L]\n";
+    fs::write(www.join(".htaccess"), format!("{front}{lines}")).expect(".htaccess");
+    assert_limits_hold(&server.client(), &www, "192.0.2");
+
+    fs::write(www.join(".htaccess"), front).expect(".htaccess");
+    fs::write(server.path().join("site.conf"), lines).expect("site.conf");
+    server.restart_gracefully();
+    assert_limits_hold(&server.client(), &www, "198.51.100");
+    server.stop();
+}
