@@ -58,9 +58,9 @@ fn a_cluster_gets_rid_of_a_comment_as_its_secret_host_by_host() {
         });
         assert_one_cluster(&hosts);
     }
-    for turn in 0..3 {
+    for (turn, file) in files.iter().enumerate() {
         // An upgraded host may have its comment on top again.
-        fs::write(files[turn].path(), [COMMENT, SECRET].join("\n")).expect("the secret");
+        fs::write(file.path(), [COMMENT, SECRET].join("\n")).expect("the secret");
         let mut stopped = hosts.remove(turn).terminate();
         stopped.plan.module = module();
         hosts.insert(turn, stopped.start());
