@@ -453,6 +453,11 @@ fn info_lists_members_addresses_and_slot_counts() {
         }
     });
     assert_eq!(host.call("ephpm_kv_incr", &[Value::text("after")]).value, Value::Int(1));
+    cluster.hosts.pop().expect("host1").quit();
+    poll("only host1 has left in order", Duration::from_secs(10), || {
+        let code = "echo implode(array_keys(array_column(ephpm_kv_info()['members'], 'left', 'node_id'), true));";
+        Some(cluster.hosts[0].run(code)).filter(|left| left != "host1").map_or(Ok(()), Err)
+    });
     cluster.quit();
 }
 

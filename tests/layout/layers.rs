@@ -8,7 +8,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/node/src",
         &[
-            &["caller", "inspect", "peers"],
+            &["busy", "caller", "inspect", "peers"],
             &["replicator", "session"],
             &["router", "hinted_handoff"],
             &["ownership"],

@@ -1,5 +1,7 @@
 //! Judges what visitors have seen of their sessions.
 
+use kv_store::error::Refusal;
+
 use super::check::Verdict;
 use super::faults::Fault;
 use super::run::Run;
@@ -33,6 +35,9 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
         }
         // A client has no bytes of a large session. It cannot open one while all members are down.
         if read.is_err() && run.plan.client == Some(visit.place) && is_alone(run, visit) {
+            continue;
+        }
+        if read == Err(Refusal::Busy.into()) && is_thread_paused(run, visit) {
             continue;
         }
         verdict.visits_judged += 1;
@@ -83,4 +88,12 @@ fn is_isolated(run: &Run, visit: &Visit) -> bool {
 fn is_alone(run: &Run, visit: &Visit) -> bool {
     let mut others = (0..run.plan.hosts).filter(|place| *place != visit.place && Some(*place) != run.plan.client);
     others.all(|place| run.plan.is_host_troubled(place, visit.at, visit.done.unwrap_or(u64::MAX)))
+}
+
+/// Whether a thread was paused inside a shard's lock during the request. The store then refuses the keys of that shard.
+fn is_thread_paused(run: &Run, visit: &Visit) -> bool {
+    run.plan.faults.iter().any(|(_, fault)| {
+        let end = visit.done.unwrap_or(u64::MAX);
+        matches!(fault, Fault::PauseInShards { place, .. } if run.plan.is_host_troubled(*place, visit.at, end))
+    })
 }
