@@ -87,12 +87,14 @@ impl<'a> Args<'a> {
     /// Parses a function whose last parameter, at `index`, is `?string $kind = null`. `parse` gets the arguments before it.
     #[inline(always)]
     pub fn with_kind<T>(&self, index: usize, parse: impl FnOnce(&Self) -> Parsed<T>) -> Parsed<(T, Option<Kind>)> {
+        if self.count <= index {
+            return Ok((parse(self)?, None));
+        }
         if self.count > index + 1 {
             // This throws the error for too many arguments.
             self.kind(index)?;
         }
-        let parsed = parse(&Self { count: self.count.min(index), ..*self })?;
-        Ok((parsed, if self.count > index { self.kind(index)? } else { None }))
+        Ok((parse(&Self { count: index, ..*self })?, self.kind(index)?))
     }
 
     #[cold]

@@ -362,15 +362,20 @@ fn count_as(kind: Option<Kind>, result: &mut Zval, key: &[u8], by: i64, ttl_ms: 
     }
 }
 
-/// Has the whole of a local increment inlined.
-#[inline(never)]
+#[inline(always)]
 fn count(result: &mut Zval, key: &[u8], by: i64, ttl_ms: Option<u64>) {
-    let counted = match in_namespace(key) {
-        // With this constant, the compiler leaves out the hash and the comparison of a namespace.
-        Key { namespace: [], name } => host().incr(Key { namespace: &[], name }, by, ttl_ms),
-        key => host().incr(key, by, ttl_ms),
-    };
-    match counted {
+    if ini::namespace().is_empty() {
+        count_in::<false>(result, key, by, ttl_ms)
+    } else {
+        count_in::<true>(result, key, by, ttl_ms)
+    }
+}
+
+/// Has the whole of a local increment inlined. Without a namespace, the compiler leaves out its hash and comparison.
+#[inline(never)]
+fn count_in<const HAS_NAMESPACE: bool>(result: &mut Zval, key: &[u8], by: i64, ttl_ms: Option<u64>) {
+    let namespace = if HAS_NAMESPACE { ini::namespace() } else { &[] };
+    match host().incr(Key { namespace, name: key }, by, ttl_ms) {
         Ok(value) => result.set_long(value),
         Err(refusal) => refuse(result, key, refusal),
     }

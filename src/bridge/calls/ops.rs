@@ -55,7 +55,7 @@ impl Host {
     #[inline(never)]
     pub fn incr_as(&self, kind: Kind, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<i64, Refusal> {
         let access = self.access()?;
-        access.incr_on(access.route(key), Some(kind), key, by, ttl_ms)
+        access.incr_on(access.route(key), Some(kind), key.namespace, key.name, by, ttl_ms)
     }
 
     /// Like [`Self::incr`], but does not wait for another host. A refusal there goes to the node's log.
@@ -277,7 +277,7 @@ impl SegmentAccess {
                 self.record(Some(key), OpKind::Incr, true);
                 return Ok(0);
             }
-            return self.incr_on(route, None, key, by, ttl_ms);
+            return self.incr_on(route, None, key.namespace, key.name, by, ttl_ms);
         };
         let value = match self.store.try_incr(key, by, role) {
             Some(counted) => self.counted(Ok(counted)),
@@ -301,15 +301,18 @@ impl SegmentAccess {
         self.counted(self.store.incr_locked(key, by, ttl_ms, role))
     }
 
+    /// It takes the key in parts. A whole key is passed by address, which would keep the caller's out of registers.
     #[inline(never)]
     fn incr_on(
         &self,
         route: Route,
         kind: Option<Kind>,
-        key: Key<'_>,
+        namespace: &[u8],
+        name: &[u8],
         by: i64,
         ttl_ms: Option<u64>,
     ) -> Result<i64, Refusal> {
+        let key = Key { namespace, name };
         let Route::Here(role, holds_lease) = route else {
             let reply = self.ask(key, Op::Incr { deltas: vec![by], ttl_ms, kind });
             remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
@@ -451,11 +454,10 @@ impl SegmentAccess {
         !self.clustered || holds_lease(self.store.clock().now_ms())
     }
 
-    /// Records why the current call is degraded.
+    /// Records why the current call, on the key with this name, is degraded.
     #[cold]
-    fn explain(&self, key: Option<Key<'_>>, timed_out: bool) {
-        let why =
-            Why::of(&self.segment, key.map(|key| placement::slot(key.name)), timed_out, self.store.clock().now_ms());
+    fn explain(&self, name: Option<&[u8]>, timed_out: bool) {
+        let why = Why::of(&self.segment, name.map(placement::slot), timed_out, self.store.clock().now_ms());
         thread_stats::record_why(
             &self.segment,
             if self.is_orphan() { Why { reason: Reason::NoNode, ..why } } else { why },
@@ -465,7 +467,7 @@ impl SegmentAccess {
     #[inline(always)]
     pub(crate) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
         if !holds_lease {
-            self.explain(key, false);
+            self.explain(key.map(|key| key.name), false);
         }
         thread_stats::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
     }
@@ -480,7 +482,7 @@ impl SegmentAccess {
             None => self.ask_owner(&call, begun, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
         };
         if reply.degraded {
-            self.explain(Some(key), Instant::now() >= node_deadline(deadline, self.config.timeout_ms));
+            self.explain(Some(key.name), Instant::now() >= node_deadline(deadline, self.config.timeout_ms));
         }
         thread_stats::record(
             self.segment.metrics(),

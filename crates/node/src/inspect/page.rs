@@ -12,8 +12,8 @@ use super::client::Client;
 use super::pattern::Pattern;
 use super::redact::redact;
 
-/// The work of one page, in entries. It takes well under a millisecond, and its keys fit in a frame.
-const BUDGET: usize = 16_384;
+/// The work of one page, in entries. It takes about a millisecond, and its keys fit in a frame.
+const BUDGET: usize = 8_192;
 
 /// The keys that a walk selects in its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,7 +122,7 @@ fn walk(
     select: impl for<'k> Fn(Key<'k>, &mut usize) -> Option<Cow<'k, [u8]>>,
 ) -> Result<Page, Refusal> {
     let (mut found, mut count) = (Vec::new(), 0);
-    let next = store.walk_keys(query.position, BUDGET, |entry| {
+    let next = store.walk_keys(query.position, BUDGET, false, |entry| {
         let (key, mut work) = (entry.key, entry.key.name.len() / 8);
         // For a few bytes, these loops are several times faster than a call of memcmp.
         let is_candidate = key.name.iter().take(prefix.len()).eq(prefix)

@@ -214,8 +214,10 @@ impl EntryRef<'_> {
         let word = |index: usize| self.words[ENTRY_HEAD / 8 + index].load(Ordering::Relaxed);
         // The words that hold a part of the namespace come first. The others are whole words of the name, and its rest.
         let mixed = key.namespace.len().div_ceil(8);
-        if mixed != 0 && !(0..mixed).all(|index| word(index) == key_word(key, index)) {
-            return false;
+        for index in 0..mixed {
+            if word(index) != key_word(key, index) {
+                return false;
+            }
         }
         let (whole, rest) = key.name.get(mixed * 8 - key.namespace.len()..).unwrap_or_default().as_chunks::<8>();
         let words = self.words[ENTRY_HEAD / 8 + mixed..].iter().map(|word| word.load(Ordering::Relaxed));
@@ -621,7 +623,7 @@ fn word_of(bytes: &[u8]) -> u64 {
 }
 
 /// Word `index` of the concatenated namespace and name, padded with zeros.
-#[inline]
+#[inline(always)]
 fn key_word(key: Key<'_>, index: usize) -> u64 {
     let (namespace, name, at) = (key.namespace, key.name, index * 8);
     if at >= namespace.len() {

@@ -1,11 +1,13 @@
 //! Walks over the live keys. A walk finds each key that exists throughout.
 
+use std::sync::atomic::Ordering;
+
 use crate::error::Refusal;
 use crate::record::Key;
 use crate::segment::damage::guard;
 use crate::store::Store;
 use crate::store::memory::buckets::{cursor_at, resume};
-use crate::store::memory::layout::Meta;
+use crate::store::memory::layout::{KEY, Meta};
 
 /// A live entry, as a walk sees it.
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +16,7 @@ pub struct Walked<'a> {
     pub key: Key<'a>,
     /// It is a counter.
     pub is_counter: bool,
-    /// About how many bytes of the segment it takes.
+    /// About how many bytes of the segment it takes; 0 unless the walk measures them.
     pub bytes: usize,
 }
 
@@ -29,12 +31,14 @@ struct Listed {
 
 impl Store {
     /// Passes live entries to `visit`, from `cursor` on (first 0) and with no lock held, and returns the next cursor.
-    /// Each entry costs 1 of `budget`, plus the number that `visit` returns. Errors: Busy, Damaged.
+    /// Each entry costs 1 of `budget`, plus the number that `visit` returns. A walk that `measures` also
+    /// visits the memory of each value. Errors: Busy, Damaged.
     #[inline]
     pub fn walk_keys(
         &self,
         cursor: u64,
         mut budget: usize,
+        measures: bool,
         mut visit: impl FnMut(Walked<'_>) -> usize,
     ) -> Result<Option<u64>, Refusal> {
         let ((first, first_in), mut keys) = (resume(cursor), Vec::new());
@@ -44,7 +48,7 @@ impl Store {
                     return Ok(Some(cursor_at(group, first_in(group))));
                 }
                 budget -= 1;
-                let (listed, mut rest) = (self.list_group(group, first_in(group), &mut keys)?, &keys[..]);
+                let (listed, mut rest) = (self.list_group(group, first_in(group), measures, &mut keys)?, &keys[..]);
                 for (index, entry) in listed.into_iter().enumerate() {
                     if budget == 0 && index != 0 {
                         return Ok(Some(cursor_at(group, entry.reference)));
@@ -61,7 +65,7 @@ impl Store {
     }
 
     /// The live entries of `group` from the reference `first` on. Replaces `keys` with their keys.
-    fn list_group(&self, group: usize, first: u32, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
+    fn list_group(&self, group: usize, first: u32, measures: bool, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
         let (area, now_ms, mut key) = (&self.inner.area, self.clock().now_ms(), Vec::new());
         let locked = self.inner.lock_group(group)?;
         keys.clear();
@@ -71,10 +75,14 @@ impl Store {
             (meta.has(Meta::LIVE) && !entry.shape().expired(|| now_ms)).then(|| {
                 let namespace_len = area.read_key(reference, &mut key);
                 keys.extend_from_slice(&key);
-                let (key_len, bytes) = (key.len(), locked.size_of(reference));
+                let (key_len, bytes) = (key.len(), if measures { locked.size_of(reference) } else { 0 });
                 Listed { reference, namespace_len, key_len, is_counter: meta.has(Meta::COUNTER), bytes }
             })
         };
-        Ok(locked.group_from(group, first).into_iter().filter_map(list).collect())
+        let references = locked.group_from(group, first);
+        // In this short loop the processor loads the keys of many entries at the same time.
+        let touch = |reference: &u32| area.checked_entry(*reference).words[KEY + 2].load(Ordering::Relaxed);
+        references.iter().for_each(|reference| _ = touch(reference));
+        Ok(references.into_iter().filter_map(list).collect())
     }
 }
