@@ -214,15 +214,20 @@ impl EntryRef<'_> {
         let word = |index: usize| self.words[ENTRY_HEAD / 8 + index].load(Ordering::Relaxed);
         // The words that hold a part of the namespace come first. The others are whole words of the name, and its rest.
         let mixed = key.namespace.len().div_ceil(8);
-        for index in 0..mixed {
-            if word(index) != key_word(key, index) {
-                return false;
-            }
+        if mixed != 0 && !self.has_namespace_words(key.namespace, key.name) {
+            return false;
         }
         let (whole, rest) = key.name.get(mixed * 8 - key.namespace.len()..).unwrap_or_default().as_chunks::<8>();
         let words = self.words[ENTRY_HEAD / 8 + mixed..].iter().map(|word| word.load(Ordering::Relaxed));
         words.zip(whole).all(|(word, bytes)| word == u64::from_le_bytes(*bytes))
             && (rest.is_empty() || word(mixed + whole.len()) == word_of(rest))
+    }
+
+    /// Not inlined, so that a key without a namespace has short code and stays in registers.
+    #[inline(never)]
+    fn has_namespace_words(self, namespace: &[u8], name: &[u8]) -> bool {
+        let mut words = self.words[KEY..].iter().take(namespace.len().div_ceil(8)).enumerate();
+        words.all(|(index, word)| word.load(Ordering::Relaxed) == key_word(Key { namespace, name }, index))
     }
 }
 
@@ -623,7 +628,7 @@ fn word_of(bytes: &[u8]) -> u64 {
 }
 
 /// Word `index` of the concatenated namespace and name, padded with zeros.
-#[inline(always)]
+#[inline]
 fn key_word(key: Key<'_>, index: usize) -> u64 {
     let (namespace, name, at) = (key.namespace, key.name, index * 8);
     if at >= namespace.len() {
