@@ -147,7 +147,7 @@ impl Extremes {
             10 => Request::Ping,
             11 => Request::Replicate(Batch {
                 position: self.bounded(),
-                after: self.bounded(),
+                after: self.number(),
                 copies: self.list(Self::copy),
                 applied: self.list(|it| AppliedIds { stream: it.number(), ids: it.list(Self::number) }),
             }),

@@ -287,7 +287,8 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::GET => call(r.key()?, Op::Get { bytes: r.flag()? }),
         kind::REPLICATE => Request::Replicate(Batch {
             position: r.position()?,
-            after: r.position()?,
+            // It is only compared. `u64::MAX` forces a pull.
+            after: r.u64()?,
             copies: r.list(COPY_LEN_MIN, Reader::copy)?,
             applied: r.list(12, |r| Ok(AppliedIds { stream: r.u64()?, ids: ids(r)? }))?,
         }),

@@ -129,7 +129,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::Ping),
         (arb_key(), arb_op()).prop_map(|(key, op)| call(key, op)),
-        (arb_number(), arb_number(), arb_copies(), vec(applied, 0..3)).prop_map(
+        (arb_number(), any::<u64>(), arb_copies(), vec(applied, 0..3)).prop_map(
             |(position, after, copies, applied)| Request::Replicate(Batch { position, after, copies, applied })
         ),
         (any::<u64>(), arb_slots(), any::<bool>(), option::of(wants))
@@ -527,7 +527,8 @@ fn keys_and_values_are_not_copied() {
 fn numbers_out_of_range_are_refused() {
     let range = |first, count| SlotRange { first, count };
     let claim = |slots| Request::Claim { slots, synced_to: 0 };
-    let batch = |position| Request::Replicate(Batch { position, after: 0, copies: Vec::new(), applied: Vec::new() });
+    let batch =
+        |position| Request::Replicate(Batch { position, after: u64::MAX, copies: Vec::new(), applied: Vec::new() });
     for (request, is_valid) in [
         (Request::Digest { small_max: 0, slots: vec![(16_383, 0)] }, true),
         (Request::Digest { small_max: 0, slots: vec![(16_384, 0)] }, false),
