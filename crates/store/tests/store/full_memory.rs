@@ -117,6 +117,20 @@ impl Host {
 }
 
 #[test]
+fn one_large_cached_value_logs_no_visitor_out() {
+    for host in [Host::alone(), Host::owner()] {
+        (0..500).for_each(|number| host.write(Kind::Session, &format!("visitor {number}")).unwrap());
+        (0..).take_while(|_| host.percent(Kind::Counter) < 60).for_each(|number| {
+            host.write(Kind::Counter, &format!("counter {number}")).unwrap();
+        });
+        let free = (host.total() - host.store.stats().bytes_used) as usize;
+        let set = |len| host.store.set(key("page"), &vec![b'p'; len], None, host.role);
+        assert_eq!([free + 5_000, free + 100_000].map(set), [Err(Refusal::MemoryFull); 2]);
+        assert_eq!((set(free / 2), host.usage(Kind::Session).evictions), (Ok(()), 0));
+    }
+}
+
+#[test]
 fn a_flood_of_any_kind_leaves_every_other_kind_its_keys_and_room_for_more() {
     for flood in Kind::SHOWN {
         for host in [Host::alone(), Host::owner()] {

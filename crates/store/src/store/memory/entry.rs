@@ -305,8 +305,8 @@ impl Locked<'_> {
         let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
         let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
-        let need = |bytes, is_capped| Fail::Need(Need { kind, bytes, is_capped });
         let size = entry_granules(shape) * GRANULE + bytes.len();
+        let need = |bytes, is_capped| Fail::Need(Need { kind, bytes, size, is_capped });
         let is_new = old.is_none_or(|old| ![kind, Kind::Integer].contains(&old.meta().kind()));
         if self.room == Room::Own && is_new && !kind.is_evictable() && !self.inner.may_grow(kind, size) {
             return Err(need(size, true));

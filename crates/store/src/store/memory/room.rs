@@ -33,6 +33,8 @@ pub(crate) enum Room {
 pub(crate) struct Need {
     pub kind: Kind,
     pub bytes: usize,
+    /// The bytes of the whole entry.
+    pub size: usize,
     /// The kind has all the memory that it may have.
     pub is_capped: bool,
 }
@@ -76,25 +78,27 @@ impl StoreCore {
         self.bytes_of(kind).checked_div(kind.weight()).unwrap_or(u64::MAX)
     }
 
-    /// The bytes of `kind` that a write of the kind `writer` may evict.
-    fn evictable_bytes(&self, kind: Kind, writer: Option<Kind>) -> u64 {
+    /// The bytes of `kind` that `write` may evict.
+    fn evictable_bytes(&self, kind: Kind, write: Option<Need>) -> u64 {
         let session_load = self.load_of(Kind::Session);
-        let kept = match writer {
+        let kept = match write.map(|need| (need.kind, need.size as u64)) {
             _ if !kind.is_evictable() => return 0,
-            Some(writer) if writer == kind => 0,
+            Some((writer, _)) if writer == kind => 0,
             // Counters and locks never give back what they take. So beyond their weight they take nothing from sessions
             // in use, and nothing that its kind would win back from those. The eighth more is for the size of a victim.
-            Some(writer) if !writer.is_evictable() && self.load_of(writer) > session_load => {
+            Some((writer, _)) if !writer.is_evictable() && self.load_of(writer) > session_load => {
                 self.reserve_of(kind).max((session_load + session_load / 8 + 1) * kind.weight())
             }
-            _ => self.reserve_of(kind),
+            // One large value takes no more from a kind than many small ones would.
+            Some((writer, size)) => self.reserve_of(kind).max(size / writer.weight().max(1) * kind.weight()),
+            None => self.reserve_of(kind),
         };
         self.bytes_of(kind).saturating_sub(kept)
     }
 
-    /// The kind that gives way to `writer`, among those that `is_left` accepts.
-    fn giving_way(&self, writer: Option<Kind>, is_left: impl Fn(Kind) -> bool) -> Option<Kind> {
-        let able = Kind::ALL.into_iter().filter(|kind| is_left(*kind) && self.evictable_bytes(*kind, writer) != 0);
+    /// The kind that gives way to `write`, among those that `is_left` accepts.
+    fn giving_way(&self, write: Option<Need>, is_left: impl Fn(Kind) -> bool) -> Option<Kind> {
+        let able = Kind::ALL.into_iter().filter(|kind| is_left(*kind) && self.evictable_bytes(*kind, write) != 0);
         able.max_by_key(|kind| self.load_of(*kind))
     }
 
@@ -120,15 +124,15 @@ impl StoreCore {
     /// Frees about `bytes` for a write that has found no room. Returns whether a retry makes sense. The caller holds no
     /// lock.
     pub(crate) fn make_room(&self, need: Need, bytes: usize) -> bool {
-        let writer = Some(need.kind);
-        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, writer)).sum();
+        let write = Some(need);
+        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, write)).sum();
         if need.is_capped || need.bytes as u64 > evictable {
             // Evictions would be in vain, but the sweep may not have found all that has expired.
             return self.free_expired(bytes);
         }
         // If it is the turn of the writer's kind, no other kind gives way in its place.
         let next = |exhausted: &[Kind]| {
-            self.giving_way(writer, |kind| !exhausted.contains(&kind)).filter(|_| !exhausted.contains(&need.kind))
+            self.giving_way(write, |kind| !exhausted.contains(&kind)).filter(|_| !exhausted.contains(&need.kind))
         };
         self.evict(bytes, Reach::Any, next).is_some()
     }
