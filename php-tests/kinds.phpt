@@ -25,6 +25,7 @@ kind_of(fn() => ephpm_kv_setnx("k", "1", 60));
 kind_of(fn() => ephpm_kv_setnx("k", str_repeat("x", 257), 60));
 kind_of(fn() => ephpm_kv_setnx("k", ephpm_kv_lock_token(), 0, null));
 kind_of(fn() => ephpm_kv_cas("k", null, "mine", kind: "lock") && ephpm_kv_cas("k", "mine", "still mine"));
+kind_of(fn() => ephpm_kv_setnx("k", "", kind: "lock") && ephpm_kv_append("k", str_repeat("x", 300)));
 kind_of(fn() => ephpm_kv_set("k", "v", 0, "Cache"));
 kind_of(fn() => ephpm_kv_set("k", "v", -1, "Cache"));
 kind_of(fn() => ephpm_kv_cas("k", null, "v", 0, []));
@@ -39,6 +40,7 @@ cache
 limits
 locks
 cache
+locks
 locks
 locks
 ValueError: ephpm_kv_set(): Argument #4 ($kind) must be "cache", "limit", "lock" or null

@@ -76,7 +76,8 @@ function drawn(string $kind, array $option, string $host, int $pid, int $number,
         case 'version':
             return ['cas', $any('x', 4), '', 0.0];
         case 'once':
-            return [$chance < 50 ? 'setnx' : 'append', "o:$host.$pid.$number", 'once', 0.0];
+            // A key that an append creates is a cached value.
+            return [$chance < 50 || !empty($option['full']) ? 'setnx' : 'append', "o:$host.$pid.$number", 'once', 0.0];
         case 'list':
             return ['append', $any('a', 4), "$host.$pid.$number;", 0.0];
     }
@@ -175,7 +176,9 @@ function mixed(array $option, string $host, int $first): void
                 }
                 break;
             case 'append':
-                $call($op, $key, $argument, 0.0, static fn() => ephpm_kv_append($key, $argument));
+                if ($kind === null || ephpm_kv_exists($key) || ephpm_kv_setnx($key, '', 0, $kind)) {
+                    $call($op, $key, $argument, 0.0, static fn() => ephpm_kv_append($key, $argument));
+                }
                 break;
         }
         usleep(mt_rand(intdiv($pause, 2), $pause + intdiv($pause, 2)));

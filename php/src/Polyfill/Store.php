@@ -87,7 +87,8 @@ final class Store
         if (strlen($value) > $this->valueMax) {
             throw new Refusal('the value is longer than ephpm_kv.value_max');
         }
-        $this->put($key, self::parse($value), $expiry, Kind::of($key, null, Kind::ofChange(self::parse($value), $kind, false)));
+        $kind = $kind === Kind::Locks ? $kind : Kind::ofChange(self::parse($value), $kind, false);
+        $this->put($key, self::parse($value), $expiry, Kind::of($key, null, $kind));
         return strlen($value);
     }
 

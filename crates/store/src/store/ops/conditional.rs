@@ -3,6 +3,7 @@
 use super::change::Change;
 use super::kinds::Write;
 use crate::error::Refusal;
+use crate::kind::Kind;
 use crate::record::{Incarnation, Key};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
@@ -37,6 +38,9 @@ impl Locked<'_> {
             _ => (Vec::new(), 0),
         };
         value.extend_from_slice(more);
+        // A list that must not be evicted stays so at any length.
+        let kind = found.as_ref().filter(|(_, item)| item.is_live(now_ms)).map(|(_, item)| item.kind);
+        let change = &Change { kind: kind.filter(|kind| *kind == Kind::Lock), ..*change };
         let reference = self.replace_at(change, Write::Update, found, &value, expires_at)?;
         Ok((value.len(), reference))
     }
