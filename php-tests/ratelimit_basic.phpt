@@ -27,7 +27,7 @@ foreach (["fixed", "sliding", "gcra"] as $policy) {
     var_dump(ephpm_ratelimit_reset($policy), ephpm_ratelimit_reset($policy));
     $hit();
 }
-// Another policy of the same key begins anew; nobody else sees or touches the limits.
+// Another policy of the same key has its own count. No other function sees or touches the limits.
 show(ephpm_ratelimit("fixed", 3, 600, 1, "gcra"));
 show(ephpm_ratelimit("fixed", 3, 600));
 var_dump(ephpm_kv_get("fixed"), ephpm_kv_flush_all());
@@ -78,10 +78,10 @@ bool(true)
 bool(false)
 yes 2/3, reset 200, retry 0
 yes 2/3, reset 200, retry 0
-yes 2/3, reset 600, retry 0
+yes 1/3, reset 600, retry 0
 NULL
 bool(true)
-yes 2/3, reset 600, retry 0
+yes 1/3, reset 600, retry 0
 array(6) {
   ["allowed"]=>
   bool(true)

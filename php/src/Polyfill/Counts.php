@@ -39,15 +39,17 @@ final class Counts
         return $decision;
     }
 
-    /** @return array{Rule, list<int>, int}|null how a rule that is new to the key continues the count with the most hits */
+    /** @return array{Rule, list<int>, int}|null how a rule that is new to the key continues the count with the most similar window */
     private function carriedTo(Rule $rule, int $cost): ?array
     {
-        [$most, $carried] = [0, null];
+        // A full list may have dropped this very rule, so it errs on the strict side.
+        [$isFull, $best, $carried] = [count($this->counts) === self::COUNTS_MAX, null, null];
         foreach ($this->counts as [$old, $memory, $left]) {
             [$hits, $age] = $left === 0 ? [0, 0] : $old->hitsAndAge($memory, $left);
-            if ($hits > $most) {
-                $isSameRequest = $hits === $cost && $age < self::SAME_REQUEST;
-                [$most, $carried] = [$hits, $isSameRequest ? null : [$rule, ...$rule->continue($old, $memory, $left)]];
+            $rank = [$isFull ? 0 : intdiv(max($old->window, $rule->window) << 20, min($old->window, $rule->window)), -$hits];
+            if ($best === null || $rank < $best) {
+                $isSameRequest = !$isFull && $hits === $cost && $age < self::SAME_REQUEST;
+                [$best, $carried] = [$rank, $hits === 0 || $isSameRequest ? null : [$rule, ...$rule->continue($old, $memory, $left)]];
             }
         }
         return $carried;

@@ -47,7 +47,12 @@ final class Gcra extends Rule
     {
         [$window, $limit, $early] = $held ?? [$this->window, 0, 0];
         $owed = max(0, $left * $limit - $early);
-        return $window === $this->window ? $owed : self::parts($owed * $this->window + $window - 1, $window);
+        if ($window === $this->window) {
+            return $owed;
+        }
+        // Whole hits first, so that the products stay integers.
+        $hits = self::parts($owed, $window);
+        return $hits * $this->window + self::parts(($owed - $hits * $window) * $this->window + $window - 1, $window);
     }
 
     private function drainsIn(int|float $owed): int

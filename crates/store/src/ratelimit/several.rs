@@ -1,7 +1,9 @@
 //! Several rules on one key. Each pair of policy and window has its own count, so that all rules hold.
 //!
-//! A changed rule looks like a second one. So a rule that is new to a key starts with the hits that the key has, and
-//! from then on they age by the new window.
+//! A changed rule looks like a second one. So a rule that is new to a key starts with the hits of the most similar
+//! window, and from then on they age by the new window.
+
+use std::cmp::Reverse;
 
 use super::{Buckets, Decision, FIXED, GCRA, Hit, Policy, Rule, SLIDING, STATE_LEN, StoredState, decode, encode, owed};
 
@@ -114,12 +116,19 @@ impl Counts {
         (decision, Some(self.encode()))
     }
 
+    /// The state with which a rule that is new to the key starts.
     fn carried_to(&self, rule: &Rule, hit: Hit) -> Option<StoredState> {
-        let most = self.0.iter().rev().max_by_key(|count| count.hits_and_age().0)?;
-        let (hits, age_ms) = most.hits_and_age();
+        // A full list may have dropped this very rule, so it errs on the strict side.
+        let is_full = self.0.len() == COUNTS_MAX;
+        let unlikeness = |count: &Count| {
+            let (shorter, longer) = (count.window_ms.min(rule.window_ms), count.window_ms.max(rule.window_ms));
+            if is_full { 0 } else { (longer << 20) / shorter }
+        };
+        let source = self.0.iter().min_by_key(|count| (unlikeness(count), Reverse(count.hits_and_age().0)))?;
+        let (hits, age_ms) = source.hits_and_age();
         // The first request of a client meets the rules of its key one after the other.
-        let is_same_request = hit.counts && hit.cost as u64 == hits && age_ms < SAME_REQUEST_MS;
-        most.carried_to(rule).filter(|_| !is_same_request)
+        let is_same_request = !is_full && hit.counts && hit.cost as u64 == hits && age_ms < SAME_REQUEST_MS;
+        source.carried_to(rule).filter(|_| !is_same_request)
     }
 
     /// The list expires with its last count. Each count says how much earlier it ends.

@@ -108,6 +108,30 @@ fn a_changed_rule_keeps_the_hits_of_a_client_below_its_limit() {
 }
 
 #[test]
+fn an_edited_rule_continues_its_own_count_and_not_that_of_the_other_rule() {
+    for (short, long) in pairs() {
+        let host = Host::new(false);
+        for _ in 0..15 {
+            assert!(
+                [rule(3, MINUTE, short), rule(100, 24 * HOUR, long)].iter().all(|rule| host.hit(*rule, ONE).allowed)
+            );
+            host.pass(2 * MINUTE);
+        }
+        assert_eq!(host.burst(rule(3, 2 * MINUTE, short)), 3, "{short:?} beside {long:?}");
+    }
+}
+
+#[test]
+fn more_rules_than_a_key_has_counts_let_no_more_hits_pass() {
+    for (policy, rules) in Policy::ALL.into_iter().flat_map(|policy| [8, 9, 20].map(|rules| (policy, rules))) {
+        let host = Host::new(false);
+        let request = |_: &u32| (1..=rules).all(|minutes| host.hit(rule(30, minutes * MINUTE, policy), ONE).allowed);
+        let passed = (0..100).filter(request).count();
+        assert!(if rules == 8 { passed == 30 } else { (1..=30).contains(&passed) }, "{policy:?}, {rules}: {passed}");
+    }
+}
+
+#[test]
 fn a_window_that_is_computed_up_to_midnight_holds_until_then() {
     let host = Host::new(true);
     let passed = (1..=24 * 60).rev().filter(|minutes| {
