@@ -353,7 +353,7 @@ function memory_troubles(array $info): iterable
     }
     $share = (int)(100 * (($kinds['counters']['bytes'] ?? 0) + ($kinds['locks']['bytes'] ?? 0)) / max(1, $info['memory_total']));
     if ($share >= 80) {
-        $detail = 'They are never evicted. New locks are refused at 81%, and new counters at 90%.';
+        $detail = 'They are never evicted. New ones are refused when they take about 90% together.';
         yield new Trouble(Trouble::WARNING, "Counters and locks take $share% of the memory", $detail, $advice('counters and locks'));
     }
 }
