@@ -19,12 +19,9 @@ pub fn watch_panics() {
         let print = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             // Gossip starts chitchat's task again, and logs why.
-            let place = panic.location().filter(|place| !place.file().contains("/chitchat-"));
-            match place.and_then(|place| Some((place, REPORT.try_with(Cell::take).ok()??))) {
-                Some((place, report)) => {
-                    let message = panic.payload_as_str().unwrap_or_default();
-                    _ = report.send(format!("a task of the node panicked at {place}: {message}"));
-                }
+            let is_of_gossip = panic.location().is_some_and(|place| place.file().contains("/chitchat-"));
+            match if is_of_gossip { None } else { REPORT.try_with(Cell::take).ok().flatten() } {
+                Some(report) => _ = report.send(format!("a task of the node {panic}").replace('\n', " ")),
                 None => print(panic),
             }
         }));
