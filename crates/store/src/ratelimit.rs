@@ -74,6 +74,11 @@ pub struct Hit {
     pub counts: bool,
 }
 
+impl Hit {
+    /// Gives the rule a count on its key, and counts nothing. Release 0.2.0 takes it for a peek.
+    pub const ADD_RULE: Self = Self { cost: 0, counts: false };
+}
+
 /// The result of a hit. Times are milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
@@ -89,17 +94,22 @@ pub struct Decision {
 }
 
 /// Counts all hits or none. `limit` decides the hit at an index. A first pass only peeks, so a denial counts nothing.
-/// If the second pass is denied a hit or fails, it refunds the hits before that one.
+/// If the second pass is denied a hit or fails, it refunds the hits before that one. The rules for which
+/// `shares_key` holds get their counts before that pass, so that none takes over another's hit.
 pub fn all_or_none<E>(
     hits: &[Hit],
+    shares_key: impl Fn(usize) -> bool,
     mut limit: impl FnMut(usize, Hit) -> Result<Decision, E>,
 ) -> Result<Vec<Decision>, E> {
     let mut peeked = Vec::with_capacity(hits.len());
     for (index, hit) in hits.iter().enumerate() {
-        peeked.push(limit(index, Hit { counts: false, ..*hit })?);
+        peeked.push(limit(index, Hit { counts: hit.cost == 0, ..*hit })?);
     }
     if peeked.iter().any(|decision| !decision.allowed) {
         return Ok(peeked);
+    }
+    for index in (0..hits.len()).filter(|index| shares_key(*index)) {
+        limit(index, Hit::ADD_RULE)?;
     }
     let mut counted = Vec::with_capacity(hits.len());
     for (index, hit) in hits.iter().enumerate() {

@@ -260,6 +260,14 @@ pub struct Limited {
     pub hit: Hit,
 }
 
+impl Limited {
+    /// Whether one of `others` has this key, and another policy or window.
+    pub fn shares_key(&self, others: &[Self]) -> bool {
+        let count_of = |call: &Self| (call.rule.policy, call.rule.window_ms);
+        others.iter().any(|other| count_of(other) != count_of(self) && other.key == self.key)
+    }
+}
+
 /// Identifies a request, so that it is applied at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId {

@@ -39,6 +39,13 @@ final class Counts
         return $decision;
     }
 
+    /** Gives a rule its count, and counts nothing. */
+    public function add(Rule $rule): void
+    {
+        $name = $rule::class . " $rule->window";
+        isset($this->counts[$name]) || $this->store([$name => $this->carriedTo($rule, 0) ?? [$rule, [], 0]] + $this->counts, self::SAME_REQUEST);
+    }
+
     /** @return array{Rule, list<int>, int}|null how a rule that is new to the key continues the count with the most similar window */
     private function carriedTo(Rule $rule, int $cost): ?array
     {
@@ -56,10 +63,10 @@ final class Counts
     }
 
     /** @param non-empty-array<string, array{Rule, list<int>, int}> $counts */
-    private function store(array $counts): void
+    private function store(array $counts, int $least = 1): void
     {
         $counts = array_slice($counts, 0, self::COUNTS_MAX);
-        $left = max(array_column($counts, 2));
+        $left = max($least, ...array_column($counts, 2));
         $this->limits->remember($this->key, array_map(static fn(array $count): array => [$count[0], $count[1], $left - $count[2]], $counts), $left);
     }
 }

@@ -62,6 +62,11 @@ final class Limits
         if (in_array(false, array_column($said, 'allowed'), true)) {
             return $said;
         }
+        foreach ($hits as [$key, $rule]) {
+            // Rules of one key must not take over each other's hit.
+            $isOther = static fn(array $hit): bool => $hit[0] === $key && [$hit[1]::class, $hit[1]->window] !== [$rule::class, $rule->window];
+            array_filter($hits, $isOther) && (new Counts($limits, $key))->add($rule);
+        }
         // Two of them may have the same key, and be one too many together.
         $after = clone $limits;
         $counted = [];

@@ -60,11 +60,15 @@ impl Host {
             Some(_) => {
                 let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
                 let mut degraded = false;
-                let decisions = all_or_none(&hits, |index, hit| {
-                    let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
-                    degraded |= self.degraded();
-                    decision
-                })?;
+                let decisions = all_or_none(
+                    &hits,
+                    |index| calls[index].shares_key(calls),
+                    |index, hit| {
+                        let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
+                        degraded |= self.degraded();
+                        decision
+                    },
+                )?;
                 (decisions, degraded)
             }
         };

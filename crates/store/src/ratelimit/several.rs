@@ -7,6 +7,9 @@ use std::cmp::Reverse;
 
 use super::{Buckets, Decision, FIXED, GCRA, Hit, Policy, Rule, SLIDING, STATE_LEN, StoredState, decode, encode, owed};
 
+/// The first byte of each policy's state.
+const KINDS: [u8; 3] = [FIXED, SLIDING, GCRA];
+
 /// The first byte of a list of counts.
 const LIST: u8 = b'l';
 
@@ -28,7 +31,7 @@ struct Count {
 
 impl Count {
     fn of(state: &[u8], left_ms: u64) -> Option<Self> {
-        let policy = Policy::ALL[[FIXED, SLIDING, GCRA].iter().position(|kind| state.first() == Some(kind))?];
+        let policy = Policy::ALL[KINDS.iter().position(|kind| state.first() == Some(kind))?];
         let [window_ms, ..] = decode(state[0], state).filter(|words| (1..=super::WINDOW_MS_MAX).contains(&words[0]))?;
         Some(Self { policy, window_ms, state: state.to_vec(), left_ms })
     }
@@ -103,6 +106,12 @@ impl Counts {
         let carried = if own.is_none() { self.carried_to(rule, hit) } else { None };
         let held = own.as_ref().and_then(Count::held).or(carried.as_ref().map(|(state, left)| (&state[..], *left)));
         let (decision, changed) = rule.weigh(hit, held);
+        if hit == Hit::ADD_RULE && own.is_none() {
+            let ended = || (encode(KINDS[rule.policy as usize], [rule.window_ms, 0, 0]), 0);
+            let (state, left_ms) = carried.unwrap_or_else(ended);
+            let count = Count { policy: rule.policy, window_ms: rule.window_ms, state, left_ms };
+            return (decision, Some(self.encode_after(count, SAME_REQUEST_MS)));
+        }
         // After a denial the carried hits must age, although nothing is counted.
         let changed = changed.or(carried.filter(|_| !decision.allowed));
         let Some(count) = changed.and_then(|(state, left_ms)| Count::of(&state, left_ms)) else {
@@ -111,9 +120,7 @@ impl Counts {
         if self.0.is_empty() {
             return (decision, Some((count.state, count.left_ms)));
         }
-        self.0.insert(0, count);
-        self.0.truncate(COUNTS_MAX);
-        (decision, Some(self.encode()))
+        (decision, Some(self.encode_after(count, 1)))
     }
 
     /// The state with which a rule that is new to the key starts.
@@ -131,9 +138,12 @@ impl Counts {
         source.carried_to(rule).filter(|_| !is_same_request)
     }
 
-    /// The list expires with its last count. Each count says how much earlier it ends.
-    fn encode(&self) -> StoredState {
-        let left_ms = self.0.iter().map(|count| count.left_ms).fold(1, u64::max);
+    /// The list that begins with `first`. It expires with its last count, or after `least_ms`. Each count says how much
+    /// earlier it ends.
+    fn encode_after(mut self, first: Count, least_ms: u64) -> StoredState {
+        self.0.insert(0, first);
+        self.0.truncate(COUNTS_MAX);
+        let left_ms = self.0.iter().map(|count| count.left_ms).fold(least_ms, u64::max);
         let items =
             self.0.iter().flat_map(|count| count.state.iter().copied().chain((left_ms - count.left_ms).to_le_bytes()));
         (std::iter::once(LIST).chain(items).collect(), left_ms)

@@ -76,6 +76,18 @@ fn two_rules_on_one_key_decide_as_they_do_on_two_keys() {
 }
 
 #[test]
+fn rules_with_different_costs_are_exact_in_one_call() {
+    for (tokens, requests) in pairs() {
+        let host = Host::new(true);
+        let call = |rule, cost| Limited { key: KeyBuf::new(KEY), rule, hit: Hit { cost, counts: true } };
+        let calls = [call(rule(10_000, HOUR, tokens), 500), call(rule(3, MINUTE, requests), 1)];
+        let remaining = || host.0.limit_all(&calls, |_| OWNER).unwrap().into_iter().map(|it| it.remaining).collect();
+        let seen: [Vec<u64>; 4] = std::array::from_fn(|_| remaining());
+        assert_eq!(seen, [[9_500, 2], [9_000, 1], [8_500, 0], [8_500, 0]], "{tokens:?} and {requests:?}");
+    }
+}
+
+#[test]
 fn no_change_lets_a_client_off_or_locks_it_out_for_the_old_window() {
     for (old, new) in pairs() {
         for (from, to) in [(HOUR, MINUTE), (MINUTE, HOUR), (MINUTE, MINUTE), (MINUTE, MINUTE + 1)] {

@@ -53,6 +53,7 @@ impl Locked<'_> {
                 Counts::of_counter(count, window_ms, left_ms)
             }
             Some((reference, item)) => Counts::of_state(&self.load_bytes(*reference, item), item.expires_at - now_ms),
+            None if hit == Hit::ADD_RULE => Counts::default(),
             None if rule.policy == Policy::Fixed && found.as_ref().is_none_or(|(_, item)| !item.is_live(now_ms)) => {
                 return self.count_hit(change, rule, rule.count(hit, 0, None));
             }
@@ -89,10 +90,14 @@ impl Store {
     /// may briefly see only some of them counted. Errors (nothing is left counted): MemoryFull, Busy.
     pub fn limit_all(&self, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Result<Vec<Decision>, Refusal> {
         let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
-        all_or_none(&hits, |index, hit| {
-            let Limited { key, rule, .. } = &calls[index];
-            self.limit(key.as_key(), rule, hit, role(rule))
-        })
+        all_or_none(
+            &hits,
+            |index| calls[index].shares_key(calls),
+            |index, hit| {
+                let Limited { key, rule, .. } = &calls[index];
+                self.limit(key.as_key(), rule, hit, role(rule))
+            },
+        )
     }
 
     /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull,
