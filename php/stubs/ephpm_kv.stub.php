@@ -336,7 +336,7 @@ function ephpm_kv_forget(array $node_ids): bool {}
  * together allow no more, unless an answer is degraded. A hit that is not allowed is not counted. Limits are apart from the keys
  * of other functions, and ephpm_kv_flush_all() leaves them alone. Only a flood of limits evicts limits, the least used first.
  *
- * @param string $key who or what is limited, 1 to 1,024 bytes. Give each rule its own key: two rules on one key share one count
+ * @param string $key who or what is limited, 1 to 1,024 bytes. Each policy and window has its own count on it
  * @param int $limit hits per window, 1 to 4,294,967,295. Another one than before takes effect at once
  * @param int|float $window seconds, greater than 0, at most 315,576,000
  * @param int $cost how many hits this one is worth. 0 is always allowed and counts nothing, less than 0 gives back. More than
