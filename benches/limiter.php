@@ -149,7 +149,7 @@ register_shutdown_function(static function () use (&$hosts, $directory): void {
 foreach ($ports as $number => $port) {
     $settings = [
         'extension' => $module, 'ephpm_kv.role' => 'member', 'ephpm_kv.runtime' => 'process', 'ephpm_kv.socket' => 'off',
-        'ephpm_kv.secret' => getenv('EPHPM_KV_BENCH_SECRET') === '0' ? '' : 'measured',
+        'ephpm_kv.secret' => getenv('EPHPM_KV_BENCH_SECRET') === '0' ? '' : 'only-for-this-benchmark',
         'ephpm_kv.bind' => "127.0.0.1:$port", 'ephpm_kv.join' => $join, 'ephpm_kv.node_id' => "host$number",
     ];
     $hosts[] = new Host($number, [

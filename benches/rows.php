@@ -85,7 +85,7 @@ final class Cluster
                 'extension' => $module, 'ephpm_kv.runtime' => 'process', 'ephpm_kv.role' => 'member', 'ephpm_kv.cluster_id' => $id,
                 'ephpm_kv.bind' => "127.0.0.1:$port", 'ephpm_kv.node_id' => "$id-$port", 'ephpm_kv.timeout_ms' => 1000,
                 'ephpm_kv.join' => implode(',', array_map(static fn(int $port): string => "127.0.0.1:$port", $ports)),
-            ] + $settings + ($sealed ? ['ephpm_kv.secret' => 'of this benchmark'] : []);
+            ] + $settings + ($sealed ? ['ephpm_kv.secret' => 'only-for-this-benchmark'] : []);
         }
         foreach ($this->hosts as $host) {
             $servers->start([...php($host), __DIR__ . '/work.php', 'op=serve', "members=$count"]);
