@@ -107,6 +107,7 @@ final class StatusTest extends TestCase
             'healthy' => [[]],
             'an ended guest' => [['info' => ['members' => [2 => $guest]]]],
             'a host that has left' => [['info' => ['members' => [2 => ['client' => false, 'left' => true] + $guest]]]],
+            'dropped undos' => [$metric('dropped_total{what="undo"}', 2), 'earlier: 2 requests to undo a write dropped'],
             'a gone owner' => [['info' => ['members' => [1 => ['live' => false]]]], 'trouble: web2 (10.0.0.2:7400) is gone: dead, stopped or cut off'],
             'no answer' => [$web2('unknown', 'it is silent on TCP'), 'trouble: web2 (10.0.0.2:7400) does not answer'],
             'a closed port' => [$web2('ready', 'some answers are degraded; web1 has refused'), 'trouble: Calls to another host fail on web2'],
