@@ -152,7 +152,7 @@ impl Rule {
             return (self.refuse(hit, room, open, || open), 0);
         }
         let after = if hit.counts { count + hit.cost.max(-count) } else { count };
-        let delta = if after == count { 0 } else { after - stored };
+        let delta = if after == count { 0 } else { after.saturating_sub(stored) };
         let remaining = self.limit.saturating_sub(after as u64);
         let reset_ms = if left_ms.is_none() && delta > 0 { self.window_ms } else { open };
         (Decision { allowed: true, remaining, reset_ms, retry_ms: 0 }, delta)

@@ -88,6 +88,13 @@ fn rules_with_different_costs_are_exact_in_one_call() {
 }
 
 #[test]
+fn a_count_at_the_end_of_its_type_does_not_overflow() {
+    for count in [i64::MIN, i64::MAX] {
+        assert_eq!(rule(10, MINUTE, Policy::Fixed).count(ONE, count, Some(MINUTE)).0.allowed, count < 0);
+    }
+}
+
+#[test]
 fn no_change_lets_a_client_off_or_locks_it_out_for_the_old_window() {
     for (old, new) in pairs() {
         for (from, to) in [(HOUR, MINUTE), (MINUTE, HOUR), (MINUTE, MINUTE), (MINUTE, MINUTE + 1)] {
