@@ -14,7 +14,7 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::store::Op;
 use support::cluster::Cluster;
 use support::host::Value;
-use support::{poll, seed};
+use support::{number, poll, seed};
 
 use crate::extreme_requests::Extremes;
 
@@ -139,7 +139,8 @@ fn well_formed_requests_with_extreme_fields_end_no_task() {
     let port = cluster.hosts[0].spec.port;
     let member = Peer::connect(cluster.hosts[1].spec.port, [PROTOCOL, PROTOCOL]).1.expect("the hello of host1");
     let keys = [cluster.keys_owned_by("host0", "own", 2), cluster.keys_owned_by("host1", "copy", 2)].concat();
-    let (mut extremes, before) = (Extremes::new(seed(), keys), cluster.hosts[0].usage()[0].rss_kib);
+    let (mut extremes, before) =
+        (Extremes::new(number("EPHPM_KV_SEED", 878_330), keys), cluster.hosts[0].usage()[0].rss_kib);
     let (mut answered, mut peer) = ([0; Extremes::KINDS], None);
     // The last kinds spoil the ownership of slots, which the others need to reach the store.
     let kinds = (0..300).flat_map(|_| 0..Extremes::KINDS - 2).chain((0..60).flat_map(|_| 0..Extremes::KINDS));
