@@ -14,10 +14,14 @@ $by = static fn(): int => $one(1, 1, -3, 0, 40, PHP_INT_MAX, PHP_INT_MIN, mt_ran
 $value = static fn(): string => $one('', '7', '-7', '07', '1.5', 'text', (string)PHP_INT_MAX, '9223372036854775808', mt_rand(0, 9) ? 'x' : str_repeat('v', 2000));
 $ttl = static fn(): int|float => $one(0, 600, 5000.5, 100000, mt_rand(0, 9) ? 600 : $one(-1, NAN, INF, 315576001));
 $kind = static fn(): ?string => $one(null, null, 'cache', 'limit', 'lock', mt_rand(0, 9) ? null : $one('', 'Lock', 'counter'));
-$rule = static fn(): array => [
-    $key(), $one(3, 7, mt_rand(0, 9) ? 5 : 0), $one(3600, mt_rand(0, 9) ? 7200.5 : 0),
-    $one(1, 1, 1, 2, 0, -1, 5, PHP_INT_MIN, PHP_INT_MAX), $one('fixed', 'sliding', 'gcra'),
-];
+// Each policy and window has its own keys: a millisecond may decide what a new rule takes over.
+$rule = static function (?string $name = null) use ($one, $key): array {
+    [$name, $window, $policy] = [$name ?? $key(), $one(3600, mt_rand(0, 9) ? 7200.5 : 0), $one('fixed', 'sliding', 'gcra')];
+    return [
+        $name === '' ? '' : "$name $window $policy", $one(3, 7, mt_rand(0, 9) ? 5 : 0), $window,
+        $one(1, 1, 1, 2, 0, -1, 5, PHP_INT_MIN, PHP_INT_MAX), $policy,
+    ];
+};
 $calls = [
     'ephpm_kv_incr' => fn() => [$key(), $by(), $kind()], 'ephpm_kv_decr' => fn() => [$key(), $by()],
     'ephpm_kv_incr_by' => fn() => [$key(), $by()], 'ephpm_kv_incr_ttl' => fn() => [$key(), $by(), $ttl(), $kind()],
@@ -28,9 +32,9 @@ $calls = [
     'ephpm_kv_set' => fn() => [$key(), $value(), $ttl(), $kind()], 'ephpm_kv_setnx' => fn() => [$key(), $value(), $ttl(), $kind()],
     'ephpm_kv_append' => fn() => [$key(), $value()],
     'ephpm_kv_cas' => fn() => [$key(), $one(null, '7', $value()), $one(null, $value()), $ttl(), $kind()],
-    'ephpm_ratelimit' => $rule, 'ephpm_ratelimit_reset' => fn() => [$key()],
+    'ephpm_ratelimit' => $rule, 'ephpm_ratelimit_reset' => fn() => [$rule()[0]],
     'ephpm_ratelimit_peek' => fn() => array_diff_key($rule(), [3 => 0]),
-    'ephpm_ratelimit_multi' => fn() => [[$rule(), 'second' => ['another'] + $rule()]],
+    'ephpm_ratelimit_multi' => fn() => [[$rule(), 'second' => $rule('another')]],
     'ephpm_kv_flush_all' => fn() => mt_rand(0, 9) ? [1] : [],
 ];
 for ($n = 0; $n < 5000; $n++) {
