@@ -27,7 +27,7 @@ echo $node > 1 && !$lives() ? "it has ended\n" : "$node is still there\n";
 echo run(["ephpm_kv.runtime" => "process"], 'echo ephpm_kv_incr("k");');
 ?>
 --EXPECTF--
-ready 1 exact here, threads: 1
+ready 1 exact elsewhere, threads: 0, ephpm_kv: node host%d has pid %d
 ready 1 exact here, threads: 1
 ready 1 exact elsewhere, threads: 0, ephpm_kv: node host%d has pid %d
 it has ended

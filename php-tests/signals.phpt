@@ -9,7 +9,7 @@ pcntl
 <?php
 require __DIR__ . "/cluster.inc";
 
-echo run(host(free_port()), <<<'CODE'
+echo run(host(free_port(), ["runtime" => "thread"]), <<<'CODE'
     pcntl_async_signals(true);
     $handled = 0;
     pcntl_signal(SIGUSR1, function () use (&$handled) {

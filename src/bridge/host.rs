@@ -2,34 +2,33 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use kv_node::inspect;
 use kv_node::{LogSink, NO_CLUSTER};
 use kv_store::clock::Clock;
 use kv_store::config::secret::Keyring;
-use kv_store::config::{Config, LogTarget, Runtime, SnapshotPath, SocketName};
+use kv_store::config::{Config, LogTarget, Role, Runtime, SnapshotPath, SocketName};
 use kv_store::error::{Refusal, SetupError};
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
+use kv_store::segment::annex::Maker;
 use kv_store::segment::descriptors::Notice;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
 use kv_store::store::{Store, StoreOptions};
 
 use super::calls::{held_locks, thread_stats};
-use super::lifecycle::family::Family;
-use super::lifecycle::find_segment::{AttachResult, SegmentSource, attach_to_node, find};
+use super::lifecycle::family::{Family, keep_for_parent};
+use super::lifecycle::find_segment::{SegmentSource, find};
 use super::lifecycle::follow::{Follower, is_in_cluster};
-use super::lifecycle::fork::{CHILD_HOOK, close_pipe_in_daemon};
-use super::lifecycle::identity::local_sockets;
+use super::lifecycle::fork::{CHILD_HOOK, close_pipe_in_daemon, pid};
+use super::lifecycle::identity::settings_hash;
 use super::lifecycle::launcher::NodeLauncher;
 use super::lifecycle::sapi::Sapi;
-use super::lifecycle::snapshot::open_file;
+use super::lifecycle::snapshot::{link_file, open_file};
+use super::lifecycle::sockets::Sockets;
+use super::lifecycle::{early_start, listeners};
 use super::transport::socket::NodeSocket;
-
-/// Time between two checks of whether the node has joined.
-const JOIN_POLL: Duration = Duration::from_millis(2);
 
 /// The extension in this process.
 pub struct Host {
@@ -38,17 +37,32 @@ pub struct Host {
 
 struct EnabledHost {
     access: SegmentAccess,
-    family: &'static Family,
+    family: Family,
+}
+
+/// What a [`SegmentAccess`] is made of.
+#[derive(Clone)]
+pub(crate) struct Parts {
+    pub(super) config: Config,
+    pub(super) sapi: Sapi,
+    pub(super) segment: Arc<Segment>,
+    pub(super) source: SegmentSource,
+    /// Absent in a process that starts no node.
+    pub(super) log: Option<LogSink>,
+    pub(super) file: Option<Arc<SnapshotFile>>,
 }
 
 /// What this process needs to work on one segment: its store, the way to its node, and its snapshots.
 pub(crate) struct SegmentAccess {
     pub(super) config: Config,
     pub(super) segment: Arc<Segment>,
+    pub(super) source: SegmentSource,
+    /// The process that has got the segment. Those that it forks inherit it.
+    opened_by: u32,
     pub(super) store: Store,
     /// Absent without a cluster.
     pub(super) launcher: Option<NodeLauncher>,
-    /// The launcher of a server without a cluster. Its node takes no calls.
+    /// The launcher of a host without a cluster. Its node takes no calls.
     standalone: Option<NodeLauncher>,
     pub(super) snapshots: Option<Snapshots>,
     /// Present in a script that follows the host's server from segment to segment.
@@ -57,9 +71,14 @@ pub(crate) struct SegmentAccess {
     /// A cluster is configured, whether or not it may start.
     pub(super) clustered: bool,
     pub(super) sapi: Sapi,
+    pub(super) sockets: Sockets,
     pub(super) log: Option<LogSink>,
+    /// This script has found no server at its start, and has not used the store yet.
+    pub(super) is_undecided: AtomicBool,
+    /// The host's keys are elsewhere, so every answer is degraded.
+    pub(super) is_stand_in: AtomicBool,
     /// The segment has (or has had) a node, or needs none: it stays this process's, and calls wait for no join.
-    settled: AtomicBool,
+    pub(super) settled: AtomicBool,
     /// The host's segment, when it turned out later that there is one.
     successor: OnceLock<Box<SegmentAccess>>,
 }
@@ -74,34 +93,48 @@ impl Host {
         warn: &mut dyn FnMut(&str),
     ) -> Result<Self, SetupError> {
         CHILD_HOOK.get_or_init(|| thread_stats::discard);
+        let sapi = sapi.with_settings(&config);
         check_unix_sockets(&mut config, &sapi, warn);
         let (segment, source) = find(&config, &sapi, warn)?;
         settle_secret(&mut config, keyring, &segment, source, !sapi.is_cli(), warn);
         if let Some(refusal) = &config.refusal {
             warn(&format!("no cluster is started, this host counts alone: {refusal}"));
         }
+        let may_become_server = sapi.is_script() && config.role == Role::Auto && config.starts_cluster();
+        if may_become_server {
+            listeners::note_inherited(&[]);
+        }
         let must_load = &segment.annex().snapshot.must_load;
         let will_load = source == SegmentSource::Fresh || must_load.load(Ordering::Acquire) != 0;
-        let is_visitor = source == SegmentSource::Node && !config.wants_cluster();
+        let is_visitor = is_visitor(&config, &sapi, &segment, source);
         let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
-        must_load.store((will_load && file.is_some()).into(), Ordering::Release);
-        if file.is_none() {
-            config.snapshot = SnapshotPath::Off;
+        let may_get_file = may_become_server && matches!(config.snapshot, SnapshotPath::Path(_));
+        must_load.store((will_load && (file.is_some() || may_get_file)).into(), Ordering::Release);
+        if source != SegmentSource::Node {
+            link_file(&config, &sapi, file.as_deref());
         }
-        let has_node =
-            config.starts_cluster() || file.is_some() || sapi.is_server() && !local_sockets(&config, &sapi).is_empty();
-        let log = has_node.then(|| open_log(&config, &sapi, warn)).transpose()?;
+        let is_found = || sapi.is_server() && config.socket != SocketName::Off;
+        let has_node = config.starts_cluster() || file.is_some() || is_found();
+        let log = (has_node && !is_visitor).then(|| open_log(&config, &sapi, warn)).transpose()?;
         if let Some(log) = log.as_ref().filter(|_| sapi.executes_itself() && !config.starts_cluster()) {
             close_pipe_in_daemon(log.descriptor());
         }
-
-        let (forks, executes_itself) = (sapi.runtime_for(&config) == Runtime::Process, sapi.executes_itself());
-        let leave_timeout = Duration::from_millis(config.leave_timeout_ms);
-        let access = SegmentAccess::over(config, sapi, (segment.clone(), source), log.clone(), file)?;
-        let family = Family::found(segment, forks, executes_itself, leave_timeout, access.snapshots.clone().zip(log))
-            .map_err(|error| SetupError::new("ephpm_kv process family", error))?;
-        access.publish_settings(source);
+        let family =
+            Family::found(segment.clone(), &sapi).map_err(|error| SetupError::new("ephpm_kv process family", error))?;
+        let is_undecided = sapi.is_script() && source == SegmentSource::Fresh;
+        let access = SegmentAccess::over(Parts { config, sapi, segment, source, log, file })?;
+        access.is_undecided.store(is_undecided, Ordering::Relaxed);
+        access.publish_settings();
         Ok(Self { inner: Ok(EnabledHost { access, family }) })
+    }
+
+    /// Has a server's node start without waiting for a visitor. `begin_request` must call [`Self::request_start`].
+    pub fn start_early(&self, begin_request: fn()) {
+        let Ok(access) = self.current() else { return };
+        if access.any_launcher().is_some() && access.sapi.is_server() && !access.sapi.is_cli() {
+            access.sockets.show_master();
+            early_start::arrange(&access.sapi, begin_request);
+        }
     }
 
     /// A host that refuses everything and says why.
@@ -138,80 +171,60 @@ impl Host {
         if access.settled.load(Ordering::Relaxed) { Ok(access) } else { Ok(self.wait_for_join(access)) }
     }
 
-    fn wait_for_join<'a>(&'a self, mut access: &'a SegmentAccess) -> &'a SegmentAccess {
-        loop {
-            access = self.settle(self.current().unwrap_or(access));
-            if access.store.clock().now_ms() >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
-                access
-                    .settled
-                    .store(access.launcher.is_none() || access.segment.table().has_had_node(), Ordering::Relaxed);
-                return access;
-            }
-            std::thread::sleep(JOIN_POLL);
-        }
-    }
-
-    /// As long as this process's segment has never had a node, the host's node may be another segment's (two servers
-    /// that start at once, say): then that one is the host's, and this process moves there.
-    pub(super) fn settle<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
-        access.load_snapshot();
-        if let Some(standalone) = &access.standalone {
-            standalone.ensure(access.store.clock().now_ms());
-        }
-        let Some(launcher) = access.launcher.as_ref().filter(|_| !access.segment.table().has_had_node()) else {
-            return access;
-        };
-        let now = access.store.clock().now_ms();
-        launcher.begin_join_wait(now);
-        if !launcher.is_missing(now) {
-            return access;
-        }
-        match attach_to_node(&access.config, &access.sapi) {
-            AttachResult::Attached(segment) => {
-                // The counts of a snapshot are in the cluster already.
-                if self.move_to(access, segment) && access.segment.annex().position.predecessors().is_empty() {
-                    self.move_keys(&access.store);
-                }
-                return self.current().unwrap_or(access);
-            }
-            AttachResult::Refused(why) => {
-                launcher.be_guest(&why);
-                launcher.start(now);
-            }
-            AttachResult::NoListener => launcher.start(now),
-        }
-        access
-    }
-
     /// Makes the host's `segment` the successor of `access`. Returns whether this thread did.
     pub(super) fn move_to(&self, access: &SegmentAccess, segment: Arc<Segment>) -> bool {
-        let file = access.snapshots.as_ref().map(|snapshots| snapshots.file.clone());
-        let found = SegmentAccess::over(
-            access.config.clone(),
-            access.sapi.clone(),
-            (segment, SegmentSource::Node),
-            access.log.clone(),
-            file,
-        );
-        found.inspect(SegmentAccess::enter).is_ok_and(|found| access.successor.set(Box::new(found)).is_ok())
+        let mut parts = Parts { segment, source: SegmentSource::Node, ..access.parts() };
+        if parts.config.bind.is_some() {
+            // It lacks only the secret, which the segment has.
+            parts.config.refusal = None;
+        }
+        self.go_on_with(access, parts)
+    }
+
+    /// Gives `access` a successor. Returns whether this thread did.
+    pub(super) fn go_on_with(&self, access: &SegmentAccess, parts: Parts) -> bool {
+        let Ok(next) = SegmentAccess::over(parts) else { return false };
+        let is_other = next.segment.origin() != access.segment.origin();
+        if let Some(snapshots) = access.snapshots.as_ref().filter(|_| is_other) {
+            snapshots.file.unlock();
+        }
+        // Another process of the family may have started the node of the same segment already.
+        if is_other || !next.segment.has_node() {
+            next.publish_settings();
+        }
+        next.enter();
+        access.successor.set(Box::new(next)).is_ok()
+    }
+
+    /// Every access of this process, oldest first.
+    fn accesses(&self) -> impl Iterator<Item = &SegmentAccess> {
+        let first = self.inner.as_ref().ok().map(|inner| &inner.access);
+        std::iter::successors(first, |access| access.successor.get().map(Box::as_ref))
     }
 
     /// Frees the segments before `access`. A call in progress may still use `access` itself.
     pub(super) fn release_before(&self, access: &SegmentAccess) {
-        let all = std::iter::successors(self.inner.as_ref().ok().map(|inner| &inner.access), |it| {
-            it.successor.get().map(Box::as_ref)
-        });
-        all.take_while(|it| !Arc::ptr_eq(&it.segment, &access.segment)).for_each(|it| it.segment.release());
+        let before = self.accesses().take_while(|it| !Arc::ptr_eq(&it.segment, &access.segment));
+        before.for_each(|it| it.segment.release());
+    }
+
+    /// Makes sure that the host of `access` outlives this process, if it is the child of one that has another segment.
+    pub(super) fn keep_for_parent(&self, access: &SegmentAccess) {
+        let inherited = self.accesses().filter(|it| it.opened_by != pid() && access.sapi.is_cli()).last();
+        if let Some(Err(error)) = inherited.map(|it| keep_for_parent(&it.segment, &access.segment)) {
+            let _here = access.log.as_ref().map(LogSink::install);
+            tracing::error!(%error, "cannot start the keeper process: the host may end before this process's parent");
+        }
     }
 
     /// At the start of a request (`real`: not the one in which opcache preloads): under a server the node starts here,
-    /// under the CLI with the first operation.
+    /// in a script with the first operation.
     pub fn request_start(&self, real: bool) {
         let (Ok(inner), Ok(access)) = (&self.inner, self.current()) else { return };
         if real && inner.family.enter() {
             access.enter();
         }
-        if real && !access.sapi.is_cli() {
+        if real && (!access.sapi.is_cli() || access.sapi.is_managed()) {
             let access = self.settle(access);
             // Also while the lease holds: it outlives a node that is killed by a second.
             access.ensure_node(access.store.clock().now_ms());
@@ -225,6 +238,8 @@ impl Host {
         held_locks::forget();
         if let Ok(access) = self.current() {
             if access.is_orphan() {
+                // This is the last chance to repeat its writes.
+                access.wait_for_server();
                 self.follow(access);
             }
             thread_stats::flush(access.segment.metrics());
@@ -232,12 +247,32 @@ impl Host {
         }
     }
 
-    /// Makes the node leave gracefully, at the end of the process or before the module restarts in it.
+    /// Makes a node thread leave gracefully, at the end of the process or before the module restarts in it.
     pub fn shutdown(&self) {
         let (Ok(inner), Ok(access)) = (&self.inner, self.current()) else { return };
         access.any_launcher().inspect(|launcher| launcher.stop());
-        inner.family.save_without_node();
+        if inner.family.may_be_master() {
+            access.save_without_node();
+        }
     }
+
+    /// At a normal exit of the process, with or without [`Self::shutdown`]. The last one waits for the node.
+    pub fn exit(&self) {
+        if let (Ok(inner), Ok(access)) = (&self.inner, self.current()) {
+            thread_stats::flush(access.segment.metrics());
+            inner.family.exit(access);
+        }
+    }
+}
+
+/// Whether a process uses the segment of a standalone host with other settings. It must not start that one's node.
+fn is_visitor(config: &Config, sapi: &Sapi, segment: &Segment, source: SegmentSource) -> bool {
+    let annex = segment.annex();
+    let is_alike = || {
+        annex.maker() == if sapi.is_script() { Maker::Script } else { Maker::CliServer }
+            && annex.settings_hash.load(Ordering::Acquire) == settings_hash(config)
+    };
+    source == SegmentSource::Node && !config.wants_cluster() && !is_alike()
 }
 
 /// A sandbox can forbid Unix sockets. Then only threads of the node's own process can reach the node.
@@ -246,6 +281,9 @@ fn check_unix_sockets(config: &mut Config, sapi: &Sapi, warn: &mut dyn FnMut(&st
     let why =
         format!("cannot create Unix sockets: {error}; allow AF_UNIX (systemd's RestrictAddressFamilies, seccomp)");
     let is_wanted = std::mem::replace(&mut config.socket, SocketName::Off) != SocketName::Off;
+    if config.starts_cluster() && config.runtime == Runtime::Auto && !sapi.forks() {
+        config.runtime = Runtime::Thread;
+    }
     if config.starts_cluster() && sapi.runtime_for(config) == Runtime::Process {
         (config.bind, config.refusal) = (None, Some(why));
     } else if is_wanted && (sapi.is_server() || config.starts_cluster()) {
@@ -280,7 +318,7 @@ fn settle_secret(
 
 /// `ephpm_kv.log`, or stderr where that cannot be opened: counting matters more than where it is logged. A script,
 /// which logs errors only and may run as any user, says nothing.
-fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<LogSink, SetupError> {
+pub(super) fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<LogSink, SetupError> {
     LogSink::open(&config.log, config.log_level).or_else(|error| {
         if !sapi.is_cli() {
             warn(&format!("logging to stderr instead: {error}"));
@@ -290,52 +328,68 @@ fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<
 }
 
 impl SegmentAccess {
-    fn over(
-        config: Config,
-        sapi: Sapi,
-        (segment, source): (Arc<Segment>, SegmentSource),
-        log: Option<LogSink>,
-        file: Option<Arc<SnapshotFile>>,
-    ) -> Result<Self, SetupError> {
-        let attached = source == SegmentSource::Node;
+    /// Errors: the store cannot be opened.
+    pub(super) fn over(parts: Parts) -> Result<Self, SetupError> {
+        let Parts { config, sapi, segment, source, log, file } = parts;
+        let (attached, may_run_node) = (source == SegmentSource::Node, !is_visitor(&config, &sapi, &segment, source));
         let clustered = config.wants_cluster() || attached && is_in_cluster(&segment);
         let options = StoreOptions { clustered, value_max: config.value_max };
         let store = Store::try_open(segment.clone(), Clock::System, options)?;
-        let snapshots = file.map(|file| Snapshots { file, store: store.clone(), config: config.clone() });
-        let any =
-            log.clone().map(|log| NodeLauncher::new(config.clone(), &sapi, segment.clone(), log, snapshots.clone()));
+        let snapshots =
+            file.filter(|_| may_run_node).map(|file| Snapshots { file, store: store.clone(), config: config.clone() });
+        let sockets = Sockets::of(&config, &sapi);
+        let any = log
+            .clone()
+            .filter(|_| may_run_node)
+            .map(|log| NodeLauncher::new(config.clone(), &sapi, &sockets, segment.clone(), log, snapshots.clone()));
         let (launcher, standalone) = if config.starts_cluster() { (any, None) } else { (None, any) };
-        let follows =
-            sapi.is_cli() && snapshots.is_none() && (attached || !clustered && config.socket != SocketName::Off);
-        let follower = follows.then(|| Follower::new(attached, store.clock().now_ms()));
-        let socket = NodeSocket::new(&config, &segment);
-        let (settled, successor) = (AtomicBool::new(false), OnceLock::new());
+        let follows = match config.wants_cluster() {
+            true => sapi.is_script() || sapi.is_cli() && attached && snapshots.is_none(),
+            false => sapi.is_cli() && config.socket != SocketName::Off,
+        };
         Ok(Self {
+            follower: follows.then(|| Follower::new(store.clock().now_ms())),
+            socket: NodeSocket::new(&config, &segment),
+            opened_by: pid(),
+            is_undecided: AtomicBool::new(false),
+            is_stand_in: AtomicBool::new(false),
+            settled: AtomicBool::new(false),
+            successor: OnceLock::new(),
             config,
             segment,
+            source,
             store,
             launcher,
             standalone,
             snapshots,
-            follower,
-            socket,
             clustered,
             sapi,
+            sockets,
             log,
-            settled,
-            successor,
         })
     }
 
-    fn any_launcher(&self) -> Option<&NodeLauncher> {
+    pub(super) fn parts(&self) -> Parts {
+        Parts {
+            config: self.config.clone(),
+            sapi: self.sapi.clone(),
+            segment: self.segment.clone(),
+            source: self.source,
+            log: self.log.clone(),
+            file: self.snapshots.as_ref().map(|snapshots| snapshots.file.clone()),
+        }
+    }
+
+    pub(super) fn any_launcher(&self) -> Option<&NodeLauncher> {
         self.launcher.as_ref().or(self.standalone.as_ref())
     }
 
     /// Tells the segment which node this start of the module wants. Any other node exits.
-    fn publish_settings(&self, source: SegmentSource) {
-        if source == SegmentSource::Node {
+    fn publish_settings(&self) {
+        if self.source == SegmentSource::Node {
             return;
         }
+        self.segment.annex().settings_hash.store(settings_hash(&self.config), Ordering::Release);
         self.segment
             .annex()
             .snapshot
@@ -351,7 +405,7 @@ impl SegmentAccess {
         if self.segment.has_node() {
             self.segment.descriptors().notify(Notice::Reloaded);
         }
-        if source != SegmentSource::Former || self.launcher.is_none() {
+        if self.source != SegmentSource::Former || self.launcher.is_none() {
             self.describe();
         }
     }
@@ -377,6 +431,12 @@ impl SegmentAccess {
 
     pub(super) fn ensure_node(&self, now_ms: u64) {
         if let Some(launcher) = &self.launcher {
+            launcher.ensure(now_ms);
+        }
+    }
+
+    pub(super) fn ensure_standalone_node(&self, now_ms: u64) {
+        if let Some(launcher) = self.standalone.as_ref().filter(|launcher| !launcher.may_yield()) {
             launcher.ensure(now_ms);
         }
     }

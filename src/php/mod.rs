@@ -26,8 +26,8 @@ mod value;
 use std::ffi::{CStr, CString, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicPtr, Ordering};
+use std::sync::{Once, OnceLock};
 
 use ext_php_rs::PHP_ZTS;
 use ext_php_rs::builders::ModuleBuilder;
@@ -94,16 +94,27 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
             );
         }
         let host = if config.enabled {
-            let sapi = Sapi::new(sapi_name(), PHP_ZTS).with_ini_file(ini::loaded_file());
-            Host::open(config, &keyring, sapi, &mut warn_at_startup).unwrap_or_else(|error| {
-                warn_at_startup(&format!("the extension is disabled: {error}"));
+            let sapi = Sapi::new(sapi_name(), PHP_ZTS, ini::loaded_file());
+            // PHP may print a warning to the standard output, which carries RoadRunner's protocol.
+            let mut warn = if sapi.is_managed() { warn_in_log } else { warn_at_startup };
+            Host::open(config, &keyring, sapi, &mut warn).unwrap_or_else(|error| {
+                warn(&format!("the extension is disabled: {error}"));
                 Host::disabled(error.to_string())
             })
         } else {
             Host::disabled("ephpm_kv.enabled is 0".into())
         };
         HOST.store(Box::leak(Box::new(host)), Ordering::Release);
+        static AT_EXIT: Once = Once::new();
+        // SAFETY: the handler is a function of this module, which stays mapped (`-z nodelete`).
+        AT_EXIT.call_once(|| _ = unsafe { libc::atexit(at_exit) });
+        self::host().start_early(|| _ = guarded(|| self::host().request_start(true)));
     })
+}
+
+/// Swoole's workers and php-fpm's master may exit without a shutdown of the module.
+extern "C" fn at_exit() {
+    guarded(|| host().exit());
 }
 
 unsafe extern "C" fn shutdown(module_type: c_int, module_number: c_int) -> c_int {
@@ -143,6 +154,10 @@ fn warn_at_startup(text: &str) {
     let Ok(text) = CString::new(handler::without_entities(text).replace('\0', "\\0")) else { return };
     // SAFETY: PHP is starting this module; the format takes one C string.
     unsafe { php_error_docref(ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
+}
+
+fn warn_in_log(text: &str) {
+    log(libc::LOG_WARNING, format_args!("{text}"));
 }
 
 /// Writes a line to PHP's error log, with a syslog severity.

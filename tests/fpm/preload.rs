@@ -1,4 +1,4 @@
-//! An `opcache.preload` script, which runs before workers are forked, counts once and starts no node.
+//! An `opcache.preload` script, which runs before workers are forked, counts once, and the node is a worker's.
 
 use std::time::Duration;
 
@@ -21,12 +21,10 @@ fn check(user: Option<&str>) {
     let dir = tempfile::TempDir::new().expect("a directory");
     let plan = preloading(plans(1).remove(0), dir.path(), user);
     let host = Fpm::start_in(&plan, dir);
-    assert_eq!(host.nodes(), [0; 0], "no request, no node");
-    assert_eq!(proc::status(host.master(), "Threads"), "1", "no thread in the master");
-    assert!(proc::port_is_free(plan.port), "nothing is bound");
-
     let client = host.client(0);
     ready(std::slice::from_ref(&client), 1);
+    assert_eq!(proc::status(host.master(), "Threads"), "1", "no thread in the master");
+    assert_eq!(proc::status(client.node_pid(), "Uid"), proc::status(host.workers()[0], "Uid"));
     poll("the preload increment reaches its owner", Duration::from_secs(5), || {
         let (count, pending) = (client.count(KEY), client.metric("ephpm_kv_shares_pending"));
         if (count, pending) == (1, 0.0) { Ok(()) } else { Err(format!("{count}, shares pending: {pending}")) }
@@ -37,13 +35,13 @@ fn check(user: Option<&str>) {
 }
 
 #[test]
-fn preloading_starts_nothing_and_counts_once() {
+fn preloading_counts_once() {
     // Under root, PHP requires a preload user. With "root" it does not switch users.
     check(is_root().then_some("root"));
 }
 
 #[test]
-fn preloading_as_another_user_starts_nothing_and_counts_once_as_root() {
+fn preloading_as_another_user_counts_once_as_root() {
     need_root();
     check(Some("www-data"));
 }

@@ -1,25 +1,28 @@
 //! A script that runs for long counts with its host's server, also over that server's restarts.
 
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use support::fpm::master::{Fpm, Plan, php};
-use support::fpm::{becomes, plans, ready, standalone};
+use support::fpm::{becomes, plans, proc, ready, standalone};
 use support::poll;
 
-struct Worker {
+const HAS_OWN_NODE: &str = "str_ends_with(ephpm_kv_info()['node_id'], '#' . getmypid())";
+
+pub struct Worker {
     child: Child,
     jobs: u64,
 }
 
 impl Worker {
-    fn start(host: &Fpm) -> Self {
-        let child = php(host.path()).arg("www/eval.php").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    pub fn start(dir: &Path) -> Self {
+        let child = php(dir).arg("www/eval.php").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         Self { child: child.expect("php runs"), jobs: 0 }
     }
 
-    fn eval(&mut self, code: &str) -> String {
+    pub fn eval(&mut self, code: &str) -> String {
         writeln!(self.child.stdin.as_ref().expect("a pipe"), "{code}").expect("it reads");
         BufReader::new(self.child.stdout.as_mut().expect("a pipe")).lines().next().expect("a line").expect("text")
     }
@@ -29,18 +32,25 @@ impl Worker {
         assert_ne!(self.eval("ephpm_kv_incr('jobs')"), "false");
     }
 
+    fn shares_segment(&mut self, host: &Fpm) -> Result<(), String> {
+        let [own, servers] = [self.eval("ephpm_kv_info()['origin']"), host.client(0).eval("ephpm_kv_info()['origin']")];
+        if own == servers { Ok(()) } else { Err(self.eval("ephpm_kv_info()")) }
+    }
+
+    pub fn moves_to(&mut self, host: &Fpm) {
+        poll("one segment", Duration::from_secs(20), || self.shares_segment(host));
+    }
+
     /// Counts until it is on the server's segment. Then the server must have every count.
-    fn joins(&mut self, host: &Fpm) {
+    pub fn joins(&mut self, host: &Fpm) {
         poll("one segment", Duration::from_secs(20), || {
             self.count();
-            let [own, servers] =
-                [self.eval("ephpm_kv_info()['origin']"), host.client(0).eval("ephpm_kv_info()['origin']")];
-            if own == servers { Ok(()) } else { Err(self.eval("ephpm_kv_info()")) }
+            self.shares_segment(host)
         });
         becomes(&host.client(0), "(int)ephpm_kv_get('jobs')", &self.jobs.to_string());
     }
 
-    fn counts_during<T: Send>(&mut self, step: impl FnOnce() -> T + Send) -> T {
+    pub fn counts_during<T: Send>(&mut self, step: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let step = scope.spawn(step);
             while !step.is_finished() {
@@ -61,7 +71,7 @@ fn follows_its_server(plan: &Plan) {
     let mut host = Fpm::start(plan);
     host.client(0).incr("first");
     becomes(&host.client(0), "ephpm_kv_info()['node_pid'] > 0", "true");
-    let mut worker = Worker::start(&host);
+    let mut worker = Worker::start(host.path());
     worker.joins(&host);
     for memory in ["32M", "24M"] {
         host.plan.ini.insert("memory".into(), memory.into());
@@ -86,9 +96,11 @@ fn a_worker_follows_a_server_in_a_cluster() {
 
 #[test]
 fn a_worker_that_starts_first_brings_its_keys_along() {
-    let host = Fpm::start(&standalone());
-    let mut worker = Worker::start(&host);
+    let (dir, plan) = (tempfile::TempDir::new().expect("a directory"), standalone());
+    plan.write(dir.path());
+    let mut worker = Worker::start(dir.path());
     worker.eval("ephpm_kv_set('early', 'bird')");
+    let host = Fpm::start_in(&plan, dir);
     worker.joins(&host);
     assert_eq!(host.client(0).eval("ephpm_kv_get('early')"), "\"bird\"");
 }
@@ -96,7 +108,7 @@ fn a_worker_that_starts_first_brings_its_keys_along() {
 #[test]
 fn a_worker_is_degraded_without_its_server_and_repeats_its_writes() {
     let host = Fpm::start(&standalone());
-    let mut worker = Worker::start(&host);
+    let mut worker = Worker::start(host.path());
     worker.joins(&host);
     worker.eval("[ephpm_kv_set('old', 'x'), ephpm_kv_set('timed', 'x'), ephpm_kv_incr_by('n', 5)]");
     let stopped = host.terminate();
@@ -113,17 +125,16 @@ fn a_worker_is_degraded_without_its_server_and_repeats_its_writes() {
     assert_eq!(state, "[null,true,\"y\",\"7\"]");
 }
 
-/// The worker takes the node at a reload of the first of `count` hosts, and counts while it gives the node back.
+/// The worker takes the node when that of the first of `count` hosts is killed, and counts while it gives the node back.
 fn yields_its_node(count: usize) {
-    let mut hosts: Vec<Fpm> = plans(count).iter().map(Fpm::start).collect();
+    let hosts: Vec<Fpm> = plans(count).iter().map(Fpm::start).collect();
     let all_are_ready = |hosts: &[Fpm]| ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), count);
     all_are_ready(&hosts);
-    let mut worker = Worker::start(&hosts[0]);
+    let mut worker = Worker::start(hosts[0].path());
     worker.joins(&hosts[0]);
-    hosts[0].plan.ini.insert("timeout_ms".into(), "3000".into());
-    hosts[0].reload();
+    hosts[0].nodes().into_iter().for_each(|node| proc::signal(node, libc::SIGKILL));
     poll("the worker runs the node", Duration::from_secs(20), || {
-        (worker.eval("ephpm_kv_info()['node_pid'] === getmypid()") == "true").then_some(()).ok_or_else(String::new)
+        (worker.eval(HAS_OWN_NODE) == "true").then_some(()).ok_or_else(String::new)
     });
     let server = hosts[0].client(0);
     poll("the worker is ready", Duration::from_secs(20), || {
@@ -132,7 +143,7 @@ fn yields_its_node(count: usize) {
         is_ready.then_some(()).ok_or_else(|| worker.eval("ephpm_kv_info()"))
     });
     let deadline = Instant::now() + Duration::from_secs(20);
-    while worker.eval("ephpm_kv_info()['node_pid'] === getmypid()") == "true" {
+    while worker.eval(HAS_OWN_NODE) == "true" {
         assert!(Instant::now() < deadline, "the worker keeps the node");
         worker.count();
         // A request makes the server ask for the node.

@@ -35,7 +35,7 @@ fn workers_are_one_count_and_run_no_node() {
 }
 
 #[test]
-fn one_process_runs_the_node_as_a_thread() {
+fn one_process_has_a_node_beside_it() {
     let servers = start_all(Kind::Alone, &plans(2));
     let clients = clients(&servers);
     let keys = [0, 1].map(|owner| clients[0].keys_owned_by(&servers[owner].plan.name, "alone", 1).remove(0));
@@ -44,9 +44,8 @@ fn one_process_runs_the_node_as_a_thread() {
     let ledger = load.stop();
     ledger.one_count(&clients);
     for (server, client) in servers.iter().zip(&clients) {
-        assert_eq!(client.info().node_pid, server.master());
-        assert_eq!(proc::status(server.master(), "Threads"), "2");
-        assert_eq!(server.nodes(), [0; 0]);
+        assert_eq!(server.nodes(), [client.info().node_pid]);
+        assert_eq!(proc::status(server.master(), "Threads"), "1");
     }
     servers.into_iter().for_each(WebServer::stop);
 }

@@ -5,6 +5,7 @@
 //! the tests that need it as skipped.
 
 mod apache;
+mod application_servers;
 mod attach;
 mod cli_server;
 mod forks;

@@ -49,7 +49,7 @@ fn counts_as_a_client(command: impl Fn(&Spec) -> Command, why: &str) {
         println!("{facts:?}\n{}", errors(&output));
         assert_eq!(numbers, [round, round, 0], "{}", errors(&output));
         assert_ne!(facts.origin, before.origin, "a segment of its own");
-        assert_eq!(facts.node_id, format!("host0#{}", facts.node_pid));
+        assert!(facts.node_id.starts_with("host0#"), "{facts:?}");
         assert!(errors(&output).contains(why), "{}", errors(&output));
     }
     let [one, two] = &mut cluster.hosts[..] else { unreachable!() };
@@ -140,7 +140,7 @@ fn a_process_with_socket_off_joins_as_a_client() {
     let output = counting(php(&spec), 3, &keys).output().expect("php runs");
     let (numbers, facts) = counted(&output);
     assert_eq!(numbers, [1, 1, 0]);
-    assert_eq!(facts.node_id, format!("host0#{}", facts.node_pid));
+    assert!(facts.node_id.starts_with("host0#"), "{facts:?}");
     assert_ne!(facts.origin, Facts::of(&mut cluster.hosts[0]).origin);
     assert_eq!(errors(&output), "");
     // Without `socket=off` a process attaches to the host.

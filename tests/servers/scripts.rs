@@ -1,12 +1,13 @@
 //! Short CLI scripts, several a second, count correctly whether or not their host runs a node.
 
+use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use support::cluster::Cluster;
+use support::cluster::{Cluster, specs};
 use support::fpm::proc;
-use support::host::{Spec, php};
-use support::number;
+use support::host::{Host, Spec, php};
+use support::{number, poll};
 
 use crate::web::facts::{Facts, PRINT, UNTIL_READY, errors, printed, wait_value};
 
@@ -40,7 +41,7 @@ fn run_all(spec: &Spec, code: &str) -> (Vec<String>, Duration) {
 }
 
 #[test]
-fn scripts_join_as_clients_when_the_host_has_no_node() {
+fn scripts_share_one_client_when_the_host_has_no_node() {
     let mut cluster = Cluster::new(2);
     let host = cluster.hosts.remove(0);
     let spec = host.spec.clone();
@@ -48,15 +49,14 @@ fn scripts_join_as_clients_when_the_host_has_no_node() {
     cluster.wait_ready();
     let mut script = spec.clone();
     script.ini.insert("role".into(), "auto".into());
+    script.env.insert("EPHPM_KV_TEST_IDLE_MS".into(), "3000".into());
     // Occupy the host's port: the scripts must not need it.
     let taken = std::net::TcpListener::bind(("127.0.0.1", spec.port)).expect("the host's port");
-    let (all, longest) = run_all(&script, &format!("ephpm_kv_incr('cron'); echo getmypid(), ' '; {PRINT}"));
+    let (all, longest) = run_all(&script, &format!("ephpm_kv_incr('cron'); {PRINT}"));
     println!("the slowest took {longest:?}");
-    assert!(longest < Duration::from_secs(5), "{longest:?}");
-    for text in &all {
-        let (pid, facts) = text.split_once(' ').expect("a number first");
-        assert_eq!(Facts::read(facts).node_id, format!("host0#{pid}"));
-    }
+    assert!(longest < Duration::from_millis(2_500), "{longest:?}: the node keeps a script's output open");
+    let node_ids: BTreeSet<String> = all.iter().map(|text| Facts::read(text).node_id).collect();
+    assert!(node_ids.len() == 1 && node_ids.iter().all(|id| id.starts_with("host0#")), "{node_ids:?}");
     drop(taken);
     let peer = &mut cluster.hosts[0];
     peer.wait_ready(1);
@@ -104,5 +104,39 @@ fn a_script_that_waits_until_it_is_ready_counts_right() {
         let output = start(&script, &code).wait_with_output().expect("its end");
         assert_eq!((printed(&output), errors(&output)), (format!("{round} 0"), String::new()));
     }
+    proc::kill_nodes("host0#");
     cluster.quit();
+}
+
+#[test]
+fn the_last_script_delivers_everything_before_it_ends_and_other_settings_replace_its_node() {
+    let mut cluster = Cluster::new(2);
+    let mut script = cluster.hosts[0].spec.clone();
+    assert!(cluster.hosts.remove(0).quit().success());
+    script.ini.insert("role".into(), "auto".into());
+    let code = format!("ephpm_kv_incr_async('sent'); ephpm_kv_setnx('job', ephpm_kv_lock_token(), 600); {PRINT}");
+    let node_of =
+        |spec: &Spec| Facts::read(&printed(&start(spec, &code).wait_with_output().expect("its end"))).node_pid;
+    let first = node_of(&script);
+    script.ini.insert("namespace".into(), "other".into());
+    assert_eq!(node_of(&script), first);
+    script.ini.extend([("namespace".into(), String::new()), ("timeout_ms".into(), "3000".into())]);
+    assert_ne!(node_of(&script), first);
+    // The container ends.
+    proc::kill_nodes("host0#");
+    let left = "echo json_encode([ephpm_kv_get_fresh('sent'), ephpm_kv_get_fresh('job')]);";
+    assert_eq!(cluster.hosts[0].run(left), r#"["2",null]"#);
+    cluster.quit();
+}
+
+#[test]
+fn scripts_that_find_only_clients_name_the_role() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let mut specs = specs(2, dir.path());
+    specs.iter_mut().for_each(|spec| _ = spec.ini.insert("role".into(), "client".into()));
+    let mut hosts: Vec<Host> = specs.iter().map(Host::start).collect();
+    poll("the reason", Duration::from_secs(10), || {
+        let reasons: Vec<String> = hosts.iter_mut().map(|host| host.info().reason).collect();
+        if reasons[0].contains("ephpm_kv.role") { Ok(()) } else { Err(format!("{reasons:?}")) }
+    });
 }

@@ -9,6 +9,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use super::fpm::proc;
 use super::poll;
 use crate::sources::root;
 
@@ -276,18 +277,34 @@ impl Host {
         self.child.id()
     }
 
-    /// Sends a signal to every process of the host.
+    /// The host's node, if it is a process.
+    pub fn nodes(&self) -> Vec<u32> {
+        proc::own_nodes(self.spec.ini.get("node_id").unwrap_or(&self.spec.name))
+    }
+
+    /// Sends a signal to every process of the host, and to its node.
     pub fn signal(&self, signal: i32) {
+        // In this order, the node neither sees its processes end nor is replaced.
+        if signal == libc::SIGKILL {
+            self.signal_php(libc::SIGSTOP);
+        }
+        self.nodes().into_iter().for_each(|node| proc::signal(node, signal));
+        self.signal_php(signal);
+    }
+
+    /// Sends a signal to the PHP processes only.
+    pub fn signal_php(&self, signal: i32) {
         // SAFETY: no memory is involved; the group is one that this value started and has not reaped.
         unsafe { libc::kill(-self.group, signal) };
     }
 
-    /// Pauses the host (SIGSTOP) and waits for all threads of its first process. `signal(SIGCONT)` resumes it.
+    /// Pauses the host (SIGSTOP) and waits for all threads of its first process and its node. `signal(SIGCONT)` resumes it.
     pub fn stop(&self) {
         self.signal(libc::SIGSTOP);
-        let tasks = format!("/proc/{}/task", self.pid());
+        let processes = [self.nodes(), vec![self.pid()]].concat();
         poll(&format!("{} is paused", self.spec.name), Duration::from_secs(5), || {
-            for task in std::fs::read_dir(&tasks).map_err(|error| error.to_string())?.flatten() {
+            let tasks = processes.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")));
+            for task in tasks.flatten().flatten() {
                 let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
                 if !stat.contains(") T ") {
                     return Err(stat);
@@ -301,6 +318,12 @@ impl Host {
     pub fn kill(mut self) -> Spec {
         self.signal(libc::SIGKILL);
         self.child.wait().expect("its end");
+        poll("the node ends", Duration::from_secs(10), || {
+            self.nodes()
+                .pop()
+                .inspect(|node| proc::signal(*node, libc::SIGKILL))
+                .map_or(Ok(()), |it| Err(it.to_string()))
+        });
         self.ended = true;
         self.spec.clone()
     }

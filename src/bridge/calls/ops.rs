@@ -1,6 +1,7 @@
 //! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`kv_node::caller`] decides where.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -209,7 +210,7 @@ impl Host {
         let access = self.access()?;
         if !access.clustered && !access.is_orphan() {
             access.record(None, OpKind::Del, true);
-            return access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }).map(|_| true);
+            return access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }).map(|_| !self.degraded());
         }
         let now = access.store.clock().now_ms();
         if !access.segment.table().holds_lease(now) {
@@ -460,12 +461,13 @@ impl SegmentAccess {
         let why = Why::of(&self.segment, name.map(placement::slot), timed_out, self.store.clock().now_ms());
         thread_stats::record_why(
             &self.segment,
-            if self.is_orphan() { Why { reason: Reason::NoNode, ..why } } else { why },
+            if !self.clustered { Why { reason: Reason::NoNode, ..why } } else { why },
         );
     }
 
     #[inline(always)]
     pub(crate) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
+        let holds_lease = holds_lease && !self.is_stand_in.load(Ordering::Relaxed);
         if !holds_lease {
             self.explain(key.map(|key| key.name), false);
         }

@@ -1,24 +1,27 @@
-//! A family: one start of the module and the processes forked from it. Handles their first requests and the master's
-//! exit.
+//! A family: one start of the module and the processes forked from it. Handles their first requests and their
+//! exits.
 
 use std::os::fd::AsRawFd;
 use std::ptr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kv_node::LogSink;
 use kv_store::clock::Clock;
+use kv_store::config::Runtime;
 use kv_store::segment::Segment;
-use kv_store::segment::annex::Usage;
+use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::descriptors::Notice;
 use kv_store::segment::table::NodeState;
-use kv_store::snapshot::Snapshots;
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mm::{MapFlags, ProtFlags};
 
-use super::find_segment::SEGMENT_VARIABLE;
+use super::find_segment::{AttachResult, SEGMENT_VARIABLE, attach_to_node};
 use super::fork::pid;
-use super::snapshot::{save_without_node, wait_for_node};
+use super::sapi::Sapi;
+use super::snapshot::wait_for_node;
+use super::{process, sockets};
+use crate::bridge::host::SegmentAccess;
 
 /// How long the last workers may take to end after their master.
 const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);
@@ -31,55 +34,77 @@ pub(crate) struct Family {
     segment: Arc<Segment>,
     /// Until its first request, this process passes the segment on over `exec`.
     handed_on: bool,
-    leave_timeout: Duration,
     /// Process of this family that has entered last, as this one sees it.
     entered: AtomicU32,
     /// Shared by the family: its master's process, 0 before the first request.
     master: &'static AtomicU32,
-    snapshots: Option<(Snapshots, LogSink)>,
 }
 
-/// The family of this process's last start of the module, for the end of the process.
-static FAMILY: AtomicPtr<Family> = AtomicPtr::new(ptr::null_mut());
-
 impl Family {
-    /// Creates a family. `forks`: the master forks its workers, and waits for the node at its exit. `executes_itself`:
-    /// the process passes the segment on over `exec`.
-    pub(crate) fn found(
-        segment: Arc<Segment>,
-        forks: bool,
-        executes_itself: bool,
-        leave_timeout: Duration,
-        snapshots: Option<(Snapshots, LogSink)>,
-    ) -> std::io::Result<&'static Self> {
-        let handed_on = executes_itself && segment.descriptors().describe().map(hand_on).is_ok();
+    /// Creates a family. Error: the kernel has no memory to share.
+    pub(crate) fn found(segment: Arc<Segment>, sapi: &Sapi) -> std::io::Result<Self> {
+        // If the module restarts in one process, that stays the master.
+        static MASTER: OnceLock<&AtomicU32> = OnceLock::new();
+        let handed_on = sapi.executes_itself() && segment.descriptors().describe().map(hand_on).is_ok();
         segment.descriptors().set_inherited(handed_on);
-        let (founder, entered) = (pid(), AtomicU32::new(0));
-        // SAFETY: the stored family is never freed.
-        let master = match unsafe { FAMILY.load(Ordering::Acquire).as_ref() } {
-            // The module has restarted in one process, which stays the master.
-            Some(before) => before.master,
-            None => shared_word()?,
-        };
-        let family = Self { founder, segment, handed_on, leave_timeout, entered, master, snapshots };
-        let family: &'static Self = Box::leak(Box::new(family));
-        if forks && FAMILY.swap(ptr::from_ref(family).cast_mut(), Ordering::AcqRel).is_null() {
-            // SAFETY: the handler is a function of this module, which stays mapped (`-z nodelete`).
-            unsafe { libc::atexit(at_exit) };
-        }
-        Ok(family)
+        let master = MASTER.get().copied().map_or_else(shared_word, Ok)?;
+        let master = *MASTER.get_or_init(|| master);
+        Ok(Self { founder: sapi.founder, segment, handed_on, entered: AtomicU32::new(0), master })
     }
 
     /// Whether this process is the master. Before the first request, any process of the family may be.
-    fn may_be_master(&self) -> bool {
+    pub(crate) fn may_be_master(&self) -> bool {
         [0, std::process::id()].contains(&self.master.load(Ordering::Acquire))
     }
 
-    /// Has the master write a snapshot if no node does.
-    pub(crate) fn save_without_node(&self) {
-        if let Some((snapshots, log)) = self.snapshots.as_ref().filter(|_| self.may_be_master()) {
-            save_without_node(snapshots, log);
+    /// Runs at a normal exit. The last process waits for the node, because a container ends with its first process.
+    pub(crate) fn exit(&self, access: &SegmentAccess) {
+        let (segment, sapi) = (&access.segment, &access.sapi);
+        let is_ending = if sapi.is_cli() {
+            if pid() == 1 {
+                end_host(access);
+            }
+            segment.descriptors().let_go();
+            segment.descriptors().is_hung_up()
+        } else {
+            sapi.runtime_for(&access.config) == Runtime::Process && self.may_be_master() && self.end_master(access)
+        };
+        if !is_ending {
+            return;
         }
+        // A node that was just forked has not taken the node mutex yet.
+        let is_starting =
+            || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
+        while !segment.has_node() && is_starting() && segment.annex().usage() == Usage::Open {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        let is_last = || !sapi.is_cli() || segment.descriptors().is_hung_up();
+        let is_needed = || is_last() && segment.annex().is_idle.load(Ordering::Acquire) == 0;
+        wait_for_node(segment, Duration::from_millis(access.config.leave_timeout_ms), is_needed);
+        access.save_without_node();
+        if let Some(snapshots) = access.snapshots.as_ref().filter(|_| !segment.has_node()) {
+            snapshots.file.unlock();
+        }
+    }
+
+    /// The master's workers have exited by now. Returns whether the node leaves: other processes may use the segment.
+    fn end_master(&self, access: &SegmentAccess) -> bool {
+        let (segment, is_master) = (&access.segment, self.master.load(Ordering::Acquire) != 0);
+        // A standalone host ends with its master, even if a script has forked a process that outlives it.
+        let ends_host = is_master && segment.annex().standalone_hash.load(Ordering::Acquire) != 0;
+        if ends_host {
+            segment.descriptors().notify(Notice::Abandoned);
+        }
+        segment.descriptors().let_go();
+        let until = Instant::now() + if is_master && access.sapi.forks() { WORKERS_TIMEOUT } else { Duration::ZERO };
+        let is_leaving = || is_master && segment.table().state() == NodeState::Leaving;
+        while !(ends_host || segment.descriptors().is_hung_up() || is_leaving()) {
+            if Instant::now() >= until {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        true
     }
 
     /// Whether a request is this process's first. From then on scripts may start programs, which inherit nothing.
@@ -89,6 +114,9 @@ impl Family {
             return false;
         }
         self.entered.store(me, Ordering::Relaxed);
+        if me != self.founder {
+            sockets::close_in_worker();
+        }
         if self.handed_on && me != self.founder {
             self.segment.descriptors().set_inherited(false);
             // SAFETY: a process of a server that forks has one thread here, and no script runs yet.
@@ -116,41 +144,25 @@ fn shared_word() -> std::io::Result<&'static AtomicU32> {
     Ok(unsafe { &*page.cast::<AtomicU32>() })
 }
 
-/// Runs at a normal exit. The master's workers have exited by then, so the node leaves unless other processes use the
-/// segment. The master waits for that, because a container ends with its first process.
-extern "C" fn at_exit() {
-    // SAFETY: the stored family is never freed.
-    let Some(family) = (unsafe { FAMILY.load(Ordering::Acquire).as_ref() }) else { return };
-    if !family.may_be_master() {
-        return;
-    }
-    let (segment, is_master) = (&family.segment, family.master.load(Ordering::Acquire) != 0);
-    // A standalone host ends with its master, even if a script has forked a process that outlives it.
-    let ends_host = is_master && segment.annex().standalone_hash.load(Ordering::Acquire) != 0;
-    if ends_host {
-        segment.descriptors().notify(Notice::Abandoned);
-    }
-    // SAFETY: the descriptor is the segment's, which is not used in this process any more; the process ends.
-    unsafe { libc::close(family.segment.descriptors().alive.as_raw_fd()) };
-    let begun = Instant::now();
-
-    let is_ending = || {
-        ends_host || segment.descriptors().is_hung_up() || is_master && segment.table().state() == NodeState::Leaving
+/// The kernel kills a container's processes when its first one exits. So that one has the node leave first, even if it
+/// has only started the server, as `artisan octane:start` does.
+fn end_host(access: &SegmentAccess) {
+    let segment = match attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
+        AttachResult::Attached(segment) => segment,
+        AttachResult::NoListener | AttachResult::Refused(_) => return,
     };
-    while !is_ending() {
-        if !is_master || begun.elapsed() >= WORKERS_TIMEOUT {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(2));
+    segment.descriptors().notify(Notice::Abandoned);
+    wait_for_node(&segment, Duration::from_millis(access.config.leave_timeout_ms), || true);
+}
+
+/// Keeps the host of `new` alive for as long as a process has `inherited`. A forked child has moved from one to the other,
+/// and its parent may fork the next child, or read the results, when this one has ended.
+pub(crate) fn keep_for_parent(inherited: &Segment, new: &Segment) -> std::io::Result<()> {
+    let is_needed = new.annex().maker() != Maker::Master && inherited.origin() != new.origin();
+    if !is_needed || inherited.annex().kept_origin.swap(new.origin(), Ordering::AcqRel) == new.origin() {
+        return Ok(());
     }
-    // A node that was just forked has not taken the node mutex yet.
-    let is_starting = || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
-    while !segment.has_node() && is_starting() && segment.annex().usage() == Usage::Open {
-        std::thread::sleep(Duration::from_millis(2));
-    }
-    wait_for_node(segment, family.leave_timeout);
-    family.save_without_node();
-    if let Some((snapshots, _)) = family.snapshots.as_ref().filter(|_| !segment.has_node()) {
-        snapshots.file.unlock();
-    }
+    let hangup = &inherited.descriptors().hangup;
+    let wait = || while poll(&mut [PollFd::new(hangup, PollFlags::empty())], None) == Err(rustix::io::Errno::INTR) {};
+    process::detach("ephpm_kv: keeper", &[hangup.as_raw_fd(), new.descriptors().alive.as_raw_fd()], wait)
 }

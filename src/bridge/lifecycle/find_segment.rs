@@ -12,14 +12,16 @@ use kv_store::clock::Clock;
 use kv_store::config::{Config, SnapshotPath};
 use kv_store::error::SetupError;
 use kv_store::segment::Segment;
+use kv_store::segment::annex::Maker;
 use kv_store::segment::cgroup::memory_limit;
 use kv_store::segment::descriptors::{Descriptors, Notice};
 use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
-use super::identity::local_sockets;
+use super::identity::settings_hash;
 use super::sapi::Sapi;
-use super::snapshot::{move_entries, open_file};
+use super::snapshot::{move_entries, open_file, wait_for_node};
+use super::sockets::Sockets;
 
 /// The environment variable that names the segment's descriptors over php-fpm's `exec`.
 pub(crate) const SEGMENT_VARIABLE: &str = "EPHPM_KV_SEGMENT";
@@ -51,21 +53,29 @@ pub(crate) fn find(
     sapi: &Sapi,
     warn: &mut dyn FnMut(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
+    // Without a cluster, each master is a host.
+    let addresses: Vec<UnixAddr> = match sapi.is_cli() {
+        true => Sockets::of(config, sapi).of_servers().cloned().collect(),
+        false => host_address(config).into_iter().collect(),
+    };
     let (segment, source) = match former(config, sapi, warn) {
         Some(segment) if segment.size() == Segment::size_of(config.memory) && !segment.has_layout_7() => {
             (segment, SegmentSource::Former)
         }
         Some(segment) => resize(&segment, config, sapi, warn)?,
-        None => match attach_to_node(config, sapi) {
+        None => match attach_to_node(config, sapi, addresses.iter()) {
             AttachResult::Attached(segment) => (segment, SegmentSource::Node),
-            AttachResult::NoListener | AttachResult::Refused(_) => (fresh(config, warn)?, SegmentSource::Fresh),
+            AttachResult::NoListener | AttachResult::Refused(_) => {
+                (fresh(config, sapi.maker(), warn)?, SegmentSource::Fresh)
+            }
         },
     };
     *KEPT.lock() = Some(segment.clone());
     Ok((segment, source))
 }
 
-fn fresh(config: &Config, warn: &mut dyn FnMut(&str)) -> Result<Arc<Segment>, SetupError> {
+/// An empty segment. Errors: those of [`Segment::create`].
+pub(crate) fn fresh(config: &Config, maker: Maker, warn: &mut dyn FnMut(&str)) -> Result<Arc<Segment>, SetupError> {
     if let Some(limit) = memory_limit().filter(|limit| *limit < config.memory) {
         let memory = config.memory;
         warn(&format!(
@@ -73,7 +83,7 @@ fn fresh(config: &Config, warn: &mut dyn FnMut(&str)) -> Result<Arc<Segment>, Se
              before the segment is full, the kernel will kill some of them"
         ));
     }
-    Segment::create(config.memory)
+    Segment::create(config.memory).inspect(|segment| _ = segment.annex().change_maker(Maker::Master, maker))
 }
 
 fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {
@@ -124,7 +134,7 @@ fn resize(
     sapi: &Sapi,
     warn: &mut dyn FnMut(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
-    let segment = fresh(config, warn)?;
+    let segment = fresh(config, sapi.maker(), warn)?;
     if old.annex().snapshot.must_load.load(Ordering::Acquire) != 0 {
         return Ok((segment, SegmentSource::Fresh));
     }
@@ -159,20 +169,37 @@ pub(crate) enum AttachResult {
     Refused(String),
 }
 
-/// Asks the node of this host, if one serves, for its segment. Without a cluster only scripts ask: each server is a host.
-pub(crate) fn attach_to_node(config: &Config, sapi: &Sapi) -> AttachResult {
-    let local = if sapi.is_cli() { local_sockets(config, sapi) } else { Vec::new() };
-    let mut results = host_address(config).into_iter().chain(local).map(|address| attach_at(&address));
-    results.find(|result| !matches!(result, AttachResult::NoListener)).unwrap_or(AttachResult::NoListener)
+/// Asks the first node that listens at one of `addresses` for its segment.
+pub(crate) fn attach_to_node<'a>(
+    config: &Config,
+    sapi: &Sapi,
+    addresses: impl Iterator<Item = &'a UnixAddr>,
+) -> AttachResult {
+    let mut result = AttachResult::NoListener;
+    for address in addresses {
+        result = match attach(address, ATTACH_TIMEOUT) {
+            Attached::Segment(descriptors) => match Segment::join(descriptors) {
+                Ok(segment) if replace_if_idle(&segment, config, sapi) => continue,
+                Ok(segment) => AttachResult::Attached(segment),
+                Err(error) => AttachResult::Refused(error.to_string()),
+            },
+            Attached::NoListener => continue,
+            Attached::Refused(why) => AttachResult::Refused(why),
+        };
+        break;
+    }
+    result
 }
 
-fn attach_at(address: &UnixAddr) -> AttachResult {
-    match attach(address, ATTACH_TIMEOUT) {
-        Attached::Segment(descriptors) => match Segment::join(descriptors) {
-            Ok(segment) => AttachResult::Attached(segment),
-            Err(error) => AttachResult::Refused(error.to_string()),
-        },
-        Attached::NoListener => AttachResult::NoListener,
-        Attached::Refused(why) => AttachResult::Refused(why),
+/// Ends a node that only waits for the next process, if this one has other settings. Returns whether it did.
+fn replace_if_idle(segment: &Segment, config: &Config, sapi: &Sapi) -> bool {
+    let annex = segment.annex();
+    let is_replaced = annex.is_idle.swap(0, Ordering::AcqRel) != 0
+        && annex.settings_hash.load(Ordering::Acquire) != settings_hash(config)
+        && (!sapi.is_script() || annex.maker() == Maker::Script);
+    if is_replaced {
+        segment.descriptors().notify(Notice::Abandoned);
+        wait_for_node(segment, Duration::from_millis(config.leave_timeout_ms), || true);
     }
+    is_replaced
 }

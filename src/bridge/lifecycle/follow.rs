@@ -1,8 +1,8 @@
 //! Keeps a long-running script, such as a queue worker, on the segment of its host's server.
 //!
-//! A restart or a new `ephpm_kv.memory` gives the server another segment, which scripts can get after its first request.
-//! Until then a script in a cluster is a client. A script of a standalone host is an *orphan*: it goes on with the old
-//! segment, degraded, and repeats its writes in the new one.
+//! Scripts that have begun without a server move to the first one that runs. A restart or a new `ephpm_kv.memory` gives
+//! the server another segment. Until that has a node, a script in a cluster is a client. A script of a standalone host is
+//! an *orphan*: it goes on with the old segment, degraded, and repeats its writes in the new one.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,13 +14,14 @@ use kv_store::kind::Kind;
 use kv_store::reason::Reason;
 use kv_store::record::Body;
 use kv_store::segment::Segment;
-use kv_store::segment::annex::Usage;
+use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::WRITE_TIMEOUT;
 use kv_store::store::{Store, Value, WriteRole};
 
-use super::find_segment::{AttachResult, attach_to_node};
+use super::find_segment::{AttachResult, SegmentSource, attach_to_node};
 use crate::bridge::calls::backlog::Backlog;
+use crate::bridge::calls::held_locks;
 use crate::bridge::host::{Host, SegmentAccess};
 
 /// Time between two checks of the server, in milliseconds.
@@ -29,20 +30,20 @@ const LOOK_EVERY_MS: u64 = 100;
 const REFUSED_LOOK_EVERY_MS: u64 = 30_000;
 /// The last snapshot is written when the node mutex has been free for this long. A master may write it after the node.
 const QUIET: Duration = Duration::from_millis(100);
+/// How long another script may take to move the keys of a shared segment, in milliseconds.
+const MOVE_TIMEOUT_MS: u64 = 10_000;
 
 /// The state of a script on one segment.
 pub(crate) struct Follower {
-    /// The segment is a server's. Otherwise the script has found no server yet, and made its own.
-    attached: bool,
     next_look_ms: AtomicU64,
     orphan: AtomicBool,
     pub(crate) backlog: Backlog,
 }
 
 impl Follower {
-    pub(crate) fn new(attached: bool, now_ms: u64) -> Self {
+    pub(crate) fn new(now_ms: u64) -> Self {
         let next_look_ms = AtomicU64::new(now_ms + LOOK_EVERY_MS);
-        Self { attached, next_look_ms, orphan: AtomicBool::new(false), backlog: Backlog::default() }
+        Self { next_look_ms, orphan: AtomicBool::new(false), backlog: Backlog::default() }
     }
 }
 
@@ -68,6 +69,24 @@ impl SegmentAccess {
         self.follower.as_ref().is_some_and(|follower| follower.orphan.load(Ordering::Relaxed))
     }
 
+    /// Whether this script can go over to the server's segment `found` now. If so, a node in its process has left.
+    fn may_leave_for(&self, found: &Segment) -> bool {
+        let Some(launcher) = &self.launcher else { return true };
+        let now_ms = self.store.clock().now_ms();
+        // This segment's node deletes the locks of a script that has left it.
+        if found.table().state() != NodeState::Ready || held_locks::any(|| now_ms) {
+            return false;
+        }
+        // Only a node of this segment can deliver what waits here.
+        self.store.close_buffer();
+        if self.store.has_buffered() || self.store.stats().pending != 0 {
+            launcher.ensure(now_ms);
+            return false;
+        }
+        launcher.stop();
+        true
+    }
+
     /// A write of an orphan would count twice if the last snapshot had it too.
     fn wait_for_last_snapshot(&self) {
         let (begun, mut busy_at) = (Instant::now(), Instant::now());
@@ -81,10 +100,7 @@ impl SegmentAccess {
             std::thread::sleep(Duration::from_millis(5));
         }
         self.segment.annex().advance_to(Usage::Closed);
-        self.segment
-            .table()
-            .reason
-            .set("the server has stopped, or had no request since its start: answers are degraded");
+        self.segment.table().reason.set("the server has stopped, or has no node yet: answers are degraded");
     }
 }
 
@@ -96,44 +112,46 @@ impl Host {
         let (segment, now_ms) = (&access.segment, access.store.clock().now_ms());
         follower.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
         inspect::sample_if_due(&access.store);
+        if access.is_undecided.load(Ordering::Relaxed) {
+            return access;
+        }
+        let is_of_scripts = segment.annex().maker() == Maker::Script;
         if access.config.wants_cluster() {
             if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
                 return access;
             }
-        } else if follower.attached && segment.annex().usage() == Usage::Open && !segment.descriptors().is_hung_up() {
-            if access.clustered != is_in_cluster(segment) {
+            if let Some(server) = self.become_server(access) {
+                return server;
+            }
+        } else if segment.annex().usage() == Usage::Open && !segment.descriptors().is_hung_up() {
+            access.ensure_standalone_node(now_ms);
+            if access.source == SegmentSource::Node && access.clustered != is_in_cluster(segment) {
                 // A reload has added or removed `ephpm_kv.bind`.
                 self.move_to(access, segment.clone());
             }
-            return self.current().unwrap_or(access);
-        } else if follower.attached && !access.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
+            if !is_of_scripts {
+                return self.current().unwrap_or(access);
+            }
+        } else if !access.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
             access.wait_for_last_snapshot();
         }
-        match attach_to_node(&access.config, &access.sapi) {
+        match attach_to_node(&access.config, &access.sapi, access.sockets.of_servers()) {
             AttachResult::Attached(found) if found.origin() != segment.origin() => {
-                if let Some(launcher) = &access.launcher {
-                    if found.table().state() != NodeState::Ready {
-                        return access;
+                if access.may_leave_for(&found) && self.move_to(access, found) {
+                    follower.backlog.repeat(self);
+                    // The keys of a cluster are there anyway, and those of a snapshot are in its file.
+                    if is_of_scripts && !access.clustered && segment.annex().snapshot.path.get().is_empty() {
+                        self.move_keys(&access.store);
                     }
-                    // Only a node of the old segment can deliver what waits there.
-                    access.store.close_buffer();
-                    if access.store.has_buffered() || access.store.stats().pending != 0 {
-                        launcher.ensure(now_ms);
-                        return access;
-                    }
-                    launcher.stop();
-                }
-                if self.move_to(access, found) {
-                    if follower.attached {
-                        follower.backlog.repeat(self)
-                    } else {
-                        self.move_keys(&access.store)
-                    }
+                    segment.descriptors().let_go();
                     self.release_before(access);
                 }
             }
-            AttachResult::Refused(_) if !follower.attached => {
-                follower.next_look_ms.store(now_ms + REFUSED_LOOK_EVERY_MS, Ordering::Relaxed)
+            AttachResult::Refused(why) if is_of_scripts => {
+                follower.next_look_ms.store(now_ms + REFUSED_LOOK_EVERY_MS, Ordering::Relaxed);
+                if !access.clustered {
+                    access.stand_in(&why);
+                }
             }
             _ => {}
         }
@@ -146,9 +164,12 @@ impl Host {
         tracing::error!(%refusal, "cannot move earlier writes into the server's shared memory");
     }
 
-    /// Moves the keys of a segment that only this family has used into the current one. Counters add up. Of two
+    /// Moves the keys of a segment that no server has used into the current one. Counters add up. Of two
     /// values, that of the current segment stays.
     pub(crate) fn move_keys(&self, from: &Store) {
+        let Ok(_only_mover) = from.segment().lock_for_move(MOVE_TIMEOUT_MS) else {
+            return self.log_not_moved(Refusal::Busy);
+        };
         let mut cursor = Some(0);
         while let Some(at) = cursor {
             let (copies, next) = match from.scan(at, 256 * 1024, &|_| true) {

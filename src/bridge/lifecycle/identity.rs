@@ -6,26 +6,28 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use kv_net::dataplane::UnixAddr;
-use kv_store::config::{Config, SocketName};
+use kv_store::config::Config;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bridge::Sapi;
 
+/// A server may overwrite its arguments with a title. So they are read once, at the start of the module.
+static ARGUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let all = std::fs::read("/proc/self/cmdline").unwrap_or_default();
+    String::from_utf8_lossy(&all).split('\0').map(str::to_owned).collect()
+});
+
 /// The name of this server's state directory. It follows from the program, its user and its configuration files.
 pub(crate) fn server_name(sapi: &Sapi) -> String {
-    // A server may overwrite its arguments with a title before the module restarts.
-    static ARGUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let all = std::fs::read("/proc/self/cmdline").unwrap_or_default();
-        String::from_utf8_lossy(&all).split('\0').map(str::to_owned).collect()
-    });
     let options: &[&str] = match sapi.name.as_str() {
         "fpm-fcgi" => &["-y", "--fpm-config", "-p", "--prefix"],
         "apache2handler" => &["-f", "-d"],
         "frankenphp" => &["-c", "--config", "-r", "--root"],
+        "cli" => &[],
         _ => &["-b"],
     };
     let program = ARGUMENTS.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+    let program = if sapi.is_cli() { "php" } else { program };
     let files = option_values(&ARGUMENTS, options).filter_map(|path| std::path::absolute(path).ok());
     let files: String = files.map(|path| format!("{}\n", path.display())).collect();
     // PHP resolves links in the path of php.ini, so that path may change with each deployment.
@@ -43,22 +45,25 @@ fn option_values<'a>(arguments: &'a [String], options: &'a [&str]) -> impl Itera
     })
 }
 
-/// Where scripts find a standalone server: first one with their php.ini, then any with their module file.
-pub(crate) fn local_sockets(config: &Config, sapi: &Sapi) -> Vec<UnixAddr> {
-    match &config.socket {
-        _ if config.starts_cluster() || config.wants_cluster() && sapi.is_cli() => Vec::new(),
-        SocketName::Off => Vec::new(),
-        SocketName::Abstract(name) => vec![UnixAddr::Abstract(name.clone().into())],
-        SocketName::Path(path) => vec![UnixAddr::Path(path.clone())],
-        SocketName::Auto => {
-            let module = module_file().map(|path| path.canonicalize().unwrap_or(path)).unwrap_or_default();
-            let names = [Path::new(&sapi.ini_file), &module].map(|path| path.as_os_str().as_bytes());
-            let address = |name| {
-                UnixAddr::Abstract(format!("ephpm_kv/{}/{:016x}", config.cluster_id, xxh3_64(name)).into_bytes())
-            };
-            names.into_iter().filter(|name| !name.is_empty()).map(address).collect()
-        }
-    }
+/// Whether the command line loads the module, as in `php -d extension=ephpm_kv`.
+pub(crate) fn is_module_on_command_line() -> bool {
+    option_values(&ARGUMENTS, &["-d", "--define"])
+        .any(|entry| entry.starts_with("extension") && entry.contains("ephpm_kv"))
+}
+
+/// What a standalone server and its scripts have in common, also while it is stopped.
+pub(crate) fn host_name(config: &Config, sapi: &Sapi) -> u64 {
+    // Debian has a folder for the php.ini of each SAPI.
+    let is_of_sapi = |folder: &&Path| ["cli", "fpm", "apache2", "cgi"].iter().any(|name| folder.ends_with(name));
+    let ini = Path::new(&sapi.ini_file);
+    let place = ini.parent().filter(is_of_sapi).and_then(Path::parent).unwrap_or(ini);
+    let module = module_file().filter(|_| sapi.ini_file.is_empty());
+    xxh3_64(format!("{place:?} {module:?} {} {:?}", config.cluster_id, config.socket).as_bytes())
+}
+
+/// Like [`config_hash`], without what differs between the processes of one host.
+pub(crate) fn settings_hash(config: &Config) -> u64 {
+    config_hash(&Config { namespace: String::new(), refusal: None, secret: false, ..config.clone() })
 }
 
 /// Hash of everything that a node is started with: its settings, and which file the module is.
@@ -68,7 +73,7 @@ pub(crate) fn config_hash(config: &Config) -> u64 {
     xxh3_64(format!("{config:?} {file:?}").as_bytes())
 }
 
-fn module_file() -> Option<PathBuf> {
+pub(crate) fn module_file() -> Option<PathBuf> {
     let mut info = std::mem::MaybeUninit::<libc::Dl_info>::zeroed();
     // SAFETY: the address is one of this module's functions, and `info` is zeroed and writable. The name is the loader's.
     unsafe {

@@ -1,5 +1,4 @@
-//! Starting the node: at the first request that needs it, as a thread of the process that wins the node mutex in the
-//! segment, or as a process of its own.
+//! Starts the node: as a process of its own, or as a thread of the process that wins the node mutex in the segment.
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -8,17 +7,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kv_net::dataplane::{UnixAddr, is_served};
-use kv_node::{Job, LogSink, NodeRole, RunsAs, Start, host_address};
-use kv_store::config::{Config, Role, Runtime};
+use kv_node::{Job, LogSink, NodeRole, RunsAs, Start};
+use kv_store::config::{Config, Role, Runtime, SnapshotPath};
 use kv_store::segment::Segment;
-use kv_store::segment::annex::Usage;
+use kv_store::segment::annex::{Maker, Usage};
 use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
 use parking_lot::Mutex;
 
 use super::fork::{OfProcess, pid, with_signals_blocked};
-use super::identity::{config_hash, local_sockets};
+use super::identity::config_hash;
 use super::process;
 use super::sapi::Sapi;
+use super::sockets::Sockets;
 use crate::bridge::transport::channel::NodeQueue;
 
 /// Time between two checks of whether the segment's node is gone.
@@ -32,15 +32,27 @@ const SERVER_WAITS_MS: u64 = 3_000;
 /// How much longer than `leave_timeout_ms` the end of PHP may take.
 pub(crate) const LEAVE_SLACK: Duration = Duration::from_millis(500);
 
+/// How long the first call waits for a standalone node to listen, in milliseconds.
+const LISTEN_WAIT_MS: u64 = 2_000;
+
+/// A script that sets this variable before its first call uses a server's node, and never starts one.
+const ATTACH_ONLY_VARIABLE: &str = "EPHPM_KV_ATTACH_ONLY";
+
+/// Whether this script has asked to start no node.
+pub(crate) fn only_attaches() -> bool {
+    std::env::var_os(ATTACH_ONLY_VARIABLE).is_some()
+}
+
 /// The node, where this process runs it.
 pub(crate) struct NodeLauncher {
     config: Config,
     runtime: Runtime,
-    cli: bool,
+    sapi: Sapi,
     segment: Arc<Segment>,
     log: LogSink,
     snapshots: Option<Snapshots>,
-    local_sockets: Vec<UnixAddr>,
+    /// Where the node listens.
+    sockets: Vec<UnixAddr>,
     /// Hash of the node's settings and of the module's file.
     config_hash: u64,
     /// A request has begun: not before that.
@@ -59,18 +71,22 @@ struct Running {
 impl NodeLauncher {
     /// Starts nothing.
     pub(crate) fn new(
-        config: Config,
+        mut config: Config,
         sapi: &Sapi,
+        sockets: &Sockets,
         segment: Arc<Segment>,
         log: LogSink,
         snapshots: Option<Snapshots>,
     ) -> Self {
         kv_node::watch_panics();
+        if snapshots.is_none() {
+            config.snapshot = SnapshotPath::Off;
+        }
         Self {
             snapshots,
-            local_sockets: local_sockets(&config, sapi),
+            sockets: sockets.own(&config, sapi),
             runtime: sapi.runtime_for(&config),
-            cli: sapi.is_cli(),
+            sapi: sapi.clone(),
             config_hash: config_hash(&config),
             config,
             segment,
@@ -100,13 +116,35 @@ impl NodeLauncher {
 
     /// Whether the latest node is from before a reload to this process's settings or module.
     pub(crate) fn replaces_node(&self) -> bool {
-        self.segment.table().wanted_config_hash.load(Ordering::Acquire) == self.config_hash
-            && self.segment.annex().started_for_hash.load(Ordering::Acquire) != self.config_hash
+        let is_of_script = self.is_script() && self.segment.annex().script_node.load(Ordering::Acquire) != 0;
+        self.segment.awaits_node(self.config_hash) && !is_of_script
+    }
+
+    /// Whether this process should start a node now that waits for the running one to exit.
+    fn needs_successor(&self) -> bool {
+        self.runtime == Runtime::Process
+            && !self.sapi.is_script()
+            && self.segment.awaits_node(self.config_hash)
+            && self.segment.annex().successor_hash.load(Ordering::Acquire) != self.config_hash
+    }
+
+    /// Whether this segment is still one of several that processes of the host have made at once. Then the first node
+    /// that listens wins. Without a cluster, each master is a host.
+    pub(crate) fn may_yield(&self) -> bool {
+        match self.config.starts_cluster() {
+            true => !self.segment.table().has_had_node(),
+            false => self.sapi.is_cli() && !self.segment.annex().has_join_ended(),
+        }
+    }
+
+    /// The socket that decides which of these segments wins.
+    pub(crate) fn contested_socket(&self) -> Option<&UnixAddr> {
+        self.sockets.first().filter(|_| self.may_yield() && !self.guest.load(Ordering::Relaxed))
     }
 
     /// Another segment's node holds the host socket, and has refused this process because of `why`.
     pub(crate) fn be_guest(&self, why: &str) {
-        if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() {
+        if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() && self.config.starts_cluster() {
             let _here = self.log.install();
             tracing::warn!("cannot attach to this host's node, joining as a client: {why}");
         }
@@ -131,21 +169,26 @@ impl NodeLauncher {
     pub(crate) fn is_missing(&self, now_ms: u64) -> bool {
         let looked = now_ms < self.next_look_ms.load(Ordering::Relaxed);
         let seems_there = self.segment.table().node_pid.load(Ordering::Relaxed) != 0;
-        if looked && seems_there || !self.armed.load(Ordering::Relaxed) {
+        if looked && seems_there || !self.is_armed() {
             return false;
         }
         self.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
-        if !self.cli && self.segment.annex().script_node.load(Ordering::Acquire) != 0 {
+        if !self.sapi.is_script() && self.segment.annex().script_node.load(Ordering::Acquire) != 0 {
             self.segment.annex().server_waits_until_ms.store(now_ms + SERVER_WAITS_MS, Ordering::Relaxed);
         }
         // This only probes the lock. A running node holds it all the time.
-        self.segment.node_mutex().try_lock().is_some()
+        self.segment.node_mutex().try_lock().is_some() || self.needs_successor()
+    }
+
+    fn is_armed(&self) -> bool {
+        self.armed.load(Ordering::Relaxed) && !(self.sapi.is_script() && only_attaches())
     }
 
     /// Begins the time for which calls wait for the segment's first node, unless it has begun.
     pub(crate) fn begin_join_wait(&self, now_ms: u64) {
-        if self.armed.load(Ordering::Relaxed) {
-            let until_ms = now_ms + self.config.join_wait_ms;
+        let in_cluster = self.config.starts_cluster();
+        if self.is_armed() && (in_cluster || self.may_yield()) {
+            let until_ms = now_ms + if in_cluster { self.config.join_wait_ms } else { LISTEN_WAIT_MS };
             let _ =
                 self.segment.annex().join_until_ms.compare_exchange(0, until_ms, Ordering::AcqRel, Ordering::Relaxed);
         }
@@ -153,12 +196,16 @@ impl NodeLauncher {
 
     /// Starts the node.
     pub(crate) fn start(&self, now_ms: u64) {
-        let table = self.segment.table();
-
-        if !self.is_wanted(now_ms) || self.segment.is_damaged() || !table.may_start(now_ms, START_PAUSE_MS) {
+        if !self.is_wanted(now_ms) || self.segment.is_damaged() {
             return;
         }
-        if self.guest.load(Ordering::Relaxed) && !host_address(&self.config).is_some_and(|host| is_served(&host)) {
+        let successor_hash = &self.segment.annex().successor_hash;
+        let is_successor =
+            self.needs_successor() && successor_hash.swap(self.config_hash, Ordering::AcqRel) != self.config_hash;
+        if !self.segment.table().may_start(now_ms, START_PAUSE_MS) && !is_successor {
+            return;
+        }
+        if self.guest.load(Ordering::Relaxed) && !self.sockets.first().is_some_and(is_served) {
             // The host socket is free, so this segment's node can take it.
             self.guest.store(false, Ordering::Relaxed);
         }
@@ -182,9 +229,15 @@ impl NodeLauncher {
     }
 
     fn start_process(&self) {
-        self.renew();
         let descriptors = self.segment.descriptors();
-        let start = self.plan(RunsAs::Process);
+        let mut start =
+            self.plan(RunsAs::Process { log_owner: Some(self.sapi.founder).filter(|_| self.sapi.is_cli()) });
+        if self.is_script() && self.segment.annex().maker() != Maker::Script {
+            // It is the server's segment, so the server decides about its node.
+            (start.config_hash, start.idle_timeout) = (self.segment.wanted_hash(), Duration::ZERO);
+        } else {
+            self.renew();
+        }
         let keep = [vec![descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd()], start.files()].concat();
         let title = format!("ephpm_kv: node {}", start.node_id);
         if let Err(error) = process::detach(&title, &keep, || kv_node::run(start)) {
@@ -198,6 +251,10 @@ impl NodeLauncher {
             tracing::error!("{reason}");
             self.segment.table().reason.set(&reason);
             self.segment.annex().end_join_wait();
+        }
+        if let Some(snapshots) = self.snapshots.as_ref().filter(|_| self.sapi.is_script()) {
+            // The node must be able to give the file back to its server, whatever this script does then.
+            snapshots.file.leave_lock_to_children();
         }
     }
 
@@ -223,8 +280,8 @@ impl NodeLauncher {
     }
 
     fn plan(&self, runs_as: RunsAs) -> Start {
-        let script = self.is_script();
-        let guest = script || self.guest.load(Ordering::Relaxed);
+        let (script, is_refused) = (self.is_script(), self.guest.load(Ordering::Relaxed));
+        let guest = script || is_refused && self.config.starts_cluster();
         Start {
             node_id: if guest { self.guest_id() } else { self.config.host_id() },
             guest_id: self.guest_id(),
@@ -239,14 +296,20 @@ impl NodeLauncher {
             runs_as,
             config_hash: self.config_hash,
             snapshots: self.snapshots.clone(),
-            local_sockets: self.local_sockets.clone(),
-            log: if script { self.log.clone().errors_only() } else { self.log.clone() },
+            sockets: if is_refused { Vec::new() } else { self.sockets.clone() },
+            yields: self.may_yield(),
+            idle_timeout: self.sapi.idle_timeout(&self.config),
+            log: if script || self.sapi.is_script() && !self.config.starts_cluster() {
+                self.log.clone().errors_only()
+            } else {
+                self.log.clone()
+            },
         }
     }
 
-    /// A CLI script whose node is for itself alone.
+    /// Whether its node is a client for the host's scripts, until a server runs one.
     fn is_script(&self) -> bool {
-        self.cli && self.config.role == Role::Auto
+        self.sapi.is_script() && self.config.role == Role::Auto && self.config.starts_cluster()
     }
 
     /// The node id that a node started here has.
@@ -278,6 +341,10 @@ impl NodeLauncher {
         }
         if running.thread.is_finished() {
             let _ = running.thread.join();
+            if !self.sapi.is_cli() {
+                // FrankenPHP starts the module again at `opcache_reset()`. Calls then wait for the next node.
+                self.segment.annex().join_until_ms.store(0, Ordering::Release);
+            }
         } else {
             // The thread uses only memory that outlives it, and the module stays mapped, so the process may exit. Its
             // eventfd must stay open.

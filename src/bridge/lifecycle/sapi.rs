@@ -1,6 +1,17 @@
-//! The kind of process that PHP runs in.
+//! The kind of process that PHP runs in: a server, or a script.
 
-use kv_store::config::{Config, Runtime};
+use std::time::Duration;
+
+use kv_store::config::{Config, Role, Runtime};
+use kv_store::segment::annex::Maker;
+
+/// The variables that Laravel Octane and RoadRunner set for the PHP processes that serve their requests.
+const SERVER_VARIABLES: [&str; 2] = ["LARAVEL_OCTANE", "RR_MODE"];
+
+/// How long the node of such a server waits for the next worker. A reload may stop all workers first.
+const WORKERS_IDLE: Duration = Duration::from_secs(5);
+/// How long a node of scripts waits for the next script in a cluster. cron starts one every minute.
+const SCRIPTS_IDLE: Duration = Duration::from_secs(75);
 
 /// The server interface (SAPI) that loaded the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,35 +20,30 @@ pub struct Sapi {
     thread_safe: bool,
     /// The path of the loaded php.ini; empty: there is none.
     pub(crate) ini_file: String,
+    /// The process that has started the module.
+    pub(crate) founder: u32,
+    /// It runs on the command line, under Octane or RoadRunner.
+    is_managed: bool,
+    /// It runs on the command line, and is a server.
+    is_cli_server: bool,
 }
 
 impl Sapi {
-    /// By PHP's name for it, and whether PHP was built thread-safe.
-    pub fn new(name: &str, thread_safe: bool) -> Self {
-        Self { name: name.to_string(), thread_safe, ini_file: String::new() }
+    /// By PHP's name for it, whether PHP was built thread-safe, and the path of the loaded php.ini.
+    pub fn new(name: &str, thread_safe: bool, ini_file: String) -> Self {
+        let is_managed = name == "cli" && SERVER_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
+        let (name, founder) = (name.to_string(), std::process::id());
+        Self { name, thread_safe, ini_file, founder, is_managed, is_cli_server: is_managed }
     }
 
-    /// The same with the path of the loaded php.ini.
-    pub fn with_ini_file(self, ini_file: String) -> Self {
-        Self { ini_file, ..self }
+    /// The same with these settings: `ephpm_kv.role=member` makes any process a server.
+    pub(crate) fn with_settings(self, config: &Config) -> Self {
+        if config.role == Role::Member { self.serving() } else { self }
     }
 
-    /// Whether it is known to serve many requests. `ephpm_kv.role=member` says so for any other, such as Swoole.
-    pub(crate) fn is_server(&self) -> bool {
-        self.forks() || ["apache2handler", "frankenphp", "cli-server"].contains(&self.name.as_str())
-    }
-
-    /// Whether it writes snapshots by default. A development server should start empty.
-    pub(crate) fn is_production_server(&self) -> bool {
-        self.is_server() && self.name != "cli-server"
-    }
-
-    /// Where the node of a host with these settings runs. A standalone one is a process if PHP has no threads, so that
-    /// it can write a snapshot however the server ends.
-    pub(crate) fn runtime_for(&self, config: &Config) -> Runtime {
-        let may_fork =
-            config.runtime == Runtime::Auto && !config.starts_cluster() && self.is_server() && !self.thread_safe;
-        if may_fork { Runtime::Process } else { self.runtime(config.runtime) }
+    /// The same, as a server.
+    pub(crate) fn serving(self) -> Self {
+        Self { is_cli_server: self.is_cli(), ..self }
     }
 
     /// The command line: one script per process.
@@ -45,8 +51,60 @@ impl Sapi {
         self.name == "cli"
     }
 
+    /// On the command line, and no server.
+    pub(crate) fn is_script(&self) -> bool {
+        self.is_cli() && !self.is_cli_server
+    }
+
+    /// Whether Octane or RoadRunner runs it. Its standard output may then carry their protocol.
+    pub fn is_managed(&self) -> bool {
+        self.is_managed
+    }
+
+    /// Whether it is known to serve many requests.
+    pub(crate) fn is_server(&self) -> bool {
+        self.is_cli_server || self.forks() || ["apache2handler", "frankenphp", "cli-server"].contains(&&*self.name)
+    }
+
+    /// Whether it writes snapshots by default. A development server should start empty.
+    pub(crate) fn is_production_server(&self) -> bool {
+        self.is_managed || self.is_server() && !self.is_cli() && self.name != "cli-server"
+    }
+
+    /// What its new segments say about their maker.
+    pub(crate) fn maker(&self) -> Maker {
+        match (self.is_cli(), self.is_cli_server) {
+            (false, _) => Maker::Master,
+            (true, true) => Maker::CliServer,
+            (true, false) => Maker::Undecided,
+        }
+    }
+
+    /// Where the node runs: never [`Runtime::Auto`].
+    pub(crate) fn runtime_for(&self, config: &Config) -> Runtime {
+        // A fork of a threaded server could inherit a held lock. A script that is a container's first process would
+        // become the parent of a node process, and wait for it as for one of its own children.
+        let needs_thread = self.thread_safe && !self.is_cli() && !self.forks() || self.is_script() && self.founder == 1;
+        match config.runtime {
+            Runtime::Auto if needs_thread => Runtime::Thread,
+            Runtime::Auto => Runtime::Process,
+            fixed => fixed,
+        }
+    }
+
+    /// How long a node process waits for the next PHP process when the last one has ended.
+    pub(crate) fn idle_timeout(&self, config: &Config) -> Duration {
+        if self.is_managed {
+            WORKERS_IDLE
+        } else if self.is_script() && config.starts_cluster() {
+            kv_store::config::testing_number("EPHPM_KV_TEST_IDLE_MS").map_or(SCRIPTS_IDLE, Duration::from_millis)
+        } else {
+            Duration::ZERO
+        }
+    }
+
     /// Whether it serves requests in processes that it forks.
-    fn forks(&self) -> bool {
+    pub(crate) fn forks(&self) -> bool {
         let more_than = |name: &str, least: u32| {
             let value = std::env::var(name).ok().and_then(|value| value.trim().parse::<u32>().ok());
             value.is_some_and(|value| value > least)
@@ -65,15 +123,6 @@ impl Sapi {
     pub(crate) fn executes_itself(&self) -> bool {
         self.name == "fpm-fcgi"
     }
-
-    /// Where the node runs: never [`Runtime::Auto`].
-    fn runtime(&self, configured: Runtime) -> Runtime {
-        match configured {
-            Runtime::Auto if self.forks() => Runtime::Process,
-            Runtime::Auto => Runtime::Thread,
-            fixed => fixed,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -81,19 +130,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_is_a_process_where_workers_are_forked() {
+    fn auto_is_a_process_except_in_threaded_servers() {
         for (name, thread_safe, expected) in [
-            ("fpm-fcgi", false, Runtime::Process),
+            ("fpm-fcgi", true, Runtime::Process),
             ("apache2handler", false, Runtime::Process),
             ("apache2handler", true, Runtime::Thread),
-            ("cli", false, Runtime::Thread),
+            ("cli", true, Runtime::Process),
             ("frankenphp", true, Runtime::Thread),
             ("embed", true, Runtime::Thread),
         ] {
-            let sapi = Sapi::new(name, thread_safe);
-            assert_eq!(sapi.runtime(Runtime::Auto), expected, "{name}");
-            assert_eq!(sapi.runtime(Runtime::Thread), Runtime::Thread);
-            assert_eq!(sapi.runtime(Runtime::Process), Runtime::Process);
+            let sapi = Sapi { founder: 2, ..Sapi::new(name, thread_safe, String::new()) };
+            let runtime_for = |runtime| sapi.runtime_for(&Config { runtime, ..Config::default() });
+            assert_eq!(runtime_for(Runtime::Auto), expected, "{name}");
+            assert_eq!(runtime_for(Runtime::Thread), Runtime::Thread);
+            assert_eq!(runtime_for(Runtime::Process), Runtime::Process);
         }
     }
 }

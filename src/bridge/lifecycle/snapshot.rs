@@ -1,24 +1,25 @@
 //! The part that PHP's processes have in snapshots: they open the file, load it, and write it if no node does.
 
 use std::fs::File;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_net::dataplane::is_served;
-use kv_node::{LAST_CALLS, LogSink, host_address};
+use kv_node::{LAST_CALLS, LogSink};
 use kv_store::clock::Clock;
-use kv_store::config::{Config, Role, SnapshotPath};
+use kv_store::config::{Config, Role, SnapshotPath, SocketName};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::damage::guard;
 use kv_store::segment::descriptors::Notice;
-use kv_store::snapshot::{self, SnapshotFile, Snapshots, WRITE_TIMEOUT};
+use kv_store::snapshot::{self, SnapshotFile, WRITE_TIMEOUT};
 use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
-use super::identity::server_name;
-use super::launcher::LEAVE_SLACK;
+use super::identity::{host_name, server_name};
+use super::launcher::{LEAVE_SLACK, NodeLauncher};
 use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
 
@@ -48,46 +49,73 @@ pub(crate) fn open_file(
     kept.clone()
 }
 
+/// Tells scripts where a standalone server has its `file`, for the time in which it is stopped.
+pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) {
+    if sapi.is_production_server() && config.socket != SocketName::Off {
+        let path = file.map(SnapshotFile::path).filter(|_| !config.wants_cluster());
+        snapshot::link::set(host_name(config, sapi), path);
+    }
+}
+
+/// The snapshot of a script's stopped server; `None`: there is none. The error says why the script cannot use it.
+pub(crate) fn open_servers_file(config: &Config, sapi: &Sapi) -> io::Result<Option<Arc<SnapshotFile>>> {
+    let path = match &config.snapshot {
+        SnapshotPath::Auto => snapshot::link::get(host_name(config, sapi))?,
+        SnapshotPath::Path(path) => Some(path.clone()),
+        SnapshotPath::Off => None,
+    };
+    let Some(path) = path else { return Ok(None) };
+    let may_replace = |_| Ok(rustix::fs::access(path.parent().unwrap_or(&path), rustix::fs::Access::WRITE_OK)?);
+    match path.symlink_metadata().and_then(may_replace) {
+        Ok(()) => SnapshotFile::open(path, false).map(|file| Some(Arc::new(file))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
+    }
+}
+
 impl SegmentAccess {
-    /// Returns when the segment has its snapshot. One process loads it. If that one is killed, the next one goes on.
-    pub(crate) fn load_snapshot(&self) {
+    /// Returns `true` when the segment has its snapshot. One process loads it. If that one is killed, the next one goes
+    /// on. `false`: another segment's node runs on this host, and has newer data than any file.
+    pub(crate) fn load_snapshot(&self) -> bool {
         let must_load = &self.segment.annex().snapshot.must_load;
         while must_load.load(Ordering::Acquire) != 0 && !self.segment.is_damaged() {
             let Some(_node_mutex) = self.segment.node_mutex().try_lock() else {
                 std::thread::sleep(POLL);
                 continue;
             };
-            // If another server runs this host's node, it has newer data than any file.
-            let is_first = !host_address(&self.config).is_some_and(|address| is_served(&address));
-            if let Some(snapshots) =
-                self.snapshots.as_ref().filter(|_| is_first && must_load.load(Ordering::Acquire) != 0)
-            {
+            if let Some(snapshots) = self.snapshots.as_ref().filter(|_| must_load.load(Ordering::Acquire) != 0) {
+                let own = self.any_launcher().and_then(NodeLauncher::contested_socket);
+                let is_needless = || own.is_some_and(is_served);
+                if is_needless() || !snapshots.reserve(true, &is_needless) && is_needless() {
+                    return false;
+                }
                 let _here = self.log.as_ref().map(LogSink::install);
                 snapshots.load();
             }
             must_load.store(0, Ordering::Release);
         }
+        true
     }
-}
 
-/// Writes the changes that no node has written, unless a node runs. It may have been killed, or not started since a reload.
-pub(crate) fn save_without_node(snapshots: &Snapshots, log: &LogSink) {
-    let segment = snapshots.store.segment();
-    let is_due = segment.table().users().next().is_some() && !segment.has_node();
-    // A node that has just finished holds the mutex until its process has ended.
-    if is_due && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100) {
-        let _ = guard(|| snapshots.store.empty_buffer());
-        if !snapshots.is_current() {
-            let _here = log.install();
-            snapshots.save(true, &mut || Ok(()));
+    /// Writes the changes that no node has written, unless a node runs. It may have been killed, or not started since a reload.
+    pub(crate) fn save_without_node(&self) {
+        let (Some(snapshots), Some(log), segment) = (&self.snapshots, &self.log, &self.segment) else { return };
+        let is_due = segment.table().users().next().is_some() && !segment.has_node();
+        // A node that has just finished holds the mutex until its process has ended.
+        if is_due && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100) {
+            let _ = guard(|| snapshots.store.empty_buffer());
+            if !snapshots.is_current() {
+                let _here = log.install();
+                snapshots.save(true, &mut || Ok(()));
+            }
         }
     }
 }
 
-/// Waits for a node that is leaving, and then for its snapshot.
-pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration) {
+/// Waits for a node that is leaving, and then for its snapshot, as long as that `is_needed`.
+pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration, is_needed: impl Fn() -> bool) {
     let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
-    while segment.has_node() && begun.elapsed() < patience {
+    while segment.has_node() && is_needed() && begun.elapsed() < patience {
         if segment.annex().snapshot.writing.load(Ordering::Acquire) != 0 {
             patience = patience.max(begun.elapsed() + LEAVE_SLACK).min(leave_timeout + WRITE_TIMEOUT);
         }
@@ -105,7 +133,7 @@ pub(crate) fn move_entries(
     old.annex().advance_to(Usage::Closing);
     old.table().retire();
     old.descriptors().notify(Notice::Abandoned);
-    wait_for_node(old, Duration::from_millis(config.leave_timeout_ms));
+    wait_for_node(old, Duration::from_millis(config.leave_timeout_ms), || true);
     let node_mutex = old.node_mutex().lock_timeout(100);
     std::thread::sleep(LAST_CALLS);
 

@@ -154,7 +154,7 @@ impl Plan {
     /// Waits until nothing of this host is left: no process, no port, no socket.
     pub fn leaves_nothing(&self) {
         poll(&format!("nothing is left of {}", self.name), Duration::from_secs(10), || {
-            let (nodes, sockets) = (proc::nodes(&self.name), proc::unix_sockets(&self.host_socket()));
+            let (nodes, sockets) = (proc::own_nodes(&self.name), proc::unix_sockets(&self.host_socket()));
             let free = proc::port_is_free(self.port);
             if nodes.is_empty() && sockets.is_empty() && free {
                 return Ok(());
@@ -245,7 +245,7 @@ fn contained(command: &Command, script: &str) -> Command {
 }
 
 impl Fpm {
-    /// Starts the master and waits until it serves; the node starts at the first request.
+    /// Starts the master and waits until it serves.
     pub fn start(plan: &Plan) -> Self {
         Self::start_in(plan, TempDir::new().expect("a directory"))
     }

@@ -38,7 +38,7 @@ pub fn start_all(plans: &[Plan]) -> Vec<Fpm> {
 /// Waits until each client's host is ready under its own node id and sees `members` members.
 pub fn ready(clients: &[Client], members: usize) {
     poll(&format!("{} hosts ready with {members} members", clients.len()), Duration::from_secs(20), || {
-        // Query every host in each round, because only a request starts a node.
+        // Query every host in each round, because only a request replaces a node that has ended.
         let infos: Vec<_> = clients.iter().map(|client| (client, client.info())).collect();
         let is_ready = |client: &Client, info: &Info| {
             info.state == "ready" && info.live.len() == members && info.node_id == client.host

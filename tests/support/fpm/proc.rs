@@ -68,6 +68,11 @@ pub fn nodes(node_id: &str) -> Vec<u32> {
     all().into_iter().filter(|pid| comm(*pid) == NODE_COMM && command_line(*pid).contains(&title)).collect()
 }
 
+/// Like [`nodes`], without the clients whose ids begin with this one.
+pub fn own_nodes(node_id: &str) -> Vec<u32> {
+    nodes(node_id).into_iter().filter(|pid| command_line(*pid).ends_with(&format!("node {node_id}"))).collect()
+}
+
 /// The number and target of each open descriptor.
 pub fn descriptors(pid: u32) -> Vec<(u32, String)> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();

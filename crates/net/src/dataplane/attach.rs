@@ -47,8 +47,9 @@ pub enum Attached {
     Refused(String),
 }
 
-/// Answers each connection to `listener` with the result of `hand_out`. Runs until it is dropped.
-pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Result<Descriptors, String>) {
+/// Answers each connection to `listener` with the result of `hand_out`. `None` closes it, which the caller takes for a
+/// missing listener. Runs until it is dropped.
+pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Option<Result<Descriptors, String>>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -56,7 +57,7 @@ pub async fn serve(listener: HostListener, hand_out: impl Fn(Credentials) -> Res
         };
         let Ok(credentials) = stream.peer_cred() else { continue };
         let caller = Credentials { uid: credentials.uid(), pid: credentials.pid().unwrap_or(0) };
-        let answer = hand_out(caller);
+        let Some(answer) = hand_out(caller) else { continue };
         if let Err(reason) = &answer {
             tracing::info!(user = caller.uid, pid = caller.pid, "refused to attach a process: {reason}");
         }
@@ -91,6 +92,8 @@ pub fn attach(address: &UnixAddr, timeout: Duration) -> Attached {
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
                 Attached::NoListener
             }
+            // The node has ended before it accepted the connection.
+            io::ErrorKind::ConnectionReset => Attached::NoListener,
             _ => Attached::Refused(format!("{address}: {error}")),
         },
     }
@@ -113,6 +116,9 @@ fn ask(address: &UnixAddr, timeout: Duration) -> io::Result<Attached> {
             result => break result?,
         }
     };
+    if received.bytes == 0 {
+        return Ok(Attached::NoListener);
+    }
     let descriptors: Vec<OwnedFd> = ancillary
         .drain()
         .filter_map(|message| match message {
@@ -161,9 +167,9 @@ mod tests {
         runtime.spawn(serve(listener, move |caller| {
             assert_eq!(caller, me);
             if refuses.load(std::sync::atomic::Ordering::Relaxed) {
-                return Err("not today".to_string());
+                return Some(Err("not today".to_string()));
             }
-            made.duplicate().map_err(|error| error.to_string())
+            Some(made.duplicate().map_err(|error| error.to_string()))
         }));
         let Attached::Segment(got) = ask(&address) else { panic!("no segment") };
         let inode = |text: &str| text.rsplit(':').next().map(str::to_owned);

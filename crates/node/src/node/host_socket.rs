@@ -1,16 +1,25 @@
 //! Where the processes of a host meet: the socket on which the node hands its segment out to further processes, and
 //! the one on which processes of the segment call it.
 
+use std::io;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kv_net::dataplane::UnixAddr;
 use kv_net::dataplane::attach::{self, Credentials};
-use kv_net::dataplane::server::{self, HostListener};
+use kv_net::dataplane::server;
 use kv_store::config::{Config, SocketName};
 use kv_store::segment::Segment;
+use kv_store::segment::annex::Maker;
 use kv_store::segment::descriptors::Descriptors;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::{RunsAs, Start};
+
+/// How long a node of this segment that was killed may still hold its sockets: its claim is free a moment before.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The host's socket, by `ephpm_kv.socket`; `None`: this host's processes do not meet.
 pub fn host_address(config: &Config) -> Option<UnixAddr> {
@@ -30,51 +39,95 @@ pub fn calls_address(segment: &Segment) -> UnixAddr {
 
 /// How an attaching process gets its write end of the lifeline.
 #[derive(Clone, Copy)]
-pub(super) enum Lifeline {
+enum Lifeline {
     /// The node is a thread, and copies that of its process.
     Copied,
     /// The node is a process and holds none, so it opens a new one.
     Revived,
-    /// It gets none: a standalone node ends with its server.
+    /// It gets none: a standalone node ends with its master.
     Withheld,
 }
 
-/// The host's socket, while the node hands its segment out there.
+/// The sockets on which the node hands its segment out.
 pub(super) struct HostSockets {
-    task: tokio::task::JoinHandle<()>,
-    path: Option<PathBuf>,
+    segment: Arc<Segment>,
+    lifeline: Lifeline,
+    /// The host has ended with its last process, even if the node has not noticed that yet.
+    ends_at_hang_up: bool,
+    /// Notified whenever a process gets the segment.
+    pub(super) attached: Arc<Notify>,
+    serving: Vec<(tokio::task::JoinHandle<()>, UnixAddr)>,
 }
 
 impl HostSockets {
-    /// Listens at `address`. Errors: as [`server::bind_unix`].
-    pub(super) fn listen(address: &UnixAddr) -> std::io::Result<HostListener> {
-        server::bind_unix(address)
+    /// Listens nowhere yet.
+    pub(super) fn new(start: &Start) -> Self {
+        let is_standalone = !start.config.starts_cluster();
+        let lifeline = match start.runs_as {
+            _ if is_standalone && start.segment.annex().maker() == Maker::Master => Lifeline::Withheld,
+            RunsAs::Thread { .. } => Lifeline::Copied,
+            RunsAs::Process { .. } => Lifeline::Revived,
+        };
+        let ends_at_hang_up = is_standalone && start.idle_timeout.is_zero();
+        Self {
+            segment: start.segment.clone(),
+            lifeline,
+            ends_at_hang_up,
+            attached: Arc::default(),
+            serving: Vec::new(),
+        }
     }
 
-    /// Passes `segment` to the processes that may have it.
-    pub(super) fn begin(listener: HostListener, address: &UnixAddr, segment: Arc<Segment>, lifeline: Lifeline) -> Self {
+    /// Passes the segment to the processes that connect to `address` and may have it. Errors: as [`server::bind_unix`].
+    pub(super) async fn listen(&mut self, address: &UnixAddr) -> io::Result<()> {
+        let listener = after_predecessor(&self.segment, || server::bind_unix(address)).await?;
+        let (segment, attached) = (self.segment.clone(), self.attached.clone());
+        let Self { lifeline, ends_at_hang_up, .. } = *self;
         let serving = attach::serve(listener, move |caller| {
-            admit(&segment, caller)?;
-            duplicate(&segment, lifeline).map_err(|error| error.to_string())
+            if ends_at_hang_up && segment.descriptors().is_hung_up() {
+                return None;
+            }
+            let answer = admit(&segment, caller)
+                .and_then(|()| duplicate(&segment, lifeline).map_err(|error| error.to_string()))
+                .inspect(|_| attached.notify_one());
+            Some(answer)
         });
-        let path = match address {
-            UnixAddr::Path(path) => Some(path.clone()),
-            UnixAddr::Abstract(_) => None,
-        };
-        Self { task: tokio::spawn(serving), path }
+        self.serving.push((tokio::spawn(serving), address.clone()));
+        Ok(())
+    }
+
+    /// Whether any process can attach.
+    pub(super) fn is_listening(&self) -> bool {
+        !self.serving.is_empty()
     }
 }
 
 impl Drop for HostSockets {
     fn drop(&mut self) {
-        self.task.abort();
-        if let Some(path) = &self.path {
-            let _ = std::fs::remove_file(path);
+        for (task, address) in &self.serving {
+            task.abort();
+            if let UnixAddr::Path(path) = address {
+                let _ = std::fs::remove_file(path);
+            }
         }
     }
 }
 
-fn duplicate(segment: &Segment, lifeline: Lifeline) -> std::io::Result<Descriptors> {
+/// Binds. If the address is in use, retries for as long as a killed node of this segment may hold it.
+pub(super) async fn after_predecessor<T>(segment: &Segment, bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let until = Instant::now() + PREDECESSOR_TIMEOUT;
+    let may_be_held = || segment.table().has_had_node() || segment.annex().has_join_ended();
+    loop {
+        match bind() {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_be_held() && Instant::now() < until => {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+fn duplicate(segment: &Segment, lifeline: Lifeline) -> io::Result<Descriptors> {
     let all = segment.descriptors();
 
     let again = |fd| rustix::io::fcntl_dupfd_cloexec(fd, 3);

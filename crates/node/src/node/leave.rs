@@ -27,6 +27,38 @@ pub async fn find_owners(node: &Arc<Node>, until: Instant) {
     }
 }
 
+/// Does what a leave does for the host's writes and locks, but the node stays.
+pub(super) async fn deliver(node: &Arc<Node>, deadline: Instant) {
+    let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
+    node.end_rest();
+    while !send_pending(node) && !no_successor_expected(node, !node.peers.view().quorum) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    if node.ownership.holds_any() {
+        flush(node, deadline).await;
+    }
+}
+
+/// Sends the shares and buffered increments that wait. Returns whether the owners have everything.
+fn send_pending(node: &Arc<Node>) -> bool {
+    // If an owner reports that it did not apply an unanswered call, this host must still count it.
+    node.read_mail();
+    node.router.send_buffered();
+    let resolved = node.segment.table().unresolved.load(Ordering::Relaxed) == 0 && node.router.is_buffer_delivered();
+    let (foreign, _) = node.replicator.tick();
+    node.handoff.take(foreign);
+    resolved && node.handoff.all_delivered()
+}
+
+/// Sends this host's changes to every peer, and waits for their acknowledgements.
+async fn flush(node: &Arc<Node>, deadline: Instant) {
+    for node_id in node.peers.up() {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let (_, foreign) = node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
+        node.handoff.take(foreign);
+    }
+}
+
 /// Whether another member is eligible to take this node's slots.
 fn has_successor(node: &Node) -> bool {
     node.peers.view().owners_eligible().iter().any(|member| !member.is_me)
@@ -72,15 +104,10 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     node.membership.lock().set_phase(Phase::Leaving);
     gossip.set_phase(Phase::Leaving).await;
     loop {
-        // If an owner reports that it did not apply an unanswered call, this host must still count it.
-        node.read_mail();
-        node.router.send_buffered();
-        let resolved = table.unresolved.load(Ordering::Relaxed) == 0 && node.router.is_buffer_delivered();
-        let (foreign, _) = node.replicator.tick();
-        node.handoff.take(foreign);
+        let is_delivered = send_pending(node);
         // The node may notice a partition only during the leave.
         lost_quorum |= !node.peers.view().quorum;
-        let nothing_held = !node.ownership.holds_any() && node.handoff.all_delivered() && resolved;
+        let nothing_held = !node.ownership.holds_any() && is_delivered;
         if nothing_held || no_successor_expected(node, lost_quorum) || Instant::now() >= deadline {
             break;
         }
@@ -93,11 +120,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     node.router.give_up();
     node.ownership.close();
     // Flush the changes that arrived while the slots moved.
-    for node_id in node.peers.up() {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let (_, foreign) = node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
-        node.handoff.take(foreign);
-    }
+    flush(node, deadline).await;
     // The last replies are still in flight, and a thread that was paused during a call may count only now.
     let acks_deadline = Instant::now() + LAST_ACKS_TIMEOUT;
     loop {

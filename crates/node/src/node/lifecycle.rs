@@ -1,6 +1,5 @@
 //! From binding the ports to leaving the cluster.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,17 +25,16 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::diagnosis::probe_seeds;
-use super::host_socket::{HostSockets, Lifeline, calls_address, host_address};
-use super::leave::{find_owners, leave};
+use super::host_socket::{HostSockets, after_predecessor, calls_address, host_address};
+use super::idle::Idle;
+use super::leave::{deliver, find_owners, leave};
 use super::serve::{HostHandler, PeerHandler};
 use super::shutdown::Shutdown;
-use super::{Job, NodeRole, RunsAs, Start, rest, timers};
+use super::snapshots::Requests;
+use super::{Job, NodeRole, Start, rest, timers};
 
 /// Time between two attempts to bind a port that is in use.
 const BIND_RETRY: Duration = Duration::from_millis(100);
-
-/// How long a node of this segment that was killed may still hold its sockets: its claim is free a moment before.
-const PREDECESSOR_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Attempts to find a port that is free on both protocols.
 const PORT_TRIES: u32 = 16;
@@ -55,33 +53,30 @@ struct Ports {
 }
 
 /// Lives until its orders are to stop.
-pub(super) async fn live(start: Start) {
-    let Start { mut config, mut node_role, mut client, mut node_id, guest_id, segment, runs_as, config_hash, .. } =
-        start;
-    let lifeline = if matches!(runs_as, RunsAs::Process) { Lifeline::Revived } else { Lifeline::Copied };
+pub(super) async fn live(start: Start, saves: Option<Requests>) {
+    let mut host_sockets = HostSockets::new(&start);
+    let Start { mut config, mut node_role, mut client, mut node_id, segment, .. } = start;
     let begun = Instant::now();
-    let mut shutdown = match Shutdown::new(runs_as, &segment, &config, config_hash) {
+    let mut shutdown = match Shutdown::new(start.runs_as, &segment, &config, start.config_hash, start.log) {
         Ok(shutdown) => shutdown,
         Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
     };
-    let mut host_sockets = None;
-    if let Some(address) = host_address(&config) {
-        if node_role == NodeRole::Host {
-            match after_predecessor(&segment, || HostSockets::listen(&address)).await {
-                Ok(listener) => {
-                    host_sockets = Some(HostSockets::begin(listener, &address, segment.clone(), lifeline));
-                }
-                // Another node was faster. This segment's processes move to its segment.
-                Err(_) if !segment.table().has_had_node() && is_served(&address) => return,
-                Err(error) if is_served(&address) => {
-                    tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
-                    (node_role, client, node_id) = (NodeRole::Guest, true, guest_id);
-                }
-                Err(error) => {
-                    tracing::error!(%address, %error, "cannot listen on the host socket (ephpm_kv.socket): other processes cannot attach");
-                }
+    if let Some(address) = start.sockets.first() {
+        match host_sockets.listen(address).await {
+            Ok(()) => {}
+            // Another node was faster. This segment's processes move to its segment.
+            Err(_) if start.yields && is_served(address) => return,
+            Err(_) if node_role == NodeRole::Script => {}
+            Err(error) if is_served(address) => {
+                tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
+                (node_role, client, node_id) = (NodeRole::Guest, true, start.guest_id);
+            }
+            Err(error) => {
+                tracing::error!(%address, %error, "cannot listen on the host socket (ephpm_kv.socket): other processes cannot attach");
             }
         }
+    }
+    if let Some(address) = host_address(&config) {
         shutdown.end_without(address, node_role);
     }
     let options = StoreOptions { clustered: true, value_max: config.value_max };
@@ -168,6 +163,11 @@ pub(super) async fn live(start: Start) {
     if !others && !address.ip().is_loopback() {
         tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
     }
+    if host_sockets.is_listening() {
+        let node = node.clone();
+        let secure = Box::new(move || Box::pin(secure(node.clone(), begun, saves.clone())) as _);
+        shutdown.stay(Idle { timeout: start.idle_timeout, attached: host_sockets.attached.clone(), secure });
+    }
     let take = &mut |job| take_job(&node, job);
     let timeout = shutdown.take_jobs(take).await;
     // A process that starts now must not attach to a segment that leaves.
@@ -191,6 +191,18 @@ pub(super) async fn live(start: Start) {
     }
     let _ = stop_serving.send(true);
     tracing::info!("left the cluster");
+}
+
+/// Puts all that this host has counted and written on other hosts and in its snapshot. `begun`: the node's start.
+/// `false`: it is a client that has found no member, as on a laptop, and need not stay.
+async fn secure(node: Arc<Node>, begun: Instant, saves: Option<Requests>) -> bool {
+    let timeout = Duration::from_millis(node.config.leave_timeout_ms);
+    let deadline = Instant::now() + timeout;
+    find_owners(&node, begun + timeout).await;
+    deliver(&node, deadline).await;
+    Requests::save(saves).await;
+    let view = node.peers.view();
+    node.segment.table().state() == NodeState::Ready || view.members.iter().any(|member| !member.info.client)
 }
 
 /// The host's own node as a seed, if it may be running: `ephpm_kv.join` need not name it.
@@ -308,20 +320,6 @@ async fn calls_listener(segment: &Segment) -> Option<server::HostListener> {
         Err(error) => {
             tracing::error!(%error, "cannot listen for calls of PHP processes: they count locally (degraded)");
             None
-        }
-    }
-}
-
-/// Binds. If the address is in use, retries for as long as a killed node of this segment may hold it.
-async fn after_predecessor<T>(segment: &Segment, bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let until = Instant::now() + PREDECESSOR_TIMEOUT;
-    let may_be_held = || segment.table().has_had_node();
-    loop {
-        match bind() {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_be_held() && Instant::now() < until => {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            result => return result,
         }
     }
 }

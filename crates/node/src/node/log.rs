@@ -6,6 +6,7 @@ use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_store::config::LogTarget;
 use kv_store::error::SetupError;
@@ -21,7 +22,7 @@ static LAST: Mutex<Option<Arc<OwnedFd>>> = Mutex::new(None);
 #[derive(Clone)]
 pub struct LogSink {
     descriptor: Arc<OwnedFd>,
-    syslog: bool,
+    syslog: Arc<AtomicBool>,
     level: tracing::Level,
 }
 
@@ -38,14 +39,26 @@ impl LogSink {
             LogTarget::File(path) => {
                 OpenOptions::new().create(true).append(true).open(path).map_err(|e| setup(&e))?.into()
             }
-            // Not libc's syslog(): it keeps a descriptor for the whole process, and the node has a table of its own.
-            LogTarget::Syslog => {
-                let socket = UnixDatagram::unbound().map_err(|e| setup(&e))?;
-                socket.connect("/dev/log").map_err(|e| setup(&e))?;
-                socket.into()
-            }
+            LogTarget::Syslog => connect_to_syslog().map_err(|e| setup(&e))?,
         };
-        Ok(Self { descriptor: replace_last(descriptor), syslog: *target == LogTarget::Syslog, level })
+        let syslog = Arc::new(AtomicBool::new(*target == LogTarget::Syslog));
+        Ok(Self { descriptor: replace_last(descriptor), syslog, level })
+    }
+
+    /// Whether it is a pipe, a socket or a terminal. The program at the other end may wait until it is closed.
+    pub(super) fn is_stream(&self) -> bool {
+        let is_file = |stat: rustix::fs::Stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_file();
+        !self.syslog.load(Ordering::Relaxed) && !rustix::fs::fstat(&*self.descriptor).is_ok_and(is_file)
+    }
+
+    /// Closes a stream, and logs to the system log from now on, if there is one.
+    pub(super) fn leave_stream(&self) {
+        if !self.is_stream() {
+            return;
+        }
+        if let Ok(other) = connect_to_syslog().or_else(|_| UnixDatagram::unbound().map(OwnedFd::from)) {
+            self.syslog.store(replace(&self.descriptor, &other), Ordering::Relaxed);
+        }
     }
 
     /// The same destination for errors only.
@@ -82,20 +95,30 @@ impl LogSink {
 /// rotation, and descriptors do not pile up.
 fn replace_last(descriptor: OwnedFd) -> Arc<OwnedFd> {
     let mut last = LAST.lock();
-    if let Some(kept) = &*last {
-        // SAFETY: both are open. The call closes the second one's file atomically, as intended.
-        if unsafe { libc::dup3(descriptor.as_raw_fd(), kept.as_raw_fd(), libc::O_CLOEXEC) } >= 0 {
-            return kept.clone();
-        }
+    if let Some(kept) = last.as_ref().filter(|kept| replace(kept, &descriptor)) {
+        return kept.clone();
     }
     last.insert(Arc::new(descriptor)).clone()
+}
+
+/// Points `kept` at the file of `new`. Returns whether that has worked.
+fn replace(kept: &OwnedFd, new: &OwnedFd) -> bool {
+    // SAFETY: both are open. The call closes the file of `kept` atomically, as intended.
+    unsafe { libc::dup3(new.as_raw_fd(), kept.as_raw_fd(), libc::O_CLOEXEC) >= 0 }
+}
+
+/// Not libc's syslog(): it keeps a descriptor for the whole process, and the node has a table of its own.
+fn connect_to_syslog() -> std::io::Result<OwnedFd> {
+    let socket = UnixDatagram::unbound()?;
+    socket.connect("/dev/log")?;
+    Ok(socket.into())
 }
 
 impl<'a> MakeWriter<'a> for LogSink {
     type Writer = LogLine;
 
     fn make_writer(&'a self) -> LogLine {
-        let start = if self.syslog {
+        let start = if self.syslog.load(Ordering::Relaxed) {
             format!("{SYSLOG_PRIORITY}ephpm_kv[{}]: ", std::process::id())
         } else {
             "ephpm_kv: ".to_string()

@@ -6,6 +6,7 @@ mod failure;
 pub mod fault_injection;
 mod gossip_numbers;
 mod host_socket;
+mod idle;
 mod inspect;
 #[cfg(feature = "testing")]
 pub mod internals;

@@ -1,5 +1,6 @@
 //! Waits for the events that stop a node. In a PHP process it also receives the calls of PHP threads.
 
+use std::cell::Cell;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
@@ -13,15 +14,17 @@ use kv_store::config::Config;
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::descriptors::Notice;
+use kv_store::segment::holder::Process;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-use super::{Job, NodeRole, RunsAs};
+use super::idle::Idle;
+use super::{Job, LogSink, NodeRole, RunsAs};
 
 /// After a signal to end: how long the PHP processes, which may have got it too, are waited for.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time between two checks of the wanted config hash.
+/// Time between two checks of the wanted config hash, and of the process whose standard error is the log.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Time between two checks of a guest whether the host's node is gone.
@@ -47,12 +50,13 @@ struct ProcessWatch {
     segment: Arc<Segment>,
     config_hash: u64,
     in_cluster: bool,
-    /// Hangs up when no PHP process of the segment is left.
-    hangup: AsyncFd<OwnedFd>,
     /// SIGTERM, SIGQUIT and SIGINT.
     signals: AsyncFd<OwnedFd>,
-    stop_at: Option<Instant>,
-    looks: tokio::time::Interval,
+    stop_at: Cell<Option<Instant>>,
+    idle: Option<Idle>,
+    log: LogSink,
+    /// The process on the command line that the log belongs to.
+    log_owner: Option<u32>,
 }
 
 /// Registers with this runtime a descriptor that must outlive it.
@@ -66,17 +70,24 @@ fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
 
 impl Shutdown {
     /// Of a node that runs at `runs_as`. Must run on the node's runtime.
-    pub(super) fn new(runs_as: RunsAs, segment: &Arc<Segment>, config: &Config, config_hash: u64) -> io::Result<Self> {
+    pub(super) fn new(
+        runs_as: RunsAs,
+        segment: &Arc<Segment>,
+        config: &Config,
+        config_hash: u64,
+        log: LogSink,
+    ) -> io::Result<Self> {
         let of = match runs_as {
             RunsAs::Thread { jobs, wake_fd } => ShutdownSource::Thread { jobs, wake_fd: watch(wake_fd)? },
-            RunsAs::Process => ShutdownSource::Process(Box::new(ProcessWatch {
+            RunsAs::Process { log_owner } => ShutdownSource::Process(Box::new(ProcessWatch {
                 segment: segment.clone(),
                 config_hash,
                 in_cluster: config.starts_cluster(),
-                hangup: watch(segment.descriptors().hangup.as_raw_fd())?,
                 signals: signals()?,
-                stop_at: None,
-                looks: tokio::time::interval(LOOK_EVERY),
+                stop_at: Cell::new(None),
+                idle: None,
+                log,
+                log_owner,
             })),
         };
         Ok(Self {
@@ -85,6 +96,13 @@ impl Shutdown {
             leave_timeout: Duration::from_millis(config.leave_timeout_ms),
             host: None,
         })
+    }
+
+    /// From now on a node process outlives its last PHP process, if `idle` has a timeout.
+    pub(super) fn stay(&mut self, idle: Idle) {
+        if let ShutdownSource::Process(process) = &mut self.of {
+            process.idle = Some(idle).filter(|idle| !idle.timeout.is_zero());
+        }
     }
 
     /// The node is a guest while another node listens at `host`.
@@ -163,39 +181,78 @@ async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: &mut dyn F
 }
 
 impl ProcessWatch {
-    async fn wait(&mut self) {
-        loop {
-            let Self { segment, config_hash, in_cluster, hangup, signals, stop_at, looks } = self;
-            let wanted =
-                if *in_cluster { &segment.table().wanted_config_hash } else { &segment.annex().standalone_hash };
-            if wanted.load(Ordering::Acquire) != *config_hash {
-                tracing::info!("the settings or the module have changed: exiting so that a new node can start");
-                return;
-            }
-            let deadline = async {
-                match stop_at {
-                    Some(at) => tokio::time::sleep_until(*at).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                notice = next_notice(hangup) => if notice == Notice::Abandoned {
-                    tracing::info!("no PHP process is left, or the server has moved to another segment");
-                    // In a cluster, a new server may have attached at this very moment.
-                    if !*in_cluster {
-                        segment.annex().advance_to(Usage::Closing);
-                    }
-                    return;
-                },
-                () = deadline => return,
-                () = told(signals) => if stop_at.is_none() {
-                    tracing::info!("received a termination signal");
-                    *stop_at = Some(Instant::now() + SIGNAL_TIMEOUT);
-                },
-                // A master of an earlier release sends no notice.
-                _ = looks.tick(), if *in_cluster => {}
-            }
+    /// Waits for a reason to exit.
+    async fn wait(&self) {
+        // A process may attach between a hang-up and the read that would report it.
+        let _ = rustix::io::ioctl_fionbio(&self.segment.descriptors().hangup, true);
+        tokio::select! {
+            () = self.watch_lifeline() => {}
+            () = self.watch_signals() => {}
+            // A master of an earlier release sends no notice.
+            () = self.poll_settings(), if self.in_cluster => {}
+            () = self.watch_log_owner() => {}
         }
+    }
+
+    fn is_outdated(&self) -> bool {
+        let is_outdated = self.segment.wanted_hash() != self.config_hash;
+        if is_outdated {
+            tracing::info!("the settings or the module have changed: exiting so that a new node can start");
+        }
+        is_outdated
+    }
+
+    async fn poll_settings(&self) {
+        while !self.is_outdated() {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn watch_lifeline(&self) {
+        while !self.is_outdated() {
+            // tokio never forgets a hang-up, so each round registers the descriptor again.
+            let notice = match watch(self.segment.descriptors().hangup.as_raw_fd()) {
+                Ok(hangup) => next_notice(&hangup).await,
+                Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
+            };
+            if notice == Some(Notice::Reloaded) || notice.is_none() && self.next_process_comes().await {
+                continue;
+            }
+            tracing::info!("no PHP process is left, or the server has moved to another segment");
+            // In a cluster, a new server may have attached at this very moment.
+            if !self.in_cluster {
+                self.segment.annex().advance_to(Usage::Closing);
+            }
+            return;
+        }
+    }
+
+    async fn next_process_comes(&self) -> bool {
+        let Some(idle) = self.idle.as_ref().filter(|_| self.stop_at.get().is_none()) else { return false };
+        self.log.leave_stream();
+        idle.wait(&self.segment).await
+    }
+
+    async fn watch_signals(&self) {
+        if self.stop_at.get().is_none() {
+            told(&self.signals).await;
+            tracing::info!("received a termination signal");
+            let is_idle = self.idle.is_some() && self.segment.descriptors().is_hung_up();
+            self.stop_at.set(Some(Instant::now() + if is_idle { Duration::ZERO } else { SIGNAL_TIMEOUT }));
+        }
+        tokio::time::sleep_until(self.stop_at.get().unwrap_or_else(Instant::now)).await;
+    }
+
+    /// A shell or cron waits until a script's output is closed. Never ends.
+    async fn watch_log_owner(&self) {
+        if let Some(owner) = self.log_owner.filter(|_| self.log.is_stream()) {
+            let owner = Process::with_id(owner);
+            while owner.is_some_and(|owner| !owner.is_gone()) {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            self.log.leave_stream();
+        }
+        std::future::pending().await
     }
 }
 
@@ -233,17 +290,20 @@ async fn told(signals: &AsyncFd<OwnedFd>) {
     }
 }
 
-/// Waits for a notice on the lifeline. A hang-up counts as [`Notice::Abandoned`].
-async fn next_notice(hangup: &AsyncFd<OwnedFd>) -> Notice {
+/// Waits for a notice on the lifeline; `None`: it has hung up.
+async fn next_notice(hangup: &AsyncFd<OwnedFd>) -> Option<Notice> {
     let mut byte = [0];
     while let Ok(mut ready) = hangup.readable().await {
         match rustix::io::read(hangup.get_ref(), &mut byte) {
-            Ok(1) if byte != [Notice::Abandoned as u8] => return Notice::Reloaded,
+            Ok(1) if byte == [Notice::Abandoned as u8] => return Some(Notice::Abandoned),
+            Ok(1) => return Some(Notice::Reloaded),
             Ok(_) => break,
+            // A process has attached since the hang-up.
+            Err(_) if ready.ready().is_read_closed() => return Some(Notice::Reloaded),
             Err(_) => ready.clear_ready(),
         }
     }
-    Notice::Abandoned
+    None
 }
 
 /// Waits for the eventfd and resets it.

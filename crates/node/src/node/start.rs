@@ -16,12 +16,13 @@ use kv_store::record::RequestId;
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::descriptors::Descriptors;
+use kv_store::segment::mutex::Guard;
 use kv_store::segment::table::NodeState;
-use kv_store::snapshot::Snapshots;
+use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
 use tokio::sync::oneshot;
 
 use super::log::LogSink;
-use super::snapshots::Writer;
+use super::snapshots::{Requests, Writer};
 use super::{failure, lifecycle, standalone};
 use crate::router::Done;
 
@@ -75,7 +76,10 @@ pub enum RunsAs {
         wake_fd: RawFd,
     },
     /// A process of its own, which ends when no PHP process of the segment is left.
-    Process,
+    Process {
+        /// The process on the command line whose standard error may be the log. The node closes that when it has ended.
+        log_owner: Option<u32>,
+    },
 }
 
 /// The role of the node on its host.
@@ -112,8 +116,12 @@ pub struct Start {
     pub log: LogSink,
     /// The snapshots that it writes.
     pub snapshots: Option<Snapshots>,
-    /// The host sockets of a standalone node.
-    pub local_sockets: Vec<UnixAddr>,
+    /// Where it hands its segment out. In a cluster that is at most one socket.
+    pub sockets: Vec<UnixAddr>,
+    /// The node exits if another node has the first of `sockets`, so that the processes attach there.
+    pub yields: bool,
+    /// How long a node process waits for the next PHP process when the last one has ended.
+    pub idle_timeout: Duration,
 }
 
 impl Start {
@@ -129,8 +137,7 @@ impl Start {
 /// of its own, so that PHP's children inherit none of the node's descriptors, and the node holds none of PHP's.
 pub fn run(start: Start) {
     let segment = start.segment.clone();
-    // Other processes hold it only for a moment, to probe it.
-    let Ok((node_mutex, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) else { return };
+    let Some(node_mutex) = take_node_mutex(&segment, &start) else { return };
     if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
@@ -138,6 +145,9 @@ pub fn run(start: Start) {
     }
     let table = segment.table();
     forget_predecessor(&segment);
+    if start.node_role != NodeRole::Script {
+        segment.annex().started_for_hash.store(segment.wanted_hash(), Ordering::Release);
+    }
     let in_cluster = start.config.starts_cluster();
     segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
     match (in_cluster, start.config.refusal.as_deref()) {
@@ -148,8 +158,8 @@ pub fn run(start: Start) {
     table.node_pid.store(std::process::id(), Ordering::Release);
     let guard = start.log.install();
     let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
-    let mut panic = failure::next_panic();
-    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, &mut panic)));
+    let (mut panic, saves) = (failure::next_panic(), writer.as_ref().map(Writer::requests));
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, saves, &mut panic)));
     let reason = match ended {
         Ok(Ok(reason)) => reason,
         Ok(Err(error)) => error.to_string(),
@@ -179,6 +189,21 @@ pub fn run(start: Start) {
     std::mem::forget(node_mutex);
 }
 
+/// `None`: another node runs. After a reload with changes, a node process waits for its predecessor to exit.
+fn take_node_mutex<'a>(segment: &'a Segment, start: &Start) -> Option<Guard<'a>> {
+    let deadline = Instant::now() + Duration::from_millis(start.config.leave_timeout_ms) + WRITE_TIMEOUT;
+    let may_wait = matches!(start.runs_as, RunsAs::Process { .. }) && start.node_role != NodeRole::Script;
+    loop {
+        // Other processes hold it only for a moment, to probe it.
+        if let Ok((node_mutex, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) {
+            return Some(node_mutex).filter(|_| segment.annex().usage() != Usage::Closing);
+        }
+        if !may_wait || !segment.awaits_node(start.config_hash) || segment.is_damaged() || Instant::now() >= deadline {
+            return None;
+        }
+    }
+}
+
 /// Clears the state that a previous node left in the table.
 pub fn forget_predecessor(segment: &Segment) {
     let table = segment.table();
@@ -190,7 +215,7 @@ pub fn forget_predecessor(segment: &Segment) {
     table.set_lease_status_held(false);
     table.set_complete(false, table.copies_dropped());
     segment.annex().snapshot.writing.store(0, Ordering::Release);
-    segment.annex().started_for_hash.store(table.wanted_config_hash.load(Ordering::Acquire), Ordering::Release);
+    segment.annex().is_idle.store(0, Ordering::Release);
     // A node that was killed took the answers to these with it.
     let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
     segment.metrics().lose(Lost::Unresolved, unresolved);
@@ -204,7 +229,11 @@ pub(super) async fn damaged(segment: &Segment) {
 }
 
 /// Returns the description of a task's panic, which is empty after an orderly end.
-fn run_runtime(start: Start, panic: &mut oneshot::Receiver<String>) -> Result<String, SetupError> {
+fn run_runtime(
+    start: Start,
+    saves: Option<Requests>,
+    panic: &mut oneshot::Receiver<String>,
+) -> Result<String, SetupError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .enable_time()
@@ -215,10 +244,10 @@ fn run_runtime(start: Start, panic: &mut oneshot::Receiver<String>) -> Result<St
     let segment = start.segment.clone();
     let live = async {
         if !start.config.starts_cluster() {
-            return standalone::live(start).await;
+            return standalone::live(start, saves).await;
         }
         tokio::select! {
-            () = lifecycle::live(start) => {}
+            () = lifecycle::live(start, saves) => {}
             () = damaged(&segment) => {}
         }
     };

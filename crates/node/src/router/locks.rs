@@ -225,19 +225,22 @@ impl Router {
         }
     }
 
-    /// At shutdown, deletes the locks of ended processes and of the node's own process. The next node will not know
-    /// them.
+    /// At shutdown, deletes the locks of processes that have ended or are ending. The next node will not know them.
     pub async fn release_last_locks(self: &Arc<Self>) {
         let mut ended = std::mem::take(&mut *self.locks.orphans.lock());
-        for (_, taken) in self.locks.taken.lock().iter().filter(|(process, _)| process.is_own() || process.is_gone()) {
-            ended.extend(taken.locks.iter().map(|(lock, _)| lock.clone()));
+        // The last process lets go of the lifeline, and then waits for the node.
+        let all_end = self.store.segment().descriptors().is_hung_up();
+        self.locks.taken.lock().retain(|process, taken| {
+            if all_end || process.is_own() || process.is_gone() {
+                ended.extend(taken.locks.drain(..).map(|(lock, _)| lock));
+            }
+            !taken.locks.is_empty()
+        });
+        // The deletes go on if the caller stops waiting.
+        let deletes: Vec<_> = ended.into_iter().map(|lock| tokio::spawn(self.clone().delete_lock(lock))).collect();
+        for delete in deletes {
+            let _ = delete.await;
         }
-        ended
-            .into_iter()
-            .map(|lock| self.clone().delete_lock(lock))
-            .collect::<tokio::task::JoinSet<()>>()
-            .join_all()
-            .await;
     }
 
     /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.

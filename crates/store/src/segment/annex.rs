@@ -53,7 +53,7 @@ pub struct Annex {
     pub samples: Samples,
     /// Wakes the threads that wait for a change.
     pub waits: Waits,
-    /// The table's `wanted_config_hash` at the start of the latest node.
+    /// The wanted config hash at the start of the latest node, unless that was a script's.
     pub started_for_hash: AtomicU64,
     /// The vote of the segment's member, for the next node. Empty: there is none, or it does not fit.
     pub vote: Text<2_800>,
@@ -61,6 +61,29 @@ pub struct Annex {
     pub buffer: BufferStatus,
     /// 1 while the node rests and no thread has rung.
     pub(super) node_rests: AtomicU32,
+    /// A [`Maker`].
+    maker: AtomicU32,
+    /// 1 while no PHP process has the segment, and its node has delivered and saved everything and waits for the next.
+    pub is_idle: AtomicU32,
+    /// Hash of the settings of the process that has made the segment, or has reloaded with it.
+    pub settings_hash: AtomicU64,
+    /// The config hash of the last node that was started to replace a running one.
+    pub successor_hash: AtomicU64,
+    /// The origin of another segment that is kept open for as long as a process has this one.
+    pub kept_origin: AtomicU64,
+}
+
+/// The kind of PHP process that has made a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Maker {
+    /// A server with a SAPI of its own, such as php-fpm.
+    Master,
+    /// A server that runs on the command line, such as Swoole or a worker of RoadRunner.
+    CliServer,
+    /// A script. Its processes move to a server's segment as soon as there is one.
+    Script,
+    /// A process on the command line that has not used the store yet.
+    Undecided,
 }
 
 /// One bit for each slot.
@@ -159,6 +182,22 @@ impl Annex {
     /// Moves on to `usage`. A segment never opens again.
     pub fn advance_to(&self, usage: Usage) {
         self.usage.fetch_max(usage as u64, Ordering::AcqRel);
+    }
+
+    /// The kind of process that has made the segment.
+    pub fn maker(&self) -> Maker {
+        let all = [Maker::Master, Maker::CliServer, Maker::Script, Maker::Undecided];
+        all.get(self.maker.load(Ordering::Acquire) as usize).copied().unwrap_or(Maker::Master)
+    }
+
+    /// Changes the maker if it is `from`. Returns whether it was.
+    pub fn change_maker(&self, from: Maker, to: Maker) -> bool {
+        self.maker.compare_exchange(from as u32, to as u32, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+
+    /// Whether the segment's first node has joined, or cannot. A standalone node has joined when it listens.
+    pub fn has_join_ended(&self) -> bool {
+        self.join_until_ms.load(Ordering::Acquire) == 1
     }
 
     /// Lets calls go on: the node has joined, or cannot.

@@ -40,6 +40,12 @@ impl Descriptors {
         }
     }
 
+    /// Closes this process's write end of the lifeline. The descriptor's number stays open.
+    pub fn let_go(&self) {
+        // SAFETY: both are open. The call replaces one of this value's own descriptors.
+        unsafe { libc::dup3(self.hangup.as_raw_fd(), self.alive.as_raw_fd(), libc::O_CLOEXEC) };
+    }
+
     /// Whether no process holds the lifeline any more.
     pub fn is_hung_up(&self) -> bool {
         poll(&mut [PollFd::new(&self.hangup, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)

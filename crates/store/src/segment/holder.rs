@@ -36,9 +36,13 @@ impl Process {
         if let known @ Some(_) = OWN.get().filter(|own| own.id == id) {
             return known;
         }
-        let (_, began) = stat(id).ok()?;
-        OWN.set(Some(Self { id, began }));
+        OWN.set(Self::with_id(id));
         OWN.get()
+    }
+
+    /// The process that has this id now; `None`: there is none, or the kernel does not show it.
+    pub fn with_id(id: u32) -> Option<Self> {
+        stat(id).ok().map(|(_, began)| Self { id, began })
     }
 
     /// Whether it is the calling process.

@@ -300,6 +300,19 @@ impl Segment {
         self.table().node_pid.load(Ordering::Acquire) != 0 && self.node_mutex().try_lock().is_none()
     }
 
+    /// The config hash that the node must have. A node process with another one exits.
+    pub fn wanted_hash(&self) -> u64 {
+        match self.annex().standalone_hash.load(Ordering::Acquire) {
+            0 => self.table().wanted_config_hash.load(Ordering::Acquire),
+            standalone => standalone,
+        }
+    }
+
+    /// Whether a reload wants a node with this config hash, and none has started since.
+    pub fn awaits_node(&self, config_hash: u64) -> bool {
+        self.wanted_hash() == config_hash && self.annex().started_for_hash.load(Ordering::Acquire) != config_hash
+    }
+
     /// Size of the mapping in bytes.
     pub fn size(&self) -> usize {
         self.size
@@ -351,6 +364,11 @@ impl Segment {
         let start = std::mem::size_of::<Header>().next_multiple_of(1 << 16);
         // SAFETY: the mapping (at least 2 MiB) is larger than the header.
         (unsafe { self.base.add(start) }, self.size - start)
+    }
+
+    /// Keeps other processes from moving this segment's keys at the same time. Error: one has done so for `ms`.
+    pub fn lock_for_move(&self, ms: u64) -> Result<mutex::Guard<'_>, mutex::Busy> {
+        self.header().area_setup.lock_timeout(ms).map(|(guard, _)| guard)
     }
 
     /// Runs `setup` on the area once per segment, and again if its process was killed. Errors: those of `setup`, or the

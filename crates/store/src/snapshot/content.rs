@@ -23,6 +23,8 @@ pub struct Loaded {
     pub wall_ms: u64,
     /// It was taken at an orderly stop.
     pub orderly: bool,
+    /// A host in a cluster wrote it.
+    pub clustered: bool,
     /// The keys that were loaded.
     pub keys: u64,
     /// The keys that did not fit in memory.
@@ -136,7 +138,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     }
     restore_position(store, config, &header);
     let keys = store.stats().entries;
-    Ok(Loaded { wall_ms: header.wall_ms, orderly: header.orderly, keys, left_out: live.saturating_sub(keys) })
+    let Header { wall_ms, orderly, clustered, .. } = header;
+    Ok(Loaded { wall_ms, orderly, clustered, keys, left_out: live.saturating_sub(keys) })
 }
 
 fn restore_position(store: &Store, config: &Config, header: &Header) {

@@ -17,9 +17,12 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The directory of the default files, unless systemd names one.
 const STATE_DIRECTORY: &str = "/var/lib/ephpm_kv";
 /// Any user may write here, and a reboot keeps it.
-const FALLBACK_DIRECTORY: &str = "/var/tmp";
+pub(super) const FALLBACK_DIRECTORY: &str = "/var/tmp";
 /// The suffix of the file that is being written.
 const UNFINISHED: &str = ".tmp";
+/// The suffixes of names that no file has. A lock on them says that a server waits for the file, or that it is loaded.
+const WANTED: &str = ".wanted";
+const LOADING: &str = ".loading";
 /// Each file name has this many bytes of the directory's lock range.
 const LOCK_RANGE: i64 = 1 << 32;
 
@@ -32,10 +35,14 @@ pub struct SnapshotFile {
     opened_by_root: Option<File>,
 }
 
+pub(super) fn state_directory() -> PathBuf {
+    let of_systemd = std::env::var_os("STATE_DIRECTORY").and_then(|all| std::env::split_paths(&all).next());
+    of_systemd.filter(|path| path.is_absolute()).unwrap_or_else(|| STATE_DIRECTORY.into())
+}
+
 /// The default file of the server with this name. Creates its directory. Error: no directory is writable.
 pub fn default_path(server: &str) -> io::Result<PathBuf> {
-    let of_systemd = std::env::var_os("STATE_DIRECTORY").and_then(|all| std::env::split_paths(&all).next());
-    let state = of_systemd.filter(|path| path.is_absolute()).unwrap_or_else(|| STATE_DIRECTORY.into());
+    let state = state_directory();
     let _ = DirBuilder::new().mode(0o755).create(&state);
     let fallback = Path::new(FALLBACK_DIRECTORY).join(format!("ephpm_kv-{server}"));
     let named = |error: io::Error| io::Error::other(format!("{}: {error}", state.display()));
@@ -98,8 +105,17 @@ impl SnapshotFile {
         self.stat("").is_ok()
     }
 
-    pub(super) fn is_being_written(&self) -> bool {
-        self.stat(UNFINISHED).is_ok()
+    /// Whether a process writes or loads the file.
+    pub(super) fn is_busy(&self) -> bool {
+        self.stat(UNFINISHED).is_ok() || self.is_marked(LOADING)
+    }
+
+    /// Runs `load`, and meanwhile keeps other processes patient.
+    pub(super) fn while_busy<T>(&self, load: impl FnOnce() -> T) -> T {
+        self.mark(LOADING, true);
+        let loaded = load();
+        self.mark(LOADING, false);
+        loaded
     }
 
     /// Fails if the path names a directory, a link or a device. These are never renamed or replaced.
@@ -159,10 +175,11 @@ impl SnapshotFile {
     }
 
     /// Has `write` fill a new file, and puts that in place once it is on disk. An error keeps the previous snapshot.
-    /// Root gives the file to `user`.
+    /// Root gives the file to `user`. If that is root itself, the file keeps its owner.
     pub(super) fn replace(&self, user: Option<u32>, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         self.with_new_file(|file| {
             if geteuid().is_root() {
+                let user = user.filter(|user| *user != 0).or(self.stat("").ok().map(|stat| stat.st_uid));
                 let _ = std::os::unix::fs::fchown(file, user, None);
             }
             write(file)?;
@@ -190,10 +207,10 @@ impl SnapshotFile {
     /// on a read-only disk, and admits a reloaded master beside its node.
     pub(super) fn lock(&self, origin: u64) -> bool {
         let own = 1 + (origin >> 33) as i64;
-        self.lock_range(libc::F_OFD_SETLK, libc::F_RDLCK, own..own + 1);
+        self.lock_range("", libc::F_OFD_SETLK, libc::F_RDLCK, own..own + 1);
         let is_free = [0..own, own + 1..LOCK_RANGE].into_iter().all(|others| {
-            self.lock_range(libc::F_OFD_SETLK, libc::F_UNLCK, others.clone());
-            self.lock_range(libc::F_OFD_GETLK, libc::F_WRLCK, others) != libc::F_RDLCK
+            self.lock_range("", libc::F_OFD_SETLK, libc::F_UNLCK, others.clone());
+            self.lock_range("", libc::F_OFD_GETLK, libc::F_WRLCK, others) != libc::F_RDLCK
         });
         if !is_free {
             self.unlock();
@@ -203,12 +220,44 @@ impl SnapshotFile {
 
     /// Ends the reservation.
     pub fn unlock(&self) {
-        self.lock_range(libc::F_OFD_SETLK, libc::F_UNLCK, 0..LOCK_RANGE);
+        self.lock_range("", libc::F_OFD_SETLK, libc::F_UNLCK, 0..LOCK_RANGE);
+    }
+
+    /// Leaves the reservation to the processes that have inherited the descriptor.
+    pub fn leave_lock_to_children(&self) {
+        if let Ok(again) = rustix::fs::openat(&self.directory, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()) {
+            // SAFETY: both are open. The call replaces this value's own descriptor.
+            unsafe { libc::dup3(again.as_raw_fd(), self.descriptor(), libc::O_CLOEXEC) };
+        }
+    }
+
+    /// Says whether this server waits for the reservation.
+    pub(super) fn set_wanted(&self, is_wanted: bool) {
+        self.mark(WANTED, is_wanted);
+    }
+
+    /// Whether a server waits for the reservation.
+    pub fn is_wanted(&self) -> bool {
+        self.is_marked(WANTED)
+    }
+
+    fn mark(&self, suffix: &str, is_set: bool) {
+        self.lock_range(suffix, libc::F_OFD_SETLK, if is_set { libc::F_RDLCK } else { libc::F_UNLCK }, 0..1);
+    }
+
+    fn is_marked(&self, suffix: &str) -> bool {
+        self.lock_range(suffix, libc::F_OFD_GETLK, libc::F_WRLCK, 0..1) == libc::F_RDLCK
     }
 
     /// Returns the kind of lock that the kernel reports, or `kind` on a file system without locks.
-    fn lock_range(&self, command: libc::c_int, kind: libc::c_int, bytes: std::ops::Range<i64>) -> libc::c_int {
-        let base = (xxh3_64(self.name("").as_encoded_bytes()) >> 34) as i64 * LOCK_RANGE;
+    fn lock_range(
+        &self,
+        suffix: &str,
+        command: libc::c_int,
+        kind: libc::c_int,
+        bytes: std::ops::Range<i64>,
+    ) -> libc::c_int {
+        let base = (xxh3_64(self.name(suffix).as_encoded_bytes()) >> 34) as i64 * LOCK_RANGE;
         let mut lock = libc::flock {
             l_type: kind as _,
             l_whence: 0,

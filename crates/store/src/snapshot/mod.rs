@@ -5,6 +5,7 @@
 mod content;
 mod file;
 mod format;
+pub mod link;
 
 use std::io;
 use std::sync::Arc;
@@ -48,17 +49,59 @@ impl Snapshots {
         xxhash_rust::xxh3::xxh3_64(self.file.path().as_os_str().as_encoded_bytes())
     }
 
+    /// Reserves the file for a load. It waits for a predecessor that is still writing or loading, and until
+    /// `is_needless` holds. A script's node gives the file up if `is_server`. `false`: another segment keeps the file.
+    pub fn reserve(&self, is_server: bool, is_needless: &dyn Fn() -> bool) -> bool {
+        let leave_ms = if self.config.starts_cluster() { self.config.leave_timeout_ms } else { 0 };
+        let (begun, mut patience) = (Instant::now(), STOP_TIMEOUT + Duration::from_millis(leave_ms));
+        let is_reserved = loop {
+            if self.file.lock(self.store.segment().origin()) {
+                break true;
+            }
+            self.file.set_wanted(is_server);
+            if self.file.is_busy() {
+                patience = patience.max(begun.elapsed() + STOP_TIMEOUT / 3).min(WRITE_TIMEOUT);
+            }
+            if begun.elapsed() >= patience || is_needless() {
+                break false;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        };
+        self.file.set_wanted(false);
+        is_reserved
+    }
+
+    /// Loads the reserved file for a script, which must not change a file that it cannot use whole. The error says why
+    /// it cannot; the store may then have a part.
+    pub fn load_whole(&self) -> Result<(), String> {
+        let loaded = self.read().ok_or("it does not exist")?.map_err(|error| error.to_string())?;
+        match loaded {
+            Loaded { clustered: true, .. } => Err("it is of a cluster, and ephpm_kv.bind is not set".to_owned()),
+            Loaded { left_out: 1.., .. } => Err("it does not fit in ephpm_kv.memory".to_owned()),
+            Loaded { .. } => {
+                self.status().fingerprint.store(self.store.fingerprint().unwrap_or(0), Relaxed);
+                Ok(())
+            }
+        }
+    }
+
+    /// Reads the file into the store; `None`: there is no file.
+    fn read(&self) -> Option<Result<Loaded, LoadError>> {
+        let input = self.file.read().transpose()?.map_err(LoadError::from);
+        Some(input.and_then(|input| self.file.while_busy(|| load(&self.store, &self.config, input))))
+    }
+
     /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.
     pub fn load(&self) {
         let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
-        if !self.wait_for_lock() {
+        if !self.file.lock(self.store.segment().origin()) {
             tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
             self.status().failures.fetch_add(1, Relaxed);
             return self.refuse("another server uses this file");
         }
-        let Some(input) = self.file.read().transpose() else { return };
-        match input.map_err(LoadError::from).and_then(|input| load(&self.store, &self.config, input)) {
-            Ok(Loaded { wall_ms, orderly, keys, left_out }) => {
+        let Some(loaded) = self.read() else { return };
+        match loaded {
+            Ok(Loaded { wall_ms, orderly, keys, left_out, .. }) => {
                 let (of, age_s) = (show_time(wall_ms), now_ms.saturating_sub(wall_ms) / 1_000);
                 self.status().current_at_ms.store(wall_ms, Relaxed);
                 if left_out != 0 {
@@ -76,22 +119,6 @@ impl Snapshots {
                 tracing::error!(%file, %kept, "cannot load the snapshot, starting empty: {error}");
             }
         }
-    }
-
-    /// Waits for a predecessor that is still writing. `false`: another server keeps the file.
-    fn wait_for_lock(&self) -> bool {
-        let leave_ms = if self.config.starts_cluster() { self.config.leave_timeout_ms } else { 0 };
-        let (begun, mut patience) = (Instant::now(), STOP_TIMEOUT + Duration::from_millis(leave_ms));
-        while !self.file.lock(self.store.segment().origin()) {
-            if self.file.is_being_written() {
-                patience = patience.max(begun.elapsed() + STOP_TIMEOUT / 3).min(WRITE_TIMEOUT);
-            }
-            if begun.elapsed() >= patience {
-                return false;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        true
     }
 
     /// Keeps the file for inspection, and says where.

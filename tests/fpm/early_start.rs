@@ -1,0 +1,51 @@
+//! php-fpm starts its node without a request, as a pool's user, however its pools are set up.
+
+use std::time::Duration;
+
+use support::fpm::master::{Fpm, Plan, Pool, php, php_fpm};
+use support::fpm::{is_root, plans, proc, ready, standalone};
+use support::poll;
+use tempfile::TempDir;
+
+/// Waits for the only node, which is not `old`.
+fn new_node(plan: &Plan, old: u32) -> u32 {
+    let node = poll("a new node", Duration::from_secs(20), || match proc::nodes(&plan.name)[..] {
+        [node] if node != old => Ok(node),
+        ref nodes => Err(format!("{nodes:?}")),
+    });
+    assert!(!is_root() || proc::status_number(node, "Uid") != 0, "the node runs as root");
+    node
+}
+
+#[test]
+fn hosts_form_a_cluster_and_reload_without_a_request() {
+    let mut plans = plans(3);
+    plans[1].pools = vec![Pool::new("www", 2, "www-data").line("pm = ondemand")];
+    let mut hosts: Vec<Fpm> = plans.iter().map(Fpm::start).collect();
+    for host in &mut hosts[..2] {
+        let node = new_node(&host.plan, 0);
+        host.plan.ini.insert("timeout_ms".into(), "3000".into());
+        host.reload();
+        new_node(&host.plan, node);
+    }
+    ready(&[hosts[2].client(0)], 3);
+    for host in hosts {
+        assert!(!host.fpm_log().contains("ERROR") && !host.fpm_log().contains("WARNING"), "{}", host.fpm_log());
+        host.stop(libc::SIGQUIT);
+    }
+}
+
+#[test]
+fn a_daemon_on_a_tcp_port_starts_its_node() {
+    let (dir, mut plan) = (TempDir::new().expect("a directory"), standalone());
+    let pid_file = dir.path().join("fpm.pid");
+    plan.global.push(format!("pid = {}", pid_file.display()));
+    plan.pools = vec![Pool::new("www", 2, "www-data").line("pm = ondemand").line(&format!("listen = {}", plan.port))];
+    plan.write(dir.path());
+    assert!(php_fpm(dir.path()).arg("--daemonize").status().expect("php-fpm runs").success());
+    let node = new_node(&plan, 0);
+    let output = php(dir.path()).args(["-r", "echo ephpm_kv_info()['node_pid'];"]).output().expect("php runs");
+    proc::signal(std::fs::read_to_string(pid_file).expect("its id").trim().parse().expect("a number"), libc::SIGQUIT);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), node.to_string());
+    plan.leaves_nothing();
+}
