@@ -107,7 +107,7 @@ final class Extension
                 break;
             }
             [$repeats, $before] = [$stored === $before ? $repeats + 1 : 0, $stored];
-            usleep(random_int(0, min(2_000, 100 * $tries)));
+            Task::sleep(random_int(0, min(2_000, 100 * $tries)));
         }
         self::log('a value stays unchanged: its key has no reachable owner, or too many other writes');
         return false;
@@ -138,7 +138,7 @@ final class Extension
         return $refusal === null ? $result : null;
     }
 
-    /** Writes to PHP's error log: at most one line a minute in each request. */
+    /** Writes to PHP's error log: at most one line a minute in each request, or in each worker of a long-running server. */
     public static function log(string $failure): void
     {
         if (hrtime(true) >= self::$silenceEnd) {
@@ -163,20 +163,20 @@ final class Extension
                 self::$pauseEnd = hrtime(true) + self::PAUSE * 1e9;
                 return false;
             }
-            usleep(50_000);
+            Task::sleep(50_000);
         }
         return true;
     }
 
     /**
-     * A `setnx` that waits for a takeover on the command line, where a false makes a scheduler skip its task.
+     * A `setnx` that waits for a takeover in a command, where a false makes a scheduler skip its task.
      * Web requests do not wait: without a quorum they would use up the server's workers.
      */
     public static function claim(string $key, string $value, int|float|string|null $seconds, string $kind): bool
     {
         $write = static fn(): bool
             => self::logged(static fn(): bool => ephpm_kv_setnx($key, $value, self::ttl($seconds), ...self::kind($kind))) ?? false;
-        return PHP_SAPI === 'cli' ? self::overTakeover($write) : $write();
+        return Task::isCommand() ? self::overTakeover($write) : $write();
     }
 
     /** False if a host may still have such keys. */

@@ -5,7 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv;
 
 /**
- * Lets one process of the cluster compute a value, while the others wait.
+ * Lets one task of the cluster compute a value, while the others wait.
  *
  * @internal
  */
@@ -16,7 +16,7 @@ final class Once
     /** A second process takes the lock if the first one fails. After that all compute, or they would queue for a value that cannot be stored. */
     private const ROUNDS = 2;
 
-    /** @var array<string, array{string, int}>|null the locks of this request, with token and process id */
+    /** @var array<string, array{string, int, object}>|null the locks of this process by token: key, process id and task */
     private static ?array $held = null;
 
     /**
@@ -28,17 +28,19 @@ final class Once
     public static function run(string $key, \Closure $load, ?\Closure $old = null): mixed
     {
         [$lock, $until] = [Extension::key("computing:$key"), hrtime(true) + self::SECONDS * 1_000_000_000];
-        $rounds = isset(self::$held[$lock]) || !function_exists('ephpm_kv_wait') ? 0 : self::ROUNDS;
+        // A task must not wait for itself. It does wait for the other tasks of its process.
+        $isOwn = static fn(array $held): bool => $held[0] === $lock && $held[2] === Task::current();
+        $rounds = array_filter(self::$held ?? [], $isOwn) || !function_exists('ephpm_kv_wait') ? 0 : self::ROUNDS;
         while ($rounds > 0 && hrtime(true) < $until) {
             $token = ephpm_kv_lock_token();
             if (@ephpm_kv_setnx($lock, $token, self::SECONDS, ...Extension::kind('lock'))) {
                 // exit() and a fatal error skip a finally block, and a worker outlives both.
                 self::$held ?? register_shutdown_function(static fn() => array_map(self::release(...), array_keys(self::$held)));
-                self::$held[$lock] = [$token, getmypid()];
+                self::$held[$token] = [$lock, getmypid(), Task::current()];
                 try {
                     return $load();
                 } finally {
-                    self::release($lock);
+                    self::release($token);
                 }
             }
             if (ephpm_kv_degraded()) {
@@ -49,17 +51,17 @@ final class Once
             }
             $holder = @ephpm_kv_wait($lock, 0, 0);
             // The wait is short, because only a setnx notices a dead holder on a host without a cluster.
-            if (!isset($holder['value']) || @ephpm_kv_wait($lock, $holder['version'], 250)) {
+            if (!isset($holder['value']) || Task::awaitChange($lock, $holder['version'], 250)) {
                 $rounds = Extension::fresh($key) === null ? $rounds - 1 : 0;
             }
         }
         return $load();
     }
 
-    private static function release(string $lock): void
+    private static function release(string $token): void
     {
-        [$token, $pid] = self::$held[$lock];
-        unset(self::$held[$lock]);
+        [$lock, $pid] = self::$held[$token] ?? ['', null];
+        unset(self::$held[$token]);
         // A forked child does not hold the locks of its parent.
         $pid === getmypid() && @ephpm_kv_cas($lock, $token, null);
     }

@@ -5,6 +5,8 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Laravel;
 
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Task;
+use Illuminate\Contracts\Cache\LockTimeoutException;
 
 /**
  * A lock that one process of the whole cluster holds. Where no owner of the key can be reached, no process gets it.
@@ -23,7 +25,7 @@ final class Lock extends \Illuminate\Cache\Lock
 
     public function block($seconds, $callback = null)
     {
-        return $this->around($callback, fn() => parent::block($seconds, $callback));
+        return $this->around($callback, fn() => Task::isConcurrent() ? $this->await($seconds, $callback) : parent::block($seconds, $callback));
     }
 
     public function acquire()
@@ -54,6 +56,22 @@ final class Lock extends \Illuminate\Cache\Lock
     {
         $value = Extension::fresh($this->name);
         return $value === null ? null : self::ownerIn($value);
+    }
+
+    /** Laravel's own block() sleeps with the whole process. */
+    private function await(mixed $seconds, mixed $callback): mixed
+    {
+        for ($until = hrtime(true) + $seconds * 1e9; !$this->acquire(); Task::sleep((int)($this->sleepMilliseconds * 1000))) {
+            hrtime(true) < $until || throw new LockTimeoutException();
+        }
+        if (!is_callable($callback)) {
+            return true;
+        }
+        try {
+            return $callback();
+        } finally {
+            $this->release();
+        }
     }
 
     /** The stored value, if it has this owner. A restored lock does not know the token in it. */

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Laravel;
 
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Task;
 
 /** Laravel's sessions. They have the keys of PHP's own, so the extension protects them alike and `cache:clear` leaves them. */
 final class SessionHandler implements \SessionHandlerInterface
@@ -14,10 +15,13 @@ final class SessionHandler implements \SessionHandlerInterface
     /** The user's key lasts so many seconds longer than its session, so that most requests need not extend it. */
     private const SPARE = 120;
 
-    /** The id of a session that exists, but that no reachable host could give. */
-    private ?string $unreadable = null;
-    /** The id of the last session that was read, if it had a user. */
-    private ?string $withUser = null;
+    /**
+     * The last session that each task has read. The first id is set if the session exists, but no reachable host could give it.
+     * The second is set if it had a user.
+     *
+     * @var \WeakMap<object, array{?string, ?string}>
+     */
+    private \WeakMap $lastRead;
 
     /**
      * @param string $application keeps the sessions of applications apart
@@ -26,6 +30,12 @@ final class SessionHandler implements \SessionHandlerInterface
      */
     public function __construct(private readonly string $application, private readonly float $seconds, private readonly \Closure $user)
     {
+        $this->lastRead = new \WeakMap();
+    }
+
+    public function __clone()
+    {
+        $this->lastRead = clone $this->lastRead;
     }
 
     public function open(string $path, string $name): bool
@@ -42,9 +52,9 @@ final class SessionHandler implements \SessionHandlerInterface
     {
         // The visitor's last request may have run on another host a moment ago.
         $data = Extension::fresh($key = $this->key($id));
-        $this->unreadable = $data === null && ephpm_kv_degraded() && @ephpm_kv_exists($key) ? $id : null;
+        $unreadable = $data === null && ephpm_kv_degraded() && @ephpm_kv_exists($key) ? $id : null;
         $user = @ephpm_kv_get("$key:user");
-        $this->withUser = $data !== null && $user !== null && $user !== self::ENDED ? $id : null;
+        $this->lastRead[Task::current()] = [$unreadable, $data !== null && $user !== null && $user !== self::ENDED ? $id : null];
         if ($user === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
             $this->destroy($id);
             return '';
@@ -55,10 +65,11 @@ final class SessionHandler implements \SessionHandlerInterface
     public function write(string $id, string $data): bool
     {
         [$key, $seconds] = [$this->key($id), max(1, $this->seconds)];
+        [$unreadable, $withUser] = $this->lastRead[Task::current()] ?? [null, null];
         $before = @ephpm_kv_get("$key:user");
         // A later request removes the mark, so a user that has gone is an end too.
-        $hasEnded = fn(?string $user): bool => $user === self::ENDED || $user === null && $id === $this->withUser;
-        if ($id === $this->unreadable || $hasEnded($before) && $hasEnded(Extension::fresh("$key:user"))) {
+        $hasEnded = static fn(?string $user): bool => $user === self::ENDED || $user === null && $id === $withUser;
+        if ($id === $unreadable || $hasEnded($before) && $hasEnded(Extension::fresh("$key:user"))) {
             return false;
         }
         $user = ($this->user)();

@@ -7,6 +7,7 @@ namespace Ephpm\Kv\Laravel;
 use Ephpm\Kv\Extension;
 use Ephpm\Kv\Once;
 use Ephpm\Kv\Space;
+use Ephpm\Kv\Task;
 use Illuminate\Cache\TaggableStore;
 use Illuminate\Contracts\Cache\LockProvider;
 
@@ -25,13 +26,19 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     private Space $space;
 
-    /** @var list<string> the keys that are read at their owner, during {@see once()} */
-    private array $fresh = [];
+    /** @var \WeakMap<object, list<string>> by task: the keys that it reads at their owner, during {@see once()} */
+    private \WeakMap $fresh;
 
     /** @param list<string>|bool|null $classes Laravel's `cache.serializable_classes`; null: all */
     public function __construct(string $prefix = 'laravel:cache:', private readonly array|bool|null $classes = null)
     {
+        $this->fresh = new \WeakMap();
         $this->setPrefix($prefix);
+    }
+
+    public function __clone()
+    {
+        $this->fresh = clone $this->fresh;
     }
 
     /** The key of the cluster that stands for a key of this store. */
@@ -56,27 +63,28 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function once(array $keys, \Closure $load): mixed
     {
         // Laravel 13's remember() calls rememberWithWarmth(), which must not wait a second time.
-        if ($keys === $this->fresh || array_filter($keys, fn(string $key): bool => !@ephpm_kv_exists($this->name($key))) === []) {
+        if ($keys === $this->freshKeys() || array_filter($keys, fn(string $key): bool => !@ephpm_kv_exists($this->name($key))) === []) {
             return $load();
         }
-        [$before, $this->fresh] = [$this->fresh, $keys];
+        [$task, $before] = [Task::current(), $this->freshKeys()];
+        $this->fresh[$task] = $keys;
         try {
             return Once::run($this->name($keys[0]), $load);
         } finally {
-            $this->fresh = $before;
+            $before === [] ? $this->fresh->offsetUnset($task) : $this->fresh[$task] = $before;
         }
     }
 
     public function get($key)
     {
         // Under its lock, flexible() reads this key to learn whether another process has just computed the value.
-        $fresh = in_array((string)$key, $this->fresh, true) || str_starts_with((string)$key, Repository::CREATED);
+        $fresh = in_array((string)$key, $this->freshKeys(), true) || str_starts_with((string)$key, Repository::CREATED);
         return $this->space->get($this->name((string)$key), $fresh)[0] ?? null;
     }
 
     public function many(array $keys)
     {
-        $read = fn($key): mixed => $this->space->get($this->name((string)$key), in_array((string)$key, $this->fresh, true))[0] ?? null;
+        $read = fn($key): mixed => $this->space->get($this->name((string)$key), in_array((string)$key, $this->freshKeys(), true))[0] ?? null;
         return array_combine($keys, array_map($read, $keys));
     }
 
@@ -205,6 +213,12 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function restoreLock($name, $owner)
     {
         return $this->lock($name, 0, $owner);
+    }
+
+    /** @return list<string> */
+    private function freshKeys(): array
+    {
+        return count($this->fresh) === 0 ? [] : $this->fresh[Task::current()] ?? [];
     }
 
     private function count(string $key, int|float|null $amount): int|float|false

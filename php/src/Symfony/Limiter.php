@@ -6,6 +6,7 @@ namespace Ephpm\Kv\Symfony;
 
 use DateTimeImmutable;
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Task;
 use Symfony\Component\RateLimiter\Exception\MaxWaitDurationExceededException;
 use Symfony\Component\RateLimiter\LimiterInterface;
 use Symfony\Component\RateLimiter\RateLimit;
@@ -66,7 +67,7 @@ final class Limiter implements LimiterInterface
             if ($reservation = $this->queue($tokens, $until, $first)) {
                 return $reservation;
             }
-            usleep((int)(1e6 * min(1, $decision['retry_after'])));
+            Task::sleep((int)(1e6 * min(1, $decision['retry_after'])));
         }
     }
 

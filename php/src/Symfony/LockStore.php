@@ -6,6 +6,7 @@ namespace Ephpm\Kv\Symfony;
 
 use Ephpm\Kv\Extension;
 use Ephpm\Kv\Space;
+use Ephpm\Kv\Task;
 use Symfony\Component\Lock\BlockingStoreInterface;
 use Symfony\Component\Lock\Exception\InvalidTtlException;
 use Symfony\Component\Lock\Exception\LockConflictedException;
@@ -38,7 +39,7 @@ final class LockStore implements BlockingStoreInterface
                 throw new LockStorageException("The lock \"$key\" has no reachable owner: see `ephpm-kv why`.");
             }
             $holder = @ephpm_kv_wait($this->name($key), 0, 0);
-            isset($holder['value']) ? @ephpm_kv_wait($this->name($key), $holder['version'], 500) : usleep(5_000);
+            isset($holder['value']) ? Task::awaitChange($this->name($key), $holder['version'], 500) : Task::sleep(5_000);
         }
     }
 
@@ -52,7 +53,7 @@ final class LockStore implements BlockingStoreInterface
         // Without an owner the lock would stay for its whole TTL, so this waits for a takeover.
         $until = hrtime(true) + ($key->hasState($this->prefix) ? self::DEGRADED_MAX * 1e9 : 0);
         while (!@ephpm_kv_cas($this->name($key), self::token($key), null) && ephpm_kv_degraded() && hrtime(true) < $until) {
-            usleep(50_000);
+            Task::sleep(50_000);
         }
         $key->removeState($this->prefix);
     }
