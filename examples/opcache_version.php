@@ -12,10 +12,16 @@
 //
 // The version only grows. A lagging or isolated host does nothing until it receives the new version.
 // One worker resets the shared OPcache; its current request still runs the old code.
+//
+// FrankenPHP (1.12.5 or later) restarts PHP and all its workers at a reset, so its servers take turns. In a worker script,
+// call code_version_follow() before the application boots, and again in each request.
 
 declare(strict_types=1);
 
 const CODE_VERSION_KEY = 'code:version';
+const CODE_TURN_KEY = 'code:restarting';
+/** The longest turn of a server, in seconds. */
+const CODE_TURN_SECONDS = 10;
 
 /** Increments and returns the version of the code; false on failure. */
 function code_version_raise(): int|false
@@ -32,10 +38,18 @@ function code_version_follow(): bool
         return false;
     }
     // One OPcache per server: several may run on one host, and one that was restarted has compiled everything anew.
-    $server = [gethostname(), function_exists('posix_getppid') ? posix_getppid() : php_ini_loaded_file()];
-    $key = 'code:seen:' . implode(':', [...$server, $status['opcache_statistics']['start_time']]);
+    $isFrankenPhp = function_exists('frankenphp_handle_request');
+    $process = $isFrankenPhp ? getmypid() : (function_exists('posix_getppid') ? posix_getppid() : php_ini_loaded_file());
+    $server = gethostname() . ":$process";
+    $key = "code:seen:$server:{$status['opcache_statistics']['start_time']}";
     $seen = ephpm_kv_get($key);
     if ($seen !== null && (int)$seen >= (int)$version) {
+        return false;
+    }
+    if ($isFrankenPhp && $seen === null) {
+        // The restart is over, so the next server need not wait for the end of this turn.
+        ephpm_kv_cas(CODE_TURN_KEY, $server, null);
+    } elseif ($isFrankenPhp && !ephpm_kv_setnx(CODE_TURN_KEY, $server, CODE_TURN_SECONDS)) {
         return false;
     }
     // Only one of several concurrent workers continues. The keys of a stopped server expire.
