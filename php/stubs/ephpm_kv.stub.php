@@ -395,6 +395,16 @@ function ephpm_ratelimit_multi(array $rules): array {}
 function ephpm_ratelimit_reset(string $key): bool {}
 
 /**
+ * Applies the `ephpm_ratelimit.` settings to one request of a long-running server, and counts it. Where the extension has applied
+ * them at the request's start, as under php-fpm, it counts nothing and changes nothing.
+ *
+ * @param array<mixed> $server the request's variables, named as in $_SERVER. Without REMOTE_ADDR the request has no limit
+ * @return array{status: ?int, headers: array<string, string>, body: string} with a status, the whole response of a refusal.
+ *     Without one the request may go on, and its response gets the headers
+ */
+function ephpm_ratelimit_request(array $server): array {}
+
+/**
  * The keys of this namespace that match a pattern, in no order. It takes no lock, and other requests do not wait for it.
  *
  * Limits and PHP's sessions are not listed. A session id within another key is shown, and matched, as `***`. Like a read, the

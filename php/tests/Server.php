@@ -14,11 +14,11 @@ final class Server
 
     public readonly string $directory;
     public readonly string $socket;
-    private readonly string $url;
+    public readonly string $url;
     /** @var resource|null */
     private $process;
 
-    /** @param array<string, string|int> $settings entries of php.ini, without `ephpm_kv.` */
+    /** @param array<string, string|int> $settings entries of php.ini; a name without a dot gets `ephpm_kv.` */
     public function __construct(array $settings = [])
     {
         $name = 'ephpm-kv-test-' . bin2hex(random_bytes(6));
@@ -26,7 +26,7 @@ final class Server
         $this->socket = "@$name";
         $ini = 'extension="' . Process::module() . "\"\n";
         foreach ($settings + ['memory' => '8M', 'snapshot' => 'off', 'socket' => $this->socket] as $entry => $value) {
-            $ini .= "ephpm_kv.$entry=\"$value\"\n";
+            $ini .= (str_contains($entry, '.') ? $entry : "ephpm_kv.$entry") . "=\"$value\"\n";
         }
         file_put_contents("$this->directory/php.ini", $ini);
         $page = str_replace('ADDRESSES = [];', "ADDRESSES = ['127.0.0.1'];", file_get_contents(self::PAGE));
@@ -94,6 +94,20 @@ final class Server
         $process = proc_open([...$this->php(), self::COMMAND, ...$words], $streams, $pipes, $this->directory);
         $texts = [stream_get_contents($pipes[1]), stream_get_contents($pipes[2])];
         return [proc_close($process), ...$texts];
+    }
+
+    /**
+     * Runs PHP code on the command line with this host's php.ini and the system's extensions. Returns its output and errors.
+     *
+     * @param array<string, string> $environment
+     */
+    public function script(string $code, array $environment = []): string
+    {
+        $command = [PHP_BINARY, '-c', "$this->directory/php.ini", '-r', $code];
+        $process = proc_open($command, [['null'], ['pipe', 'w'], ['redirect', 1]], $pipes, null, $environment + getenv());
+        $said = stream_get_contents($pipes[1]);
+        proc_close($process);
+        return $said;
     }
 
     /** @return list<string> */

@@ -1,4 +1,4 @@
-//! The functions of the extension: their signatures and their handlers. `multi`, `limit` and `inspect` have the others.
+//! The functions of the extension: their signatures and their handlers. Some handlers have their own modules.
 
 use std::borrow::Cow;
 use std::cell::UnsafeCell;
@@ -20,7 +20,7 @@ use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
 use super::value::PhpValue;
-use super::{ffi, host, info, ini, inspect, limit, multi};
+use super::{ffi, host, info, ini, inspect, limit, multi, request_limits};
 
 const KEY: Parameter = Parameter(c"key", STRING, None);
 const BY: Parameter = Parameter(c"by", INT, None);
@@ -45,6 +45,7 @@ const USER: Parameter = Parameter(c"user", STRING, None);
 const CLIENT: Parameter = Parameter(c"client", STRING, None);
 const ALL_NAMESPACES: Parameter = Parameter(c"all_namespaces", BOOL, Some(c"false"));
 const RULES: Parameter = Parameter(c"rules", ARRAY, None);
+const SERVER: Parameter = Parameter(c"server", ARRAY, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
 const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
 const COST: Parameter = Parameter(c"cost", INT, Some(c"1"));
@@ -88,6 +89,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;
     c"ephpm_ratelimit_reset", limit::reset, [KEY], BOOL;
+    c"ephpm_ratelimit_request", request_limits::request, [SERVER], ARRAY;
     c"ephpm_ratelimit_top", inspect::top, [TOP_COUNT, ALL_NAMESPACES], ARRAY;
     c"ephpm_ratelimit_unblock", inspect::unblock, [CLIENT, ALL_NAMESPACES], INT;
     c"ephpm_kv_keys", inspect::keys, [PATTERN, LOCAL], ARRAY;

@@ -21,6 +21,7 @@ mod request_limits;
 mod session;
 mod text;
 mod ttl;
+mod unlimited_server;
 mod value;
 
 use std::ffi::{CStr, CString, c_int};
@@ -132,7 +133,7 @@ unsafe extern "C" fn request_startup(_type: c_int, _module_number: c_int) -> c_i
     let is_real = !preloads && !is_info_request;
     guarded(|| {
         host().request_start(is_real);
-        request_limits::begin(is_real && sapi_name() != "cli");
+        request_limits::begin(is_real);
     })
 }
 

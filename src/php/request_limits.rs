@@ -3,6 +3,8 @@
 //! PHP has no hook for this, and a failure in RINIT ends the worker. So this module wraps the compiler, outside
 //! OPcache's wrapper. It decides when PHP compiles the request's first file, which may be a prepended file or a router.
 //! A refused request gets an empty script for every file.
+//!
+//! A long-running server compiles no file for a request. Its middleware gets the same answer from [`request`].
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
@@ -19,6 +21,7 @@ use ext_php_rs::ffi::{
     zend_compile_string, zend_is_auto_global, zend_op_array,
 };
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+use ext_php_rs::zend::ExecuteData;
 use kv_request_limits::Variables;
 use kv_request_limits::client::Client;
 use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
@@ -27,27 +30,36 @@ use kv_request_limits::proxy_watch::ProxyWatch;
 use kv_request_limits::settings::{Degraded, Part, RequestLimitSettings};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
+use kv_store::ratelimit::Rule;
 use parking_lot::Mutex;
 use rustix::mm::{MapFlags, ProtFlags};
 
+use super::handler::run;
 use super::limit::{limit_key, undecided};
 use super::text::{Shown, StackText};
-use super::{ffi, host, ini, log, log_throttled};
+use super::value::PhpValue;
+use super::{ffi, host, ini, log, log_throttled, unlimited_server};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// Nothing has been compiled.
     New,
-    /// The request may run its scripts, or there is no request.
+    /// The request may run its scripts.
     Allowed,
+    /// The script has no client of its own, or there is no script.
+    NoClient,
     /// The request has been answered with a refusal.
     Refused,
 }
 
 thread_local! {
     /// The stage of this thread's request.
-    static STAGE: Cell<Stage> = const { Cell::new(Stage::Allowed) };
+    static STAGE: Cell<Stage> = const { Cell::new(Stage::NoClient) };
 }
+
+/// The headers and the body of every refusal.
+const REFUSAL_FIELDS: [&[u8]; 2] = [b"Content-Type: text/plain; charset=utf-8", b"Cache-Control: no-store"];
+const REFUSAL_BODY: &[u8] = b"Too many requests. Please try again later.\n";
 
 /// Whether the compiler has been wrapped since the last module startup.
 static WRAPPED: AtomicBool = AtomicBool::new(false);
@@ -55,23 +67,26 @@ static WRAPPED: AtomicBool = AtomicBool::new(false);
 /// The wrapped [`ffi::Compiler`].
 static COMPILER: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
-/// Shared by the server's processes, so that the server logs its warning once. Null in scripts.
+/// Shared by the server's processes, so that the server logs its warning once.
 static WATCH: AtomicPtr<ProxyWatch> = AtomicPtr::new(ptr::null_mut());
 
 /// Call it at every module startup, when PHP has reset its compiler hook.
 pub fn start() {
     WRAPPED.store(false, Ordering::Release);
-    if super::sapi_name() != "cli" {
-        let (size, protection) = (size_of::<ProxyWatch>(), ProtFlags::READ | ProtFlags::WRITE);
-        // SAFETY: a fresh mapping, which is never unmapped.
-        let page = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), size, protection, MapFlags::SHARED) };
-        WATCH.store(page.unwrap_or(ptr::null_mut()).cast(), Ordering::Release);
-    }
+    unlimited_server::start();
+    let (size, protection) = (size_of::<ProxyWatch>(), ProtFlags::READ | ProtFlags::WRITE);
+    // SAFETY: a fresh mapping, which is never unmapped.
+    let page = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), size, protection, MapFlags::SHARED) };
+    WATCH.store(page.unwrap_or(ptr::null_mut()).cast(), Ordering::Release);
 }
 
-/// Starts a request. Only a request `from_client` is limited.
-pub fn begin(from_client: bool) {
-    STAGE.set(if from_client { Stage::New } else { Stage::Allowed });
+/// Starts a request. One that is not `real`, such as OPcache's preloading, is not limited.
+pub fn begin(real: bool) {
+    let from_client = real && super::sapi_name() != "cli";
+    STAGE.set(if from_client { Stage::New } else { Stage::NoClient });
+    if real && !from_client {
+        unlimited_server::watch();
+    }
     // Module startup is too early: OPcache installs its hook later, and would skip this one for cached scripts.
     if from_client && !WRAPPED.swap(true, Ordering::AcqRel) {
         // SAFETY: the variable is one pointer, so a concurrent thread reads either the old or the new value. The old
@@ -85,13 +100,30 @@ pub fn begin(from_client: bool) {
 
 /// The request ends.
 pub fn end() {
-    STAGE.set(Stage::Allowed);
+    STAGE.set(Stage::NoClient);
+}
+
+/// `ephpm_ratelimit_request(array $server): array`
+///
+/// # Safety
+/// Only PHP calls it.
+pub unsafe extern "C" fn request(frame: *mut ExecuteData, result: *mut Zval) {
+    run(frame, result, |args, result| {
+        // SAFETY: the frame keeps its argument alive.
+        let server = unsafe { args.table()?.as_ref() };
+        unlimited_server::note_middleware();
+        let given = |name: &str| variable(server, name);
+        // A request with a client of its own was decided at its start.
+        let answer = (STAGE.get() == Stage::NoClient).then(|| decide(rule(&given)?, &given)).flatten();
+        HttpAnswer::as_value(answer.as_ref()).return_in(result);
+        Ok(())
+    });
 }
 
 unsafe extern "C" fn compile_file(file: *mut c_void, kind: c_int) -> *mut zend_op_array {
     if STAGE.get() == Stage::New {
         STAGE.set(Stage::Allowed);
-        if let Ok(Some(answer)) = catch_unwind(decide) {
+        if let Ok(Some(answer)) = catch_unwind(decide_at_start) {
             if answer.refused.is_some() {
                 STAGE.set(Stage::Refused);
             }
@@ -125,13 +157,31 @@ struct HttpAnswer {
     fields: [StackText<160>; 3],
 }
 
-/// Applies the limit to this request. `None`: the response stays unchanged.
-fn decide() -> Option<HttpAnswer> {
+/// Applies the limit to PHP's own request.
+fn decide_at_start() -> Option<HttpAnswer> {
+    let server = server_variables(false);
+    if variable(server, "REMOTE_ADDR").is_none_or(|address| address.is_empty()) {
+        // Such as the worker script of FrankenPHP.
+        STAGE.set(Stage::NoClient);
+        unlimited_server::watch();
+        return None;
+    }
+    let rule = rule(&sapi_variable)?;
+    let needs_all = ini::request_limits().key.iter().any(|part| *part != Part::Ip);
+    let server = if needs_all { server_variables(true) } else { server };
+    decide(rule, &|name| variable(server, name))
+}
+
+/// The rule of a request, and the location's limit that it comes from. `None`: unlimited.
+fn rule(given: Variables) -> Option<(Rule, Option<Location>)> {
+    let location = location(given).inspect_err(log_unlimited).ok()?;
+    Some((ini::request_limits().rule(location.as_ref()).inspect_err(log_unlimited).ok()??, location))
+}
+
+/// Counts a request. `None`: the response stays unchanged.
+fn decide((rule, location): (Rule, Option<Location>), given: Variables) -> Option<HttpAnswer> {
     let settings = ini::request_limits();
-    let location = location().inspect_err(log_unlimited).ok()?;
-    let rule = settings.rule(location.as_ref()).inspect_err(log_unlimited).ok()??;
-    let server = server_variables(settings.key.iter().any(|part| *part != Part::Ip));
-    let given = |name: &str| variable(server, name).filter(|value| !value.is_empty());
+    let given = |name: &str| given(name).filter(|value| !value.is_empty());
     let client = Client::of(settings, &given)?;
     let Some(limited) = settings.limited(rule, location.as_ref().and_then(Location::name), &client, &given) else {
         watch(settings, &client, &given, false);
@@ -186,9 +236,9 @@ fn watch(settings: &RequestLimitSettings, client: &Client, given: Variables, is_
 
 /// Reads the limit that the web server sets for this location. A client cannot set it: its headers start with `HTTP_`.
 /// Error: the value is invalid.
-fn location() -> Result<Option<Location>, String> {
+fn location(given: Variables) -> Result<Option<Location>, String> {
     let [name, _] = Location::VARIABLES;
-    let text = Location::VARIABLES.into_iter().find_map(sapi_variable).unwrap_or_default();
+    let text = Location::VARIABLES.into_iter().find_map(given).unwrap_or_default();
     if text.trim_ascii().is_empty() {
         return Ok(None);
     }
@@ -222,7 +272,9 @@ fn server_variables(all: bool) -> Option<&'static ZendHashTable> {
 
 fn variable(server: Option<&ZendHashTable>, name: &str) -> Option<Vec<u8>> {
     match server {
-        Some(server) => server.get(name).and_then(Zval::zend_str).map(|text| text.as_bytes().to_vec()),
+        Some(server) => {
+            server.get(name).and_then(|value| value.dereference().zend_str()).map(|text| text.as_bytes().to_vec())
+        }
         None => sapi_variable(name),
     }
 }
@@ -242,9 +294,8 @@ impl HttpAnswer {
             self.set_headers(header);
         }
         if self.refused.is_some() {
-            const BODY: &[u8] = b"Too many requests. Please try again later.\n";
             // SAFETY: PHP copies the text, or sends it at once.
-            unsafe { php_output_write(BODY.as_ptr().cast(), BODY.len()) };
+            unsafe { php_output_write(REFUSAL_BODY.as_ptr().cast(), REFUSAL_BODY.len()) };
         }
     }
 
@@ -255,9 +306,27 @@ impl HttpAnswer {
                 sapi_header_op(DELETE_ALL, ptr::null_mut());
                 sapi_header_op(SET_STATUS, ptr::without_provenance_mut(status.into()));
             }
-            header(b"Content-Type: text/plain; charset=utf-8");
-            header(b"Cache-Control: no-store");
         }
-        self.fields.iter().map(StackText::as_bytes).filter(|line| !line.is_empty()).for_each(header);
+        self.lines().for_each(header);
+    }
+
+    /// The headers, each as `Name: value`.
+    fn lines(&self) -> impl Iterator<Item = &[u8]> {
+        let of_refusal = REFUSAL_FIELDS.into_iter().filter(|_| self.refused.is_some());
+        of_refusal.chain(self.fields.iter().map(StackText::as_bytes).filter(|line| !line.is_empty()))
+    }
+
+    /// The result of [`request`].
+    fn as_value(answer: Option<&Self>) -> PhpValue {
+        let refused = answer.and_then(|answer| answer.refused);
+        let headers = answer.into_iter().flat_map(Self::lines).filter_map(|line| {
+            let (name, value) = str::from_utf8(line).ok()?.split_once(": ")?;
+            Some((name.to_owned(), PhpValue::text(value)))
+        });
+        PhpValue::Map(vec![
+            ("status", refused.map_or(PhpValue::Null, |status| PhpValue::Int(status.into()))),
+            ("headers", PhpValue::Table(headers.collect())),
+            ("body", PhpValue::text(if refused.is_some() { REFUSAL_BODY } else { b"" })),
+        ])
     }
 }

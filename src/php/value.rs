@@ -12,6 +12,8 @@ pub enum PhpValue {
     Text(Vec<u8>),
     List(Vec<Self>),
     Map(Vec<(&'static str, Self)>),
+    /// A map whose names are not constants.
+    Table(Vec<(String, Self)>),
 }
 
 impl PhpValue {
@@ -54,6 +56,11 @@ impl PhpValue {
             Self::Map(fields) => {
                 let mut array = ZendHashTable::with_capacity(fields.len() as u32);
                 fields.iter().for_each(|(name, value)| _ = array.insert(*name, zval(value)));
+                to.set_hashtable(array);
+            }
+            Self::Table(fields) => {
+                let mut array = ZendHashTable::with_capacity(fields.len() as u32);
+                fields.iter().for_each(|(name, value)| _ = array.insert(name.as_str(), zval(value)));
                 to.set_hashtable(array);
             }
         }

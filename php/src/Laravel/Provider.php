@@ -4,13 +4,14 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Task;
 use Illuminate\Contracts\Http\Kernel;
 use Illuminate\Routing\Middleware\ThrottleRequests;
 use Illuminate\Support\ServiceProvider;
 
 /**
  * Adds the cache store and the session driver `ephpm_kv`. Where the limiter's store is ours, it installs {@see RateLimiter} and
- * {@see ExactThrottleRequests}.
+ * {@see ExactThrottleRequests}. Under Octane it adds {@see LimitRequests}.
  */
 final class Provider extends ServiceProvider
 {
@@ -37,6 +38,9 @@ final class Provider extends ServiceProvider
         $this->callAfterResolving(Kernel::class, static function (Kernel $kernel): void {
             if (method_exists($kernel, 'addToMiddlewarePriorityAfter')) {
                 $kernel->addToMiddlewarePriorityAfter(ThrottleRequests::class, Throttle::class);
+            }
+            if (Task::isOctane() && function_exists('ephpm_ratelimit_request') && method_exists($kernel, 'prependMiddleware')) {
+                $kernel->prependMiddleware(LimitRequests::class);
             }
         });
 

@@ -208,6 +208,13 @@ function ephpm_ratelimit_reset(string $key): bool
     return $call->run('del', false, static fn(Store $keys, Store $limits) => $limits->delete($key));
 }
 
+/** Without the extension, PHP has no `ephpm_ratelimit.` settings. So no request has a limit, as at a request's start. */
+function ephpm_ratelimit_request(array $server): array
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return ['status' => null, 'headers' => [], 'body' => ''];
+}
+
 function ephpm_kv_keys(string $pattern = "*", bool $local = false): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
