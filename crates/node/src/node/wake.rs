@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use kv_net::cluster::{GossipHandle, Phase, View, Voters};
+use kv_store::config::host_id;
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::{Applied, COMPACTION_KEPT_S, Inherited};
@@ -32,6 +33,9 @@ pub(super) enum WaitsFor {
 /// Returns whether the view has changed.
 pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) -> bool {
     let (position, table) = (node.position(), node.segment.table());
+    if position.wake() != WakeState::Awake {
+        rename_voters(node, view);
+    }
     let own_time = position.cluster_time.load(Relaxed);
     let is_ahead = |other: &Report<'_>| other.cluster_time.saturating_sub(own_time) > other.tombstones_ms;
     let newest = others.iter().max_by_key(|other| (other.cluster_time, other.node_id));
@@ -115,6 +119,20 @@ async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
         tokio::task::yield_now().await;
     }
     Some(())
+}
+
+/// An upgrade from release 0.2.0 changes the node id of a host with a long name. A snapshot may still have the old id.
+fn rename_voters(node: &Node, view: &View) {
+    let voters = node.position().voters();
+    let members = || view.members.iter().filter(|member| !member.info.client).map(|member| &member.info.node_id);
+    let today = |voter: &String| {
+        let renamed = members().find(|node_id| view.member(voter).is_none() && host_id::was(node_id, voter));
+        renamed.unwrap_or(voter).clone()
+    };
+    let renamed = voters.iter().map(today).collect();
+    if voters != renamed {
+        node.position().set_voters(&renamed);
+    }
 }
 
 /// The voters that this host must wait for.

@@ -4,6 +4,7 @@
 //! [`address`] resolves the bind and advertise addresses.
 
 pub mod address;
+pub mod host_id;
 pub mod ini_text;
 pub mod parse;
 pub mod secret;
@@ -170,10 +171,7 @@ impl Config {
         if !self.node_id.is_empty() {
             return self.node_id.clone();
         }
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let port = self.bind.map_or(0, |bind| bind.port());
-        let host: String = host.chars().take(48).collect();
-        format!("{host}:{port}")
+        host_id::of(rustix::system::uname().nodename().to_bytes(), self.bind.map_or(0, |bind| bind.port()))
     }
 
     /// Whether a cluster is configured, even if it must not start.

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use super::published::{Bytes, Text};
+pub use crate::config::host_id::NODE_ID_LEN_MAX;
 use crate::config::secret::{KEY_LEN, Keyring, SECRETS_MAX, SecretKey};
 
 /// Number of placement slots.
@@ -16,9 +17,6 @@ const SLOT_CELLS: usize = 16_384;
 
 /// Most members that a table holds.
 pub const MEMBERS_MAX: usize = 256;
-
-/// Longest node id in bytes.
-pub const NODE_ID_LEN_MAX: usize = 64;
 
 /// Most users whose processes may share a segment.
 const USERS_MAX: usize = 64;

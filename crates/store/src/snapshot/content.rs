@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::format::{Decoder, Encoder, Header, LoadError, append};
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::{Config, host_id};
 use crate::error::Refusal;
 use crate::segment::Segment;
 use crate::segment::position::{NEVER_JOINED, WakeState};
@@ -154,7 +154,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header) {
     position.orderly.store(header.orderly.into(), Relaxed);
     position.loaded_at.store(store.segment().hlc(store.clock()), Relaxed);
     // Hosts whose names change at each start would wait for ever for the old ones.
-    if header.node_id == config.host_id() {
+    if host_id::was(&config.host_id(), &header.node_id) {
         position.set_voters(&header.voters);
     }
     position.set_wake(WakeState::Waiting);
