@@ -14,7 +14,7 @@ use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::damage::guard;
 use kv_store::segment::descriptors::Notice;
-use kv_store::snapshot::{self, SnapshotFile, WRITE_TIMEOUT};
+use kv_store::snapshot::{self, DefaultPath, SnapshotFile, WRITE_TIMEOUT};
 use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
@@ -36,7 +36,19 @@ pub(crate) fn open_file(
     // If the module restarts in this process, it must keep the descriptor that holds the lock.
     static KEPT: Mutex<Option<Arc<SnapshotFile>>> = Mutex::new(None);
     let path = match &config.snapshot {
-        SnapshotPath::Auto if sapi.is_production_server() => snapshot::default_path(&server_name(sapi)),
+        SnapshotPath::Auto if sapi.is_production_server() => {
+            snapshot::default_path(&server_name(sapi)).map(|DefaultPath { path, fallback }| {
+                // RoadRunner starts workers all day, and only the first one loads the file.
+                if let Some(why) = fallback.filter(|_| will_load || !sapi.is_cli()) {
+                    warn(&format!(
+                        "ephpm_kv.snapshot: the snapshot is in {}, so its keys are lost when a container is replaced \
+                         or a unit with PrivateTmp stops. {why}",
+                        path.display()
+                    ));
+                }
+                path
+            })
+        }
         SnapshotPath::Path(path) if sapi.is_server() || config.role == Role::Member => Ok(path.clone()),
         _ => return None,
     };

@@ -1,23 +1,19 @@
-//! The snapshot's file: its default place, its permissions, its lock, and its replacement in one step.
+//! The snapshot's file: its permissions, its lock, and its replacement in one step.
 //!
 //! A master opens the directory, often as root. Workers and the node use that descriptor, so they need no access to
 //! the directories above, and a pool may have a chroot.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{DirBuilder, File, Permissions};
+use std::fs::{DirBuilder, File};
 use std::io::{self, Seek};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::process::geteuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The directory of the default files, unless systemd names one.
-const STATE_DIRECTORY: &str = "/var/lib/ephpm_kv";
-/// Any user may write here, and a reboot keeps it.
-pub(super) const FALLBACK_DIRECTORY: &str = "/var/tmp";
 /// The suffix of the file that is being written.
 const UNFINISHED: &str = ".tmp";
 /// The suffixes of names that no file has. A lock on them says that a server waits for the file, or that it is loaded.
@@ -33,37 +29,6 @@ pub struct SnapshotFile {
     directory: File,
     /// The file as root found it. Its owner may be the user of another pool than the one that loads it.
     opened_by_root: Option<File>,
-}
-
-pub(super) fn state_directory() -> PathBuf {
-    let of_systemd = std::env::var_os("STATE_DIRECTORY").and_then(|all| std::env::split_paths(&all).next());
-    of_systemd.filter(|path| path.is_absolute()).unwrap_or_else(|| STATE_DIRECTORY.into())
-}
-
-/// The default file of the server with this name. Creates its directory. Error: no directory is writable.
-pub fn default_path(server: &str) -> io::Result<PathBuf> {
-    let state = state_directory();
-    let _ = DirBuilder::new().mode(0o755).create(&state);
-    let fallback = Path::new(FALLBACK_DIRECTORY).join(format!("ephpm_kv-{server}"));
-    let named = |error: io::Error| io::Error::other(format!("{}: {error}", state.display()));
-    private_path(&state.join(server)).or_else(|error| private_path(&fallback).map_err(|_| named(error)))
-}
-
-/// Only this user can enter `private`. Inside it, every holder of the descriptor can write, whatever its pool's user.
-fn private_path(private: &Path) -> io::Result<PathBuf> {
-    let created = DirBuilder::new().mode(0o700).create(private);
-    let found = private.symlink_metadata().map_err(|error| created.err().unwrap_or(error))?;
-    if !found.is_dir() || found.uid() != geteuid().as_raw() {
-        return Err(io::Error::other("its directory belongs to another user"));
-    }
-    let data = private.join("data");
-    DirBuilder::new().recursive(true).create(&data)?;
-    for (directory, mode) in [(private, 0o700), (&data, 0o777)] {
-        if directory.metadata()?.mode() & 0o777 != mode {
-            std::fs::set_permissions(directory, Permissions::from_mode(mode))?;
-        }
-    }
-    Ok(data.join("snapshot"))
 }
 
 impl SnapshotFile {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::geteuid;
 
-use super::file::{FALLBACK_DIRECTORY, state_directory};
+use super::place::{FALLBACK_DIRECTORY, state_directory};
 
 fn places(host: u64) -> [PathBuf; 2] {
     [state_directory(), FALLBACK_DIRECTORY.into()].map(|directory| directory.join(format!("ephpm_kv-host-{host:016x}")))

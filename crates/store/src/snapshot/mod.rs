@@ -6,6 +6,7 @@ mod content;
 mod file;
 mod format;
 pub mod link;
+mod place;
 
 use std::io;
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 pub use content::{Loaded, load, write, write_layout_7};
-pub use file::{SnapshotFile, default_path};
+pub use file::SnapshotFile;
 pub use format::{Encoder, LoadError};
+pub use place::{DefaultPath, default_path};
 
 use crate::clock::show_time;
 use crate::config::Config;
