@@ -22,8 +22,10 @@ use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
 use crate::seal::Seals;
 
+mod departed;
 mod task;
 
+use departed::Departed;
 use task::{GossipTask, Seen};
 
 /// Maximum length of a published number's name, in ASCII bytes.
@@ -126,6 +128,7 @@ impl Gossip {
             publish,
             commands: receiver,
             seen: Vec::new(),
+            departed: Departed::default(),
             carried: Vec::new(),
             carried_until: Instant::now(),
             ticks: 0,
@@ -208,8 +211,9 @@ struct Supervisor {
     seeds: Seeds,
     publish: watch::Sender<Arc<GossipState>>,
     commands: mpsc::UnboundedReceiver<Command>,
-    /// The peers that the current task last saw.
+    /// The peers that the current task last saw, and the departed ones.
     seen: Vec<Seen>,
+    departed: Departed,
     /// The live peers of the previous task. They count as live until the new task has had time to hear them.
     carried: Vec<Seen>,
     carried_until: Instant,
@@ -307,6 +311,7 @@ impl Supervisor {
                     self.ticks = self.ticks.wrapping_add(1);
                     self.refresh(&task).await;
                     self.contact_seeds(&task);
+                    self.contact_departed(&task);
                 }
                 Ok(()) = changes.changed() => self.refresh(&task).await,
                 () = votes.notified() => self.refresh(&task).await,
@@ -378,8 +383,15 @@ impl Supervisor {
         }
     }
 
+    /// Contacts one departed peer. The two sides of a partition find each other this way, even without common seeds.
+    fn contact_departed(&self, task: &GossipTask) {
+        if let Some(address) = self.departed.address(self.ticks).filter(|address| !self.hears(*address)) {
+            task.contact(address);
+        }
+    }
+
     async fn refresh(&mut self, task: &GossipTask) {
-        self.seen = task.peers().await;
+        self.seen = self.departed.complete(task.peers().await);
         if Instant::now() < self.carried_until {
             for old in &self.carried {
                 let is_same = |s: &&Seen| {
@@ -396,5 +408,7 @@ impl Supervisor {
     }
 }
 
+#[cfg(test)]
+mod size_tests;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,5 @@
-//! The UDP transport for chitchat, encrypted if the cluster has a secret.
+//! The UDP transport for chitchat. It edits [`digests`], splits long messages into [`parts`], and encrypts each
+//! datagram if the cluster has a secret.
 //!
 //! No datagram can make this layer end the gossip. A datagram that cannot be decrypted or decoded is dropped and
 //! counted. A failed send is treated as a lost datagram.
@@ -12,12 +13,18 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
-use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use kv_store::error::SetupError;
 use kv_store::log_throttle::{KeyedLogThrottle, LogThrottle};
 
 use crate::seal::Seals;
 use crate::seal::datagram::{Exchange, Opened};
+
+mod digests;
+mod parts;
+
+use digests::Digests;
+use parts::{Joiner, MESSAGE_MAX, PART_MAX, Part};
 
 /// Largest datagram in bytes, sent or accepted. This is the limit of UDP over IPv4.
 pub(super) const DATAGRAM_MAX: usize = 65_507;
@@ -34,7 +41,7 @@ const ERRORS_IN_A_ROW_MAX: u32 = 100;
 /// Counters of the gossip socket since the node started.
 #[derive(Debug, Default)]
 pub struct GossipStats {
-    /// Datagrams that were decoded and handed on.
+    /// Messages that were decoded and handed on.
     pub received: AtomicU64,
     /// Datagrams dropped: too long, not decodable, or with bytes left over.
     pub undecodable: AtomicU64,
@@ -89,6 +96,7 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
 /// Gives chitchat duplicates of one bound UDP socket, so that the port stays bound while the gossip task restarts.
 pub(super) struct UdpTransport {
     socket: UdpSocket,
+    me: ChitchatId,
     cluster_id: String,
     seals: Option<Arc<Seals>>,
     stats: Arc<GossipStats>,
@@ -96,8 +104,14 @@ pub(super) struct UdpTransport {
 
 impl UdpTransport {
     /// `socket` has been through [`prepare`].
-    pub fn new(socket: UdpSocket, cluster_id: String, seals: Option<Arc<Seals>>, stats: Arc<GossipStats>) -> Self {
-        Self { socket, cluster_id, seals, stats }
+    pub fn new(
+        socket: UdpSocket,
+        me: ChitchatId,
+        cluster_id: String,
+        seals: Option<Arc<Seals>>,
+        stats: Arc<GossipStats>,
+    ) -> Self {
+        Self { socket, me, cluster_id, seals, stats }
     }
 }
 
@@ -110,8 +124,11 @@ impl Transport for UdpTransport {
             exchange: self.seals.clone().map(|seals| Exchange::new(seals, random)),
             token_since: Instant::now(),
             stats: self.stats.clone(),
-            incoming: vec![0; DATAGRAM_MAX + 1].into(),
-            outgoing: Vec::with_capacity(4096),
+            incoming: vec![0; DATAGRAM_MAX].into(),
+            digests: Digests::new(self.me.clone()),
+            joiner: Joiner::default(),
+            // Peers may still hold parts of an earlier run.
+            number: self.me.generation_id as u32,
             foreign: LogThrottle::default(),
             unopened: KeyedLogThrottle::default(),
             oversized: LogThrottle::default(),
@@ -132,9 +149,11 @@ struct GossipSocket {
     exchange: Option<Exchange>,
     token_since: Instant,
     stats: Arc<GossipStats>,
-    /// One byte longer than [`DATAGRAM_MAX`], to detect oversized datagrams.
     incoming: Box<[u8]>,
-    outgoing: Vec<u8>,
+    digests: Digests,
+    joiner: Joiner,
+    /// The number of the last message in parts.
+    number: u32,
     foreign: LogThrottle,
     unopened: KeyedLogThrottle<IpAddr>,
     oversized: LogThrottle,
@@ -142,25 +161,16 @@ struct GossipSocket {
 
 #[async_trait]
 impl Socket for GossipSocket {
-    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        self.outgoing.clear();
-        message.serialize(&mut self.outgoing);
-        if let Some(exchange) = &mut self.exchange {
-            if self.token_since.elapsed() >= TOKEN_LIFE {
-                self.token_since = Instant::now();
-                exchange.renew_token();
-            }
-            self.outgoing = exchange.seal(to, &self.outgoing);
+    async fn send(&mut self, to: SocketAddr, mut message: ChitchatMessage) -> anyhow::Result<()> {
+        self.digests.edit_to_send(to, &mut message)?;
+        let message = message.serialize_to_vec();
+        if message.len() <= PART_MAX || !self.digests.takes_parts(to) {
+            self.send_datagram(to, message).await;
+            return Ok(());
         }
-        if self.outgoing.len() > DATAGRAM_MAX {
-            bump(&self.stats.send_errors);
-            if self.oversized.due() {
-                tracing::error!(bytes = self.outgoing.len(), "the gossip state does not fit a datagram");
-            }
-        } else if let Err(error) = self.socket.send_to(&self.outgoing, to).await {
-            // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
-            bump(&self.stats.send_errors);
-            tracing::debug!(%to, %error, "cannot send a gossip datagram");
+        self.number = self.number.wrapping_add(1);
+        for part in parts::split(self.number, &message) {
+            self.send_datagram(to, part).await;
         }
         Ok(())
     }
@@ -186,9 +196,9 @@ impl Socket for GossipSocket {
                 Some(exchange) => exchange.open(from, &self.incoming[..len]).map(Some),
                 None => Ok(None),
             };
-            let message = match &opened {
-                Ok(None) => decode(&self.incoming[..len]),
-                Ok(Some(Opened::Message(message))) => decode(message),
+            let datagram = match &opened {
+                Ok(None) => &self.incoming[..len],
+                Ok(Some(Opened::Message(datagram))) => datagram,
                 Ok(Some(Opened::Answer(to, answer))) => {
                     let _ = self.socket.try_send_to(answer, *to);
                     continue;
@@ -202,11 +212,17 @@ impl Socket for GossipSocket {
                     continue;
                 }
             };
-            let Some(message) = message else {
+            let message = match Part::parse(datagram).map(|part| self.joiner.add(from, &part)) {
+                None => decode(datagram),
+                Some(Some(joined)) => decode(&joined),
+                Some(None) => continue,
+            };
+            let Some(mut message) = message else {
                 bump(&self.stats.undecodable);
                 continue;
             };
             if self.is_ours(from, &message) {
+                self.digests.edit_received(from, &mut message)?;
                 bump(&self.stats.received);
                 return Ok((from, message));
             }
@@ -216,6 +232,26 @@ impl Socket for GossipSocket {
 }
 
 impl GossipSocket {
+    async fn send_datagram(&mut self, to: SocketAddr, mut datagram: Vec<u8>) {
+        if let Some(exchange) = &mut self.exchange {
+            if self.token_since.elapsed() >= TOKEN_LIFE {
+                self.token_since = Instant::now();
+                exchange.renew_token();
+            }
+            datagram = exchange.seal(to, &datagram);
+        }
+        if datagram.len() > DATAGRAM_MAX {
+            bump(&self.stats.send_errors);
+            if self.oversized.due() {
+                tracing::error!(bytes = datagram.len(), "the gossip state does not fit a datagram");
+            }
+        } else if let Err(error) = self.socket.send_to(&datagram, to).await {
+            // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
+            bump(&self.stats.send_errors);
+            tracing::debug!(%to, %error, "cannot send a gossip datagram");
+        }
+    }
+
     /// Whether the message belongs to this cluster. Rejects others here, because chitchat would log every one.
     fn is_ours(&mut self, from: SocketAddr, message: &ChitchatMessage) -> bool {
         match message {
@@ -244,17 +280,17 @@ impl GossipSocket {
     }
 }
 
-/// Whether a decrypted datagram holds exactly one gossip message.
+/// Whether a decrypted datagram holds exactly one gossip message, or a part of one.
 pub fn is_message(datagram: &[u8]) -> bool {
-    decode(datagram).is_some()
+    Part::parse(datagram).is_some() || decode(datagram).is_some()
 }
 
-/// Decodes a datagram. `None`: it is not exactly one message, or the decoder panicked.
-fn decode(datagram: &[u8]) -> Option<ChitchatMessage> {
-    if datagram.len() > DATAGRAM_MAX {
+/// `None`: the bytes are not exactly one message, or the decoder panicked.
+fn decode(bytes: &[u8]) -> Option<ChitchatMessage> {
+    if bytes.len() > MESSAGE_MAX {
         return None;
     }
-    let mut rest = datagram;
+    let mut rest = bytes;
     let message = catch_unwind(AssertUnwindSafe(|| ChitchatMessage::deserialize(&mut rest))).ok()?.ok()?;
     rest.is_empty().then_some(message)
 }

@@ -15,8 +15,9 @@ use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, 
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
 
-/// A dead node's state is kept this long, so that it is not taken for a new one while others still mention it.
-const DEAD_NODE_GRACE: Duration = Duration::from_secs(10 * 60);
+/// chitchat keeps a dead node for this many rounds, and lists it in every digest for half of them. That spreads its
+/// last state. The supervisor remembers it for longer.
+const DEAD_NODE_ROUNDS: u32 = 100;
 const DELETED_KEY_GRACE: Duration = Duration::from_secs(60 * 60);
 /// chitchat's task ends at the next command. Only a stalled runtime takes longer than this.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ const PHI: f64 = 8.0;
 /// Measured at that interval: 2 peers detect a killed node after 0.6 to 0.9 s (median 0.66). 9 peers need 0.6 to 1.1 s
 /// (median 0.96), because its last heartbeats still circulate. A stall of 0.7 s counts as a death; 0.6 s does not.
 fn failure_detector(interval: Duration) -> FailureDetectorConfig {
-    FailureDetectorConfig::new(PHI, 1, interval * 3 / 2, interval, DEAD_NODE_GRACE)
+    FailureDetectorConfig::new(PHI, 1, interval * 3 / 2, interval, interval * DEAD_NODE_ROUNDS)
 }
 
 /// A peer with its chitchat generation.
@@ -81,7 +82,8 @@ impl GossipTask {
         state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Keys travel in this order. The phase is last, so a peer that has the phase has all keys.
         state.push((PHASE.to_owned(), published.phase.as_str().to_owned()));
-        let transport = UdpTransport::new(socket, cfg.cluster_id.clone(), cfg.seals.clone(), stats);
+        let transport =
+            UdpTransport::new(socket, config.chitchat_id.clone(), cfg.cluster_id.clone(), cfg.seals.clone(), stats);
         Ok(Self { handle: spawn_chitchat(config, state, &transport).await? })
     }
 

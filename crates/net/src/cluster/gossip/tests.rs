@@ -15,11 +15,11 @@ const INTERVAL_MS: u64 = 100;
 /// Timeout for events whose timing is not under test.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn socket() -> UdpSocket {
+pub(super) fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").unwrap()
 }
 
-fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConfig {
+pub(super) fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConfig {
     let address = socket.local_addr().unwrap();
     GossipConfig {
         cluster_id: "test".into(),
@@ -53,16 +53,20 @@ async fn cluster(size: usize) -> Vec<Gossip> {
     nodes
 }
 
-fn live(gossip_state: &GossipState) -> Vec<&GossipPeer> {
+pub(super) fn live(gossip_state: &GossipState) -> Vec<&GossipPeer> {
     gossip_state.peers.iter().filter(|peer| peer.live).collect()
 }
 
-fn sees(gossip_state: &GossipState, node_id: &str) -> bool {
+pub(super) fn sees(gossip_state: &GossipState, node_id: &str) -> bool {
     live(gossip_state).iter().any(|peer| peer.info.node_id == node_id)
 }
 
 /// Waits until the node's gossip state satisfies `holds`. Returns the gossip state and the time waited.
-async fn wait(node: &Gossip, what: &str, holds: impl Fn(&GossipState) -> bool) -> (Arc<GossipState>, Duration) {
+pub(super) async fn wait(
+    node: &Gossip,
+    what: &str,
+    holds: impl Fn(&GossipState) -> bool,
+) -> (Arc<GossipState>, Duration) {
     let start = Instant::now();
     let mut gossip_states = node.watch();
     let found = tokio::time::timeout(TIMEOUT, gossip_states.wait_for(|gossip_state| holds(gossip_state)))

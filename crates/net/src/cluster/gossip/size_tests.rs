@@ -1,0 +1,189 @@
+//! Tests gossip among many nodes, live and departed, on a network that drops IP fragments.
+//!
+//! The real chitchat runs over UDP on loopback. tokio's clock is paused, so a busy machine delays no heartbeat.
+
+use std::collections::VecDeque;
+use std::os::fd::AsRawFd;
+
+use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+
+use super::tests::{config, live, sees, socket, wait};
+use super::*;
+
+/// The UDP header and payload that fit an IPv6 packet of 1,280 bytes.
+const UDP_LEN_MAX: u32 = 1_280 - 40;
+
+/// A socket that receives no datagram which needs fragments.
+fn narrow_socket() -> UdpSocket {
+    let step = |code: u32, jt, k| libc::sock_filter { code: code as u16, jt, jf: 0, k };
+    let mut steps = [
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_LEN, 0, 0),
+        step(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, 1, UDP_LEN_MAX),
+        step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
+        step(libc::BPF_RET | libc::BPF_K, 0, 0),
+    ];
+    let (socket, program) = (socket(), libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() });
+    let (value, len) = ((&raw const program).cast(), size_of_val(&program) as libc::socklen_t);
+    // SAFETY: `program` and its steps outlive the call, and `len` is its size.
+    assert_eq!(
+        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) },
+        0
+    );
+    socket
+}
+
+/// The paused clock jumps to the next timer while a datagram waits. With this timer a datagram takes 2 ms at most.
+fn limit_latency() {
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    });
+}
+
+/// A node id of 64 bytes that does not compress well.
+fn name(number: usize) -> String {
+    let part = |seed| format!("{:016x}", xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), seed));
+    (0..4).map(part).collect()
+}
+
+async fn pod(number: usize, seeds: &[SocketAddr]) -> Gossip {
+    let socket = narrow_socket();
+    Gossip::start(config(&name(number), &socket, seeds), Some(socket)).await.unwrap()
+}
+
+async fn pods(numbers: std::ops::Range<usize>, seeds: &[SocketAddr]) -> Vec<Gossip> {
+    let mut pods: Vec<Gossip> = Vec::new();
+    for number in numbers {
+        let first = pods.first().map(Gossip::advertise);
+        pods.push(pod(number, &[seeds, first.as_slice()].concat()).await);
+    }
+    pods
+}
+
+async fn all_meet(nodes: &[Gossip]) {
+    for node in nodes {
+        wait(node, "all others", |gossip_state| live(gossip_state).len() == nodes.len() - 1).await;
+        assert_eq!(node.stats().restarts.load(Ordering::Relaxed), 0);
+    }
+}
+
+/// Release 0.2.0 without a secret: chitchat as it comes, which lists a dead node for five minutes.
+async fn released(node_id: &str, seed: SocketAddr) -> ChitchatHandle {
+    let (address, interval) = (socket().local_addr().unwrap(), Duration::from_millis(100));
+    let config = ChitchatConfig {
+        chitchat_id: ChitchatId::new(node_id, 1, address),
+        cluster_id: "test".into(),
+        gossip_interval: interval,
+        listen_addr: address,
+        seed_nodes: vec![seed.to_string()],
+        failure_detector_config: FailureDetectorConfig::new(8.0, 1, interval * 3 / 2, interval, interval * 6_000),
+        marked_for_deletion_grace_period: Duration::from_secs(3_600),
+        catchup_callback: None,
+        extra_liveness_predicate: None,
+    };
+    let state = [("role", "member"), ("origin", "1"), ("protocol", "1"), ("generation", "1"), ("phase", "ready")];
+    let state = state.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    spawn_chitchat(config, state, &chitchat::transport::UdpTransport).await.unwrap()
+}
+
+async fn unsealed(number: usize, seeds: &[SocketAddr]) -> Gossip {
+    let socket = socket();
+    Gossip::start(GossipConfig { seals: None, ..config(&name(number), &socket, seeds) }, Some(socket)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn hosts_join_while_hundreds_come_and_go() {
+    limit_latency();
+    let mut members = pods(0..2, &[]).await;
+    let seed = [members[0].advertise()];
+    // The pods overlap, so each could pass the departed ones on to the next.
+    let mut running = VecDeque::new();
+    for number in 2..702 {
+        running.push_back(pod(number, &seed).await);
+        wait(&members[1], &format!("pod {number}"), |gossip_state| sees(gossip_state, &name(number))).await;
+        if running.len() > 1 {
+            let oldest = running.pop_front().unwrap();
+            // Every third is killed.
+            if number % 3 != 0 {
+                oldest.set_phase(Phase::Gone).await;
+                oldest.shutdown(0).await;
+            }
+        }
+    }
+    members.extend(running);
+    members.push(pod(1_000, &seed).await);
+    all_meet(&members).await;
+    let known = members.last().unwrap().watch().borrow().peers.len();
+    assert!(known < 100, "the last pod has heard of {known} nodes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_large_clusters_merge_and_exchange_long_votes() {
+    limit_latency();
+    let late = narrow_socket();
+    let mut nodes = pods(0..20, &[late.local_addr().unwrap()]).await;
+    let others = pods(20..40, &[]).await;
+    all_meet(&nodes).await;
+    all_meet(&others).await;
+    nodes.push(Gossip::start(config(&name(40), &late, &[others[0].advertise()]), Some(late)).await.unwrap());
+    nodes.extend(others);
+    all_meet(&nodes).await;
+    let vote = Vote::new(7, (0..=40).map(name).collect());
+    nodes.iter().for_each(|node| node.set_vote(vote.clone()));
+    for node in &nodes {
+        let has_it = |peer: &crate::cluster::GossipPeer| peer.live && peer.vote.as_deref() == Some(&vote);
+        wait(node, "all votes", |gossip_state| gossip_state.peers.iter().all(has_it)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_is_remembered_and_contacted_for_ten_minutes() {
+    limit_latency();
+    let (first, kept) = (pod(0, &[]).await, narrow_socket());
+    let cfg = config("n1", &kept, &[first.advertise()]);
+    let second = Gossip::start(cfg.clone(), kept.try_clone().ok()).await.unwrap();
+    wait(&first, "n1", |gossip_state| sees(gossip_state, "n1")).await;
+    drop(second);
+    tokio::time::sleep(Duration::from_secs(9 * 60)).await;
+    assert!(matches!(&first.watch().borrow().peers[..], [peer] if !peer.live));
+    while kept.recv(&mut [0]).is_ok() {}
+    // Neither node has a seed now.
+    let cfg = GossipConfig { seeds: Vec::new(), generation: cfg.generation + 1, ..cfg };
+    let second = Gossip::start(cfg, Some(kept)).await.unwrap();
+    wait(&first, "n1 is back", |gossip_state| sees(gossip_state, "n1")).await;
+    drop(second);
+    tokio::time::sleep(Duration::from_secs(11 * 60)).await;
+    assert_eq!(first.watch().borrow().peers, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_host_that_lists_many_departed_nodes_stays_in_the_cluster() {
+    limit_latency();
+    let first = unsealed(0, &[]).await;
+    let old = released("old", first.advertise()).await;
+    let seed = [old.chitchat_id().gossip_advertise_addr];
+    // A long vote makes the state of the departed nodes larger than one message.
+    for batch in 0..15 {
+        let mut pods = Vec::new();
+        for number in 1 + batch * 10..=(batch + 1) * 10 {
+            pods.push(unsealed(number, &seed).await);
+            pods.last().unwrap().set_vote(Vote::new(1, (0..20).map(|voter| name(number * 1_000 + voter)).collect()));
+        }
+        wait(&first, "ten pods", |gossip_state| (1..=10).all(|at| sees(gossip_state, &name(batch * 10 + at)))).await;
+    }
+    // Today's hosts forget them meanwhile.
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    assert_eq!(old.with_chitchat(|chitchat| chitchat.node_states().len()).await, 152);
+
+    let last = unsealed(1_000, &seed).await;
+    wait(&last, "both", |gossip_state| sees(gossip_state, "old") && sees(gossip_state, &name(0))).await;
+    old.with_chitchat(|chitchat| chitchat.self_node_state().set("n.position", 7)).await;
+    for node in [&first, &last] {
+        wait(node, "its number", |gossip_state| live(gossip_state).iter().any(|peer| !peer.numbers.is_empty())).await;
+        node.set_phase(Phase::Ready).await;
+    }
+    let mut seen = old.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
+    let all_ready = seen.wait_for(|live| live.values().filter(|it| it.get("phase") == Some("ready")).count() == 3);
+    tokio::time::timeout(Duration::from_secs(5), all_ready).await.expect("the old host sees both").unwrap();
+}
