@@ -23,6 +23,8 @@ final class CommandLineTest extends TestCase
         ['members', '^NODE'],
         ['why', '^answers are not degraded'],
         ['ping', '^PONG$'],
+        ['ready', '^ready$'],
+        ['ready --json', '"ready": true'],
         ['owner hits', '^\S+$'],
         ['ttl hits', '^no expiry'],
         ['help', '^Usage'],
