@@ -52,12 +52,7 @@ impl Process {
 
     /// Whether it has ended.
     pub fn is_gone(self) -> bool {
-        match stat(self.id) {
-            // A zombie holds no lock.
-            Ok((state, began)) => began != self.began || matches!(state, b'Z' | b'X'),
-            // `/proc` may hide the processes of other users.
-            Err(_) => Pid::from_raw(self.id as i32).is_none_or(|id| test_kill_process(id) == Err(Errno::SRCH)),
-        }
+        has_ended(self.id) || stat(self.id).is_ok_and(|(_, began)| began != self.began)
     }
 }
 
@@ -99,9 +94,19 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The state of a process, and when it began.
-fn stat(process: u32) -> std::io::Result<(u8, u64)> {
-    let text = std::fs::read(format!("/proc/{process}/stat"))?;
+/// Whether no live thread or process has this id. A zombie holds no lock.
+pub(super) fn has_ended(thread: u32) -> bool {
+    match stat(thread) {
+        Ok((state, _)) => matches!(state, b'Z' | b'X'),
+        // `/proc` may hide the processes of other users.
+        Err(_) => Pid::from_raw(thread as i32).is_none_or(|id| test_kill_process(id) == Err(Errno::SRCH)),
+    }
+}
+
+/// The state of a thread or a process, and when it began.
+pub(super) fn stat(thread: u32) -> std::io::Result<(u8, u64)> {
+    // QEMU's user mode makes up the `/proc/ID/stat` of the process that reads it.
+    let text = std::fs::read(format!("/proc/{thread}/task/{thread}/stat"))?;
     // They follow the name, which is in parentheses and may contain anything.
     let rest = text.rsplit(|byte| *byte == b')').next().unwrap_or_default();
     let mut fields = rest.split(|byte| *byte == b' ').skip(1);

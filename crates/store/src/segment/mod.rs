@@ -44,6 +44,9 @@ pub const LAYOUT: u32 = 8;
 /// The layout of releases 0.1.0 and 0.2.0. It has today's header and annex, so a reload can move its entries.
 const LAYOUT_7: u64 = 7 | (size_of::<Header>() as u64) << 32;
 
+/// A bit of the header's layout word. The mutexes of musl and glibc have one size, but different contents.
+const MUSL: u64 = 1 << 63;
+
 /// Smallest segment in bytes.
 pub const MEMORY_MIN: u64 = 2 << 20;
 
@@ -80,6 +83,8 @@ struct Header {
     calls: Calls,
 }
 
+// The size in layout 7. It is the same on arm64, because no field's type depends on the platform: see `clippy.toml`.
+const _: () = assert!(size_of::<Header>() == 413_184);
 const _: () = assert!(size_of::<Header>() + size_of::<Annex>() <= size_of::<Header>().next_multiple_of(1 << 16));
 
 /// The mapping. Forked children share it; it is left out of core dumps; its pages are touched only when used.
@@ -123,8 +128,8 @@ impl Segment {
             return Err(fail("atomics", &"this processor has no 16-byte compare-and-swap"));
         }
         let size = Self::size_of(memory_bytes);
-        let segment = Self::map(Descriptors::create(size).map_err(|error| fail("memfd", &error))?, size)?;
-        segment.initialise(random).map_err(|error| fail("set-up", &error))?;
+        let segment = Self::map(Descriptors::create(size)?, size)?;
+        segment.initialise(random).map_err(|error| fail("robust mutexes", &error))?;
         Ok(Arc::new(segment))
     }
 
@@ -154,6 +159,9 @@ impl Segment {
         let header = segment.header();
         if header.magic != MAGIC {
             return Err(refuse("not a segment".to_string()));
+        }
+        if (header.layout ^ layout()) & MUSL != 0 {
+            return Err(refuse("one PHP uses musl and the other glibc: they cannot share locks".to_string()));
         }
         if !layouts.contains(&header.layout) {
             return Err(refuse(format!(
@@ -386,8 +394,7 @@ impl Segment {
     }
 }
 
-/// The header's layout word: the number, and above it the size of the header, which differs where a type of the
-/// platform does.
+/// The header's layout word: the number, and above it the size of the header and the C library.
 fn layout() -> u64 {
     let number = LAYOUT;
     // A second layout, for tests of upgrades. A reload keeps the environment, so the variable may name a file.
@@ -396,7 +403,7 @@ fn layout() -> u64 {
         .ok()
         .and_then(|text| std::fs::read_to_string(&text).unwrap_or(text).parse().ok())
         .unwrap_or(number);
-    u64::from(number) | (std::mem::size_of::<Header>() as u64) << 32
+    u64::from(number) | (size_of::<Header>() as u64) << 32 | if cfg!(target_env = "musl") { MUSL } else { 0 }
 }
 
 impl Drop for Segment {
@@ -439,6 +446,9 @@ mod tests {
         unsafe { (*one.base.cast::<Header>().as_ptr()).layout = layout() + 1 };
         let error = Segment::join(one.descriptors().duplicate().unwrap()).err().unwrap();
         assert!(error.why.starts_with(&format!("layout {} there, {LAYOUT} here", LAYOUT + 1)), "{error}");
+        // SAFETY: as above.
+        unsafe { (*one.base.cast::<Header>().as_ptr()).layout = layout() ^ MUSL };
+        assert!(Segment::join(one.descriptors().duplicate().unwrap()).err().unwrap().why.contains("musl"));
     }
 
     #[test]

@@ -1,21 +1,34 @@
 //! A lock between processes that survives the death of its holder.
 
-use std::cell::UnsafeCell;
+#![allow(clippy::disallowed_types, reason = "this file gives the C library's mutex one size on all platforms")]
+
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A robust, process-shared mutex. It lives in shared memory and must not move once initialised.
-#[repr(C)]
-pub struct RobustMutex {
-    inner: UnsafeCell<libc::pthread_mutex_t>,
-    /// The result of `kind` at initialisation.
-    kind: AtomicU32,
-}
+use rustix::thread::futex;
 
-// SAFETY: a process-shared pthread mutex may be used from any thread of any process that maps it.
-unsafe impl Send for RobustMutex {}
-// SAFETY: as above.
-unsafe impl Sync for RobustMutex {}
+use super::holder;
+
+/// The positions of the futex and of the type among the words of a `pthread_mutex_t`. Both are part of the C library's ABI.
+const FUTEX: usize = if cfg!(target_env = "musl") { 1 } else { 0 };
+const KIND: usize = if cfg!(target_env = "musl") { 0 } else { 4 };
+/// A copy of the type. Both libraries use ten words. On arm64 glibc declares twelve, and only clears the last two in `init`.
+const KIND_AT_INIT: usize = 10;
+
+/// The futex has its holder's thread id in these bits.
+const THREAD: u32 = 0x3fff_ffff;
+
+/// A robust, process-shared mutex. It lives in shared memory and must not move once initialised. Its size is the same on all
+/// platforms, and so is the segment's layout.
+#[repr(C, align(8))]
+pub struct RobustMutex([AtomicU32; 12]);
+
+const _: () = assert!(size_of::<libc::pthread_mutex_t>() <= size_of::<RobustMutex>());
+// The size of `pthread_mutex_t` on arm64, so that a build for another platform notices too.
+const _: () = assert!(48 <= size_of::<RobustMutex>());
+
+#[cfg(not(all(any(target_env = "gnu", target_env = "musl"), target_pointer_width = "64")))]
+compile_error!("ephpm_kv needs 64-bit Linux with glibc or musl");
 
 /// The lock timed out: its holder is paused or very busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +43,7 @@ pub struct Guard<'a> {
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         // SAFETY: this thread holds the initialised mutex.
-        unsafe { libc::pthread_mutex_unlock(self.mutex.inner.get()) };
+        unsafe { libc::pthread_mutex_unlock(self.mutex.inner()) };
     }
 }
 
@@ -61,13 +74,13 @@ impl RobustMutex {
                     code = libc::pthread_mutexattr_setrobust(attributes, libc::PTHREAD_MUTEX_ROBUST);
                 }
                 if code == 0 {
-                    code = libc::pthread_mutex_init(self.inner.get(), attributes);
+                    code = libc::pthread_mutex_init(self.inner(), attributes);
                 }
                 libc::pthread_mutexattr_destroy(attributes);
             }
             code
         };
-        self.kind.store(self.kind(), Ordering::Release);
+        self.0[KIND_AT_INIT].store(self.0[KIND].load(Ordering::Relaxed), Ordering::Release);
         if code == 0 { Ok(()) } else { Err(std::io::Error::from_raw_os_error(code)) }
     }
 
@@ -75,21 +88,13 @@ impl RobustMutex {
     /// may end the process that takes it, or keep it for ever.
     #[inline]
     pub fn is_sound(&self) -> bool {
-        let kind = self.kind();
-        kind != 0 && kind == self.kind.load(Ordering::Relaxed)
+        let kind = self.0[KIND].load(Ordering::Relaxed);
+        kind != 0 && kind == self.0[KIND_AT_INIT].load(Ordering::Relaxed)
     }
 
-    /// The mutex type in the C library; 0 is invalid here.
-    #[cfg(all(target_env = "gnu", target_pointer_width = "64"))]
-    fn kind(&self) -> u32 {
-        const WORD: usize = 4;
-        // SAFETY: on every 64-bit machine glibc keeps the kind there, and changes it only in `init`.
-        unsafe { &*self.inner.get().cast::<AtomicU32>().add(WORD) }.load(Ordering::Relaxed)
-    }
-
-    #[cfg(not(all(target_env = "gnu", target_pointer_width = "64")))]
-    fn kind(&self) -> u32 {
-        1
+    #[inline]
+    fn inner(&self) -> *mut libc::pthread_mutex_t {
+        self.0.as_ptr().cast_mut().cast()
     }
 
     /// Takes the lock if it is free. The flag says that its last holder died with it.
@@ -99,8 +104,23 @@ impl RobustMutex {
             return None;
         }
         // SAFETY: the mutex was initialised before it was shared.
-        let code = unsafe { libc::pthread_mutex_trylock(self.inner.get()) };
-        self.taken(code)
+        let code = unsafe { libc::pthread_mutex_trylock(self.inner()) };
+        self.taken(code).or_else(|| self.take_from_the_dead())
+    }
+
+    /// Where the kernel does not release the mutex of a thread that ends, the next thread that wants it does.
+    #[cold]
+    fn take_from_the_dead(&self) -> Option<(Guard<'_>, bool)> {
+        (!kernel_releases_mutexes() && self.release_if_holder_is_gone()).then(|| self.try_lock())?
+    }
+
+    /// Changes the futex as the kernel would. `false`: the holder lives.
+    fn release_if_holder_is_gone(&self) -> bool {
+        let word = self.0[FUTEX].load(Ordering::Relaxed);
+        let released = word & futex::WAITERS | futex::OWNER_DIED;
+        word & THREAD != 0
+            && holder::has_ended(word & THREAD)
+            && self.0[FUTEX].compare_exchange(word, released, Ordering::AcqRel, Ordering::Relaxed).is_ok()
     }
 
     /// Takes the lock, waiting at most `ms` milliseconds. The flag says that its last holder died with it.
@@ -128,41 +148,23 @@ impl RobustMutex {
         until.tv_nsec = (nanos % 1_000_000_000) as _;
         #[cfg(target_env = "gnu")]
         // SAFETY: the mutex was initialised before it was shared, `until` is a valid instant.
-        let code = unsafe { pthread_mutex_clocklock(self.inner.get(), clock, &until) };
+        let code = unsafe { pthread_mutex_clocklock(self.inner(), clock, &until) };
         #[cfg(not(target_env = "gnu"))]
         // SAFETY: as above.
-        let code = unsafe { libc::pthread_mutex_timedlock(self.inner.get(), &until) };
-        self.taken(code).ok_or(Busy)
+        let code = unsafe { libc::pthread_mutex_timedlock(self.inner(), &until) };
+        self.taken(code).or_else(|| self.take_from_the_dead()).ok_or(Busy)
     }
 
     /// Whether to keep waiting: the lock is free by now (a wait may end late, or its holder has died), or the holder is
     /// runnable or sleeping rather than stopped (SIGSTOP, a debugger). `false` when that is unknown.
     #[cold]
     pub fn is_worth_waiting_for(&self) -> bool {
-        let Some(thread) = self.holder() else { return cfg!(target_env = "gnu") };
-        match std::fs::read(format!("/proc/{thread}/stat")) {
-            // The state follows the name, which is in parentheses and may contain anything.
-            Ok(stat) => {
-                let name_ends = stat.iter().rposition(|byte| *byte == b')');
-                let state = name_ends.and_then(|at| stat.get(at + 2));
-                state.is_some_and(|state| matches!(state, b'R' | b'S' | b'D' | b'I'))
+        let thread = self.0[FUTEX].load(Ordering::Relaxed) & THREAD;
+        thread == 0
+            || match holder::stat(thread) {
+                Ok((state, _)) => matches!(state, b'R' | b'S' | b'D' | b'I'),
+                Err(error) => error.kind() == std::io::ErrorKind::NotFound,
             }
-            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-        }
-    }
-
-    /// The holder's thread id, from the futex word that the kernel itself reads when a holder of a robust mutex dies.
-    #[cfg(target_env = "gnu")]
-    fn holder(&self) -> Option<u32> {
-        const THREAD: u32 = 0x3fff_ffff;
-        // SAFETY: glibc keeps the futex word of a mutex at its start, and changes it only atomically.
-        let word = unsafe { &*self.inner.get().cast::<AtomicU32>() };
-        Some(word.load(Ordering::Relaxed) & THREAD).filter(|thread| *thread != 0)
-    }
-
-    #[cfg(not(target_env = "gnu"))]
-    fn holder(&self) -> Option<u32> {
-        None
     }
 
     fn taken(&self, code: libc::c_int) -> Option<(Guard<'_>, bool)> {
@@ -171,7 +173,7 @@ impl RobustMutex {
             0 => Some((guard, false)),
             libc::EOWNERDEAD => {
                 // SAFETY: EOWNERDEAD means that this thread now holds the mutex.
-                unsafe { libc::pthread_mutex_consistent(self.inner.get()) };
+                unsafe { libc::pthread_mutex_consistent(self.inner()) };
                 Some((guard, true))
             }
             _ => {
@@ -181,6 +183,22 @@ impl RobustMutex {
             }
         }
     }
+}
+
+/// Whether the kernel has robust futex lists. QEMU's user mode has none.
+fn kernel_releases_mutexes() -> bool {
+    /// 0: not asked yet. A `OnceLock` could stay locked in the child of a fork.
+    static ANSWER: AtomicU32 = AtomicU32::new(0);
+    const YES: u32 = 1;
+    const NO: u32 = 2;
+    if ANSWER.load(Ordering::Relaxed) == 0 {
+        // SAFETY: a kernel that knows the call refuses a list of length 0, and changes nothing. The C library makes the same
+        // call for each thread, so no filter of system calls forbids it.
+        unsafe { libc::syscall(libc::SYS_set_robust_list, 0_usize, 0_usize) };
+        let is_known = std::io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
+        ANSWER.store(if is_known { YES } else { NO }, Ordering::Relaxed);
+    }
+    ANSWER.load(Ordering::Relaxed) == YES
 }
 
 #[cfg(test)]
@@ -201,7 +219,6 @@ mod tests {
         assert!(mutex.is_sound());
         let held = mutex.lock_timeout(5).unwrap();
         assert!(!held.1);
-        #[cfg(target_env = "gnu")]
         assert!(mutex.is_worth_waiting_for());
         std::thread::scope(|scope| {
             scope.spawn(|| assert!(mutex.lock_timeout(5).is_err()));
@@ -213,7 +230,24 @@ mod tests {
         });
         assert!(mutex.lock_timeout(1_000).unwrap().1);
         assert!(!mutex.try_lock().unwrap().1);
-        #[cfg(target_env = "gnu")]
         assert!(mutex.is_worth_waiting_for(), "it is free");
+    }
+
+    #[test]
+    fn a_holder_that_the_kernel_has_not_released_is_replaced_once_it_has_ended() {
+        let mutex = mutex();
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        // The child has no such mutex on its list, so the kernel leaves the futex alone.
+        mutex.0[FUTEX].store(child.id() | futex::WAITERS, Ordering::Relaxed);
+        assert!(!mutex.release_if_holder_is_gone() && mutex.try_lock().is_none());
+        child.kill().unwrap();
+        let end = std::time::Instant::now() + std::time::Duration::from_secs(5);
+        while !mutex.release_if_holder_is_gone() {
+            assert!(std::time::Instant::now() < end, "a zombie holds no lock");
+            std::thread::yield_now();
+        }
+        child.wait().unwrap();
+        assert!(mutex.try_lock().unwrap().1);
+        assert!(!mutex.release_if_holder_is_gone() && !mutex.try_lock().unwrap().1);
     }
 }
