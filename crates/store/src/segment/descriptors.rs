@@ -8,6 +8,8 @@ use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
 use rustix::io::FdFlags;
 use rustix::pipe::PipeFlags;
 
+use crate::error::SetupError;
+
 /// Seals without which a mapping could be cut under its users.
 const SEALS: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::SEAL);
 
@@ -52,16 +54,18 @@ impl Descriptors {
     }
 
     /// A fresh memfd of `size` bytes, which no process can resize and only this user (or root) can reopen, and a fresh
-    /// lifeline.
-    pub fn create(size: usize) -> io::Result<Self> {
-        let memory = rustix::fs::memfd_create("ephpm_kv", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
-        rustix::fs::fchmod(&memory, Mode::RUSR | Mode::WUSR)?;
-        rustix::fs::ftruncate(&memory, size as u64)?;
-        rustix::fs::fcntl_add_seals(&memory, SEALS)?;
-        let (hangup, alive) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
+    /// lifeline. Errors: the step that the kernel has refused.
+    pub fn create(size: usize) -> Result<Self, SetupError> {
+        let at = |step: &'static str| move |error| SetupError::new(format!("host segment: {step}"), error);
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        let memory = rustix::fs::memfd_create("ephpm_kv", flags).map_err(at("memfd"))?;
+        rustix::fs::fchmod(&memory, Mode::RUSR | Mode::WUSR).map_err(at("mode of the memfd"))?;
+        rustix::fs::ftruncate(&memory, size as u64).map_err(at("size of the memfd"))?;
+        rustix::fs::fcntl_add_seals(&memory, SEALS).map_err(at("seals of the memfd"))?;
+        let (hangup, alive) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC).map_err(at("pipe"))?;
         // The node makes a new write end out of the read end (see `revive`), perhaps as another user. The pipe can do
-        // nothing but keep a node alive.
-        rustix::fs::fchmod(&hangup, Mode::from_raw_mode(0o666))?;
+        // nothing but keep a node alive. gVisor refuses the change; if the mode matters, `revive` reports that.
+        let _ = rustix::fs::fchmod(&hangup, Mode::from_raw_mode(0o666));
         Ok(Self { memory, hangup, alive })
     }
 
