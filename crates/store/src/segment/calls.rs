@@ -268,10 +268,10 @@ impl CellGuard<'_> {
     pub fn ask(&self, owner: u64, until_ms: u64, request: &[u8]) {
         let number = self.number().wrapping_add(NUMBER);
         let cell = &self.calls.cells[self.cell];
-        // Invalidate the cell's previous call.
+        // Invalidate the cell's previous call. A combiner that sees the new owner or time must fail to take that one.
         cell.state.store(number | FREE, Ordering::Release);
-        cell.owner.store(owner, Ordering::Relaxed);
-        cell.until_ms.store(until_ms, Ordering::Relaxed);
+        cell.owner.store(owner, Ordering::Release);
+        cell.until_ms.store(until_ms, Ordering::Release);
         cell.request.set(number, request);
         cell.state.store(number | WAITING, Ordering::Release);
         self.calls.waiting.fetch_or(1 << self.cell, Ordering::Relaxed);
@@ -286,11 +286,11 @@ impl CellGuard<'_> {
             waiting &= waiting - 1;
             let cell = &self.calls.cells[index];
             let state = cell.state.load(Ordering::Acquire);
-            if state & PHASE != WAITING || cell.owner.load(Ordering::Relaxed) != owner {
+            if state & PHASE != WAITING || cell.owner.load(Ordering::Acquire) != owner {
                 continue;
             }
             // The caller was killed or paused, and a later call may have changed its key.
-            let late = cell.until_ms.load(Ordering::Relaxed) < now_ms;
+            let late = cell.until_ms.load(Ordering::Acquire) < now_ms;
             let next = state ^ WAITING ^ if late { FREE } else { TAKEN };
             if cell.state.compare_exchange(state, next, Ordering::AcqRel, Ordering::Relaxed).is_err() {
                 continue;

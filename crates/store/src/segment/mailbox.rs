@@ -40,13 +40,14 @@ impl Mailbox {
         let Some(letter) = self.letters.iter().find(free) else { return false };
         letter.message.set(message);
         letter.state.store(WRITTEN, Ordering::Release);
-        self.news.store(1, Ordering::Release);
+        // After a plain store the node could see only this letter, and not an earlier one. The bell is read after it.
+        self.news.swap(1, Ordering::SeqCst);
         true
     }
 
     /// Hands every message to `read`. For one caller at a time: the node.
     pub fn empty(&self, mut read: impl FnMut(&[u8])) {
-        if self.news.load(Ordering::Relaxed) == 0 || self.news.swap(0, Ordering::AcqRel) == 0 {
+        if self.news.load(Ordering::SeqCst) == 0 || self.news.swap(0, Ordering::AcqRel) == 0 {
             return;
         }
         for letter in self.letters.iter().filter(|letter| letter.state.load(Ordering::Acquire) == WRITTEN) {

@@ -323,10 +323,11 @@ impl Table {
         self.self_index.store(index.map_or(0, |index| u32::from(index) + 1), Ordering::Release);
     }
 
-    /// The owner of `slot`, as this host knows it.
+    /// The owner of `slot`, as this host knows it. A thread that has changed a key sees the slot frozen, or else the node's
+    /// next drain sees the change.
     #[inline]
     pub fn owner(&self, slot: u16) -> Owner {
-        Owner::decode(self.owners[slot as usize].load(Ordering::Acquire))
+        Owner::decode(self.owners[slot as usize].load(Ordering::SeqCst))
     }
 
     /// The term that goes with [`Table::owner`].
@@ -338,9 +339,8 @@ impl Table {
     /// Publishes the owner and the term of `slot`. Meanwhile the slot reads as frozen, so that no reader takes one
     /// owner's term for another's.
     pub fn set_owner(&self, slot: u16, owner: Owner, term: u64) {
-        if self.term(slot) != term {
-            self.owners[slot as usize].store(FROZEN, Ordering::Release);
-            std::sync::atomic::fence(Ordering::SeqCst);
+        if owner == Owner::Frozen || self.term(slot) != term {
+            self.owners[slot as usize].store(FROZEN, Ordering::SeqCst);
         }
         self.terms[slot as usize].store(term, Ordering::Release);
         self.owners[slot as usize].store(owner.encode(), Ordering::Release);

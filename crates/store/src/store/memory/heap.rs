@@ -7,7 +7,8 @@
 //! Each change is part of a shard's transaction, under the heap's lock. Other processes pass over a heap that a paused
 //! process holds.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::fence;
 
 use super::bitfields::{join, split};
 use super::layout::{Area, GRANULE, HEAPS, Heap, SIZE_CLASSES};
@@ -130,6 +131,8 @@ impl Locked<'_> {
         }
         self.put_shared(&heap.free, heap.free.load(Relaxed).wrapping_sub(taken as u64));
         self.allocated += taken * GRANULE;
+        // A lock-free reader may still be in this block. If it sees new bytes, it must also see that the block was freed.
+        fence(Release);
         Some((block, taken))
     }
 

@@ -172,7 +172,8 @@ impl Store {
         area.write_key(reference, key);
         let state = u64::from(tag_of(hash)) << 32 | (free + REVISION) & REVISIONS | OPEN;
         area.pair(reference).store(pair(by, Meta(state)), SeqCst);
-        self.buffer_status().activity.store(NEWS, SeqCst);
+        // After a plain store the node could see only this thread's cell, and not that of an earlier one.
+        self.buffer_status().activity.swap(NEWS, SeqCst);
         self.segment().ring();
     }
 
@@ -213,7 +214,7 @@ impl Store {
 
     /// Takes the amounts of the keys that are `due`. Only the holder of the node mutex may take amounts.
     pub fn take_buffered(&self, due: impl Fn(Key<'_>) -> bool) -> Vec<Buffered> {
-        if self.buffer_status().activity.compare_exchange(NEWS, QUIET, SeqCst, Relaxed).is_err() {
+        if self.buffer_status().activity.compare_exchange(NEWS, QUIET, SeqCst, SeqCst).is_err() {
             return Vec::new();
         }
         let is_wanted = |key: Key<'_>| {

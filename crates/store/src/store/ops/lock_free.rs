@@ -103,8 +103,12 @@ impl StoreCore {
             }
             let (after, uses) = next(entry, value, ttl_ms)?;
             let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });
-            if after == value && cell.load(Ordering::Acquire) == pair(value, changed) {
-                return Some(Counted { value, incarnation, created: false, ttl_ms });
+            if after == value {
+                // The pair vouches for the incarnation only if it is read later. A swap has that order by itself.
+                fence(Ordering::Acquire);
+                if cell.load(Ordering::Acquire) == pair(value, changed) {
+                    return Some(Counted { value, incarnation, created: false, ttl_ms });
+                }
             }
             let news = Meta(changed.0 & !meta.0 & (Meta::DIRTY | Meta::PENDING));
             if news.0 != 0 {
