@@ -28,7 +28,7 @@ function increments(int $count, string $file, int $pid): string
         }
     }
     [$quiet, $busy] = [quantile($times[0], 0.99) / 1e3, quantile($times[1], 0.99) / 1e3];
-    return sprintf('p99 %.1f us, %.1f us while writing (%.2f); host memory %.1f and %.1f MiB', $quiet, $busy, $busy / $quiet, ...$memory);
+    return sprintf('p99 %.1f us, %.1f us while writing (%.2f); node memory %.1f and %.1f MiB', $quiet, $busy, $busy / $quiet, ...$memory);
 }
 
 foreach (array_map(intval(...), array_slice($argv, 2)) as $count) {
@@ -47,15 +47,15 @@ foreach (array_map(intval(...), array_slice($argv, 2)) as $count) {
     printf("%d counters: %.0f MB; PHP creates them in %.2f s, ", $count, filesize($file) / 1e6, $filled);
     printf("a stop takes %.2f s (%.2f), a load %.2f s (%.2f)\n", $written, $written / $filled, $loaded, $loaded / $filled);
     $caller = new Host($script);
-    echo '  own keys: ', $caller->eval("increments($count, '$file', {$host->eval('getmypid()')})"), "\n";
+    echo '  own keys: ', $caller->eval("increments($count, '$file', {$host->eval('ephpm_kv_info()')['node_pid']})"), "\n";
     array_map(static fn(Host $one) => $one->stop(), [$caller, $host]);
 
     $address = '127.0.0.1:' . free_port();
     $host = new Host($server + ['ephpm_kv.bind' => $address]);
     printf("  in a cluster: ready after %.1f s\n", seconds(fn() => $host->eval('ready()')));
-    $caller = new Host($script + ['ephpm_kv.bind' => '127.0.0.1:' . free_port(), 'ephpm_kv.join' => $address]);
+    $caller = new Host($script + ['ephpm_kv.bind' => '127.0.0.1:' . free_port(), 'ephpm_kv.join' => $address, 'ephpm_kv.runtime' => 'thread']);
     $caller->eval('ready()');
-    echo '  remote keys: ', $caller->eval("increments($count, '$file', {$host->eval('getmypid()')})"), "\n";
+    echo '  remote keys: ', $caller->eval("increments($count, '$file', {$host->eval('ephpm_kv_info()')['node_pid']})"), "\n";
     array_map(static fn(Host $one) => $one->stop(), [$caller, $host]);
     unlink($file);
 }

@@ -25,7 +25,8 @@ final class Server
             'ephpm_kv.bind' => "127.0.0.1:$this->node",
             'ephpm_kv.join' => $this->join,
             'ephpm_kv.node_id' => $this->name,
-            'ephpm_kv.role' => 'member',
+            // One signal then kills the whole host. A node process would survive, and leave in order.
+            'ephpm_kv.runtime' => 'thread',
             'ephpm_kv.memory' => '16M',
             // Three hosts and their load share one machine. A busy machine must not degrade calls.
             'ephpm_kv.timeout_ms' => '1000',

@@ -25,7 +25,7 @@ final class Server
         mkdir($this->directory = sys_get_temp_dir() . "/$name");
         $this->socket = "@$name";
         $ini = 'extension="' . Process::module() . "\"\n";
-        foreach ($settings + ['memory' => '8M', 'snapshot' => 'off', 'socket' => $this->socket] as $entry => $value) {
+        foreach ($settings + ['memory' => '8M', 'snapshot' => 'off', 'socket' => $this->socket, 'runtime' => 'thread'] as $entry => $value) {
             $ini .= (str_contains($entry, '.') ? $entry : "ephpm_kv.$entry") . "=\"$value\"\n";
         }
         file_put_contents("$this->directory/php.ini", $ini);
@@ -37,8 +37,6 @@ final class Server
         $this->process = proc_open([...$this->php(), '-S', '127.0.0.1:0', '-t', $this->directory], [['null'], $log, $log], $pipes);
         preg_match('~http://[\d.:]+~', self::await('~http://[\d.:]+\)~', fn(): string => file_get_contents($log[1])), $url);
         $this->url = $url[0];
-        // The first request starts the node.
-        $this->run('ephpm_kv_info();');
     }
 
     public function __destruct()

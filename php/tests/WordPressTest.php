@@ -243,7 +243,7 @@ final class WordPressTest extends TestCase
     private function startCluster(string ...$settings): void
     {
         $addresses = self::freeAddresses(3);
-        $cluster = ['join=' . implode(',', $addresses), 'cluster_id=' . basename(self::$folder), 'role=member', 'timeout_ms=5000'];
+        $cluster = ['join=' . implode(',', $addresses), 'cluster_id=' . basename(self::$folder), 'role=member', 'runtime=thread', 'timeout_ms=5000'];
         foreach ($addresses as $number => $address) {
             $this->start(settings: ["bind=$address", "node_id=host$number", ...$cluster, ...$settings]);
         }

@@ -436,7 +436,8 @@ impl SegmentAccess {
     }
 
     pub(super) fn ensure_standalone_node(&self, now_ms: u64) {
-        if let Some(launcher) = self.standalone.as_ref().filter(|launcher| !launcher.may_yield()) {
+        let is_wanted = |launcher: &&NodeLauncher| !launcher.may_yield() && !self.is_stand_in.load(Ordering::Relaxed);
+        if let Some(launcher) = self.standalone.as_ref().filter(is_wanted) {
             launcher.ensure(now_ms);
         }
     }

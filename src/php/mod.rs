@@ -15,7 +15,6 @@ mod ini;
 mod ini_entries;
 mod inspect;
 mod limit;
-mod memory_log;
 mod multi;
 mod request_limits;
 mod session;
@@ -142,7 +141,7 @@ unsafe extern "C" fn request_shutdown(_type: c_int, _module_number: c_int) -> c_
         request_limits::end();
         host().request_end();
         session::request_end();
-        memory_log::report();
+        host().report_memory(|text| log(libc::LOG_WARNING, text));
     })
 }
 

@@ -11,9 +11,11 @@ use support::poll;
 use support::sources::root;
 use tempfile::TempDir;
 
-/// The spec of a single-host cluster, whose host owns every key.
+/// The spec of a single-host cluster, whose node is a thread. `tests/servers/forks.rs` has the same with a process.
 fn alone(dir: &TempDir) -> Spec {
-    specs(1, dir.path()).remove(0)
+    let mut spec = specs(1, dir.path()).remove(0);
+    spec.ini.insert("runtime".into(), "thread".into());
+    spec
 }
 
 fn script(spec: &Spec, name: &str, arguments: &[&str]) -> Command {

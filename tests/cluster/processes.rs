@@ -13,7 +13,7 @@ fn keys(cluster: &mut Cluster, prefix: &str) -> [String; 2] {
 
 #[test]
 fn children_and_their_children_count_with_their_host() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with_threads(3);
     let [own, others] = keys(&mut cluster, "family");
     let code = format!(
         "$count = function () {{
@@ -44,7 +44,7 @@ fn children_and_their_children_count_with_their_host() {
 
 #[test]
 fn the_node_survives_the_exit_of_a_child() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with_threads(3);
     let [own, others] = keys(&mut cluster, "ends");
     // The child ends by exit, a fatal error, an uncaught exception, or a kill in a shutdown function.
     let ends = [

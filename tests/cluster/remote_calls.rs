@@ -421,7 +421,7 @@ fn info_lists_members_addresses_and_slot_counts() {
         $info = ephpm_kv_info();
         $members = $info['members'];
         usort($members, fn($a, $b) => $a['node_id'] <=> $b['node_id']);
-        echo json_encode([$info['clustered'], $info['node_pid'] === getmypid(), $info['epoch'] > 0,
+        echo json_encode([$info['clustered'], file_get_contents("/proc/$info[node_pid]/comm") === "ephpm_kv\n", $info['epoch'] > 0,
             array_column($members, 'node_id'), array_column($members, 'address'), array_column($members, 'live'),
             array_column($members, 'client'), array_sum(array_column($members, 'owner_slots')),
             min(array_column($members, 'owner_slots')) > 4000], JSON_UNESCAPED_SLASHES);

@@ -66,7 +66,7 @@ fn syslog_gets_whole_lines_and_may_be_absent_in_namespaces() {
     let line = loop {
         let length = log.recv(&mut buffer).expect("a line");
         let line = String::from_utf8_lossy(&buffer[..length]).into_owned();
-        assert!(line.starts_with(&format!("<28>ephpm_kv[{}]: ", host.pid())), "{line}");
+        assert!(line.starts_with(&format!("<28>ephpm_kv[{}]: ", host.nodes()[0])), "{line}");
         if line.contains("no-such-host.invalid") {
             break line;
         }
@@ -85,14 +85,13 @@ fn a_call_waits_for_a_paused_owner_up_to_its_timeout() {
         let key = cluster.keys_owned_by("host1", "deadline", 1).remove(0);
         assert_eq!(cluster.hosts[0].incr(&key, 1), (1, false));
         cluster.hosts[1].stop();
-        let group = cluster.hosts[1].pid() as i32;
-        let waker = std::thread::spawn(move || {
+        let [caller, owner] = &mut cluster.hosts[..] else { unreachable!() };
+        let answer = std::thread::scope(|scope| {
+            let call = scope.spawn(|| caller.call("ephpm_kv_incr", &[Value::text(&key)]));
             std::thread::sleep(Duration::from_millis(stopped_ms));
-            // SAFETY: no memory is involved; the host outlives this thread.
-            unsafe { libc::kill(-group, libc::SIGCONT) };
+            owner.signal(libc::SIGCONT);
+            call.join().expect("an answer")
         });
-        let answer = cluster.hosts[0].call("ephpm_kv_incr", &[Value::text(&key)]);
-        waker.join().expect("the waker");
         assert_eq!(answer.value, Value::Int(2), "{timeout_ms} ms");
         if timeout_ms < stopped_ms {
             assert!(answer.degraded && answer.elapsed < Duration::from_millis(stopped_ms / 2), "{answer:?}");

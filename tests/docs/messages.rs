@@ -22,6 +22,7 @@ const SAY: &[&str] = &[
     "let notice = format!(",
     "emit(&StackText::new(format_args!(",
     "warn(",
+    "warn(format_args!(",
     "let reason = format!(",
     "#[error(",
 ];

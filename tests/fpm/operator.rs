@@ -32,7 +32,7 @@ fn three(change: impl Fn(Plan) -> Plan) -> Vec<Fpm> {
 #[test]
 fn the_command_reads_and_writes_the_keys_of_a_server() {
     let host = Fpm::start(&standalone());
-    assert!(kv(&host, "-c php.ini set a b").starts_with("error: no server found"));
+    assert!(kv(&host, "-c php.ini --socket @other set a b").starts_with("error: no server found"));
     host.client(0).eval("[ephpm_kv_incr('hits'), ephpm_kv_set(\"odd\\e[2J\", \"\\xff\")]");
     comes_to_say("PONG", || kv(&host, "-c php.ini ping"));
     for (words, expected) in [

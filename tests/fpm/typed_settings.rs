@@ -149,10 +149,12 @@ fn each_form_of_a_secret_file_joins_or_says_why() {
 #[test]
 fn one_of_two_hosts_does_not_go_on_alone_beside_one_with_another_secret() {
     let start = |plan: Plan| Fpm::start(&plan.clone().set("secret", &plan.name).set("two_host_failover", "1"));
-    let hosts: Vec<Fpm> = plans(2).into_iter().map(start).collect();
-    ready(&[hosts[0].client(0)], 1);
-    assert_eq!(hosts[1].client(0).incr("n"), (1, true));
-    assert!(hosts[1].client(0).info().reason.contains("has another secret"));
+    let mut plans = plans(2);
+    let first = start(plans.remove(0));
+    ready(&[first.client(0)], 1);
+    let second = start(plans.remove(0));
+    assert_eq!(second.client(0).incr("n"), (1, true));
+    assert!(second.client(0).info().reason.contains("has another secret"));
 }
 
 #[test]

@@ -14,7 +14,7 @@
 //   visitors NAME=VALUE... the same with sessions (see visitors.php)
 //   dump KEY...            "value pttl" of each percent-encoded key, in one answer (see shown() in mixed.php)
 //   wait                   waits for the children: "pid:status" each
-//   rss                    resident KiB, threads, descriptors of this process and each child
+//   rss                    resident KiB, threads, descriptors of the node's process and each child
 //   exit                   exits gracefully
 
 declare(strict_types=1);
@@ -275,7 +275,7 @@ function answer(array $fields, string $host, array &$children): array
             $children = [];
             return [implode(',', $statuses)];
         case 'rss':
-            return [implode(',', array_map('usage', [getmypid(), ...$children]))];
+            return [implode(',', array_map('usage', [ephpm_kv_info()['node_pid'], ...$children]))];
         default:
             throw new Error('no such command');
     }

@@ -186,6 +186,17 @@ fn octane_starts_its_node_without_a_request_and_loses_nothing_when_it_is_killed(
     }
 }
 
+#[test]
+fn the_node_logs_a_full_memory_although_no_request_ends() {
+    let dir = TempDir::new().expect("a directory");
+    let spec = readme_specs(1, dir.path()).remove(0);
+    let mut worker = Host::start(&with_variable(spec.clone(), "RR_MODE"));
+    worker.run("for ($i = 0; @ephpm_kv_incr(str_repeat('k', 200) . $i); $i++);");
+    poll("a line", Duration::from_secs(20), || {
+        Some(spec.stderr()).filter(|log| !log.contains("memory is full: refused")).map_or(Ok(()), Err)
+    });
+}
+
 /// Starts four workers at once, as RoadRunner does.
 fn start_workers(spec: &Spec) -> Vec<Host> {
     let spec = with_variable(spec.clone(), "RR_MODE");

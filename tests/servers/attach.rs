@@ -15,11 +15,6 @@ fn keys(cluster: &mut Cluster, prefix: &str) -> [String; 2] {
     ["host0", "host1"].map(|owner| cluster.keys_owned_by(owner, prefix, 1).remove(0))
 }
 
-/// Two hosts whose nodes end with the processes that have started them.
-fn with_threads() -> Cluster {
-    Cluster::with(2, |spec| _ = spec.ini.insert("runtime".into(), "thread".into()))
-}
-
 #[test]
 fn three_processes_are_one_host() {
     let mut cluster = Cluster::new(2);
@@ -30,7 +25,7 @@ fn three_processes_are_one_host() {
     for other in &mut others {
         other.wait_ready(2);
         assert_eq!(Facts::of(other), first, "the same segment, the same node");
-        assert_eq!(other.usage()[0].threads, 1);
+        assert_eq!(proc::status(other.pid(), "Threads"), "1");
     }
     let load = Load::new(2, seed()).keys(&keys).with("calls", number("EPHPM_KV_TEST_CALLS", 2_000));
     for (host, index) in others.iter_mut().chain(&mut cluster.hosts).zip(0..) {
@@ -78,7 +73,7 @@ fn an_attached_process_counts_at_memory_speed() {
 /// In a host of three processes, ends the node's process with `end` while the others count. Returns the number of
 /// increments reported as lost. No others may be missing.
 fn the_server_ends(end: impl Fn(Host)) -> f64 {
-    let mut cluster = with_threads();
+    let mut cluster = Cluster::with_threads(2);
     let keys = keys(&mut cluster, "server");
     let before = Facts::of(&mut cluster.hosts[0]);
     let mut others = ["second", "third"].map(|name| another(&cluster.hosts[0], name));
@@ -181,7 +176,7 @@ fn processes_that_start_at_the_very_same_moment_end_up_in_one_segment() {
 #[test]
 fn a_process_that_starts_while_the_node_leaves_counts_right() {
     for delay_ms in [0, 20, 60, 120, 200, 260, 400] {
-        let mut cluster = with_threads();
+        let mut cluster = Cluster::with_threads(2);
         let keys = keys(&mut cluster, "leaving");
         let first = cluster.hosts.remove(0);
         let mut second = another(&first, "second");

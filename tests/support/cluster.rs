@@ -54,6 +54,11 @@ impl Cluster {
         Self::with(count, |_| ())
     }
 
+    /// Like [`Self::new`], with each node as a thread of the process that starts it.
+    pub fn with_threads(count: usize) -> Self {
+        Self::with(count, |spec| _ = spec.ini.insert("runtime".into(), "thread".into()))
+    }
+
     /// Like [`Self::new`], but first applies `change` to each host's spec.
     pub fn with(count: usize, mut change: impl FnMut(&mut Spec)) -> Self {
         let dir = TempDir::new().expect("a directory");

@@ -262,7 +262,7 @@ impl Host {
         });
     }
 
-    /// The current resource use of the process and its children.
+    /// The current resource use of the node's process, and then of the host's children.
     pub fn usage(&mut self) -> Vec<Usage> {
         let answer = self.ask(&["rss"]);
         let parse = |text: &str| {
@@ -292,8 +292,7 @@ impl Host {
         self.signal_php(signal);
     }
 
-    /// Sends a signal to the PHP processes only.
-    pub fn signal_php(&self, signal: i32) {
+    fn signal_php(&self, signal: i32) {
         // SAFETY: no memory is involved; the group is one that this value started and has not reaped.
         unsafe { libc::kill(-self.group, signal) };
     }

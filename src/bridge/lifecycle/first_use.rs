@@ -67,9 +67,15 @@ impl Host {
                 return self.current().unwrap_or(access);
             }
             AttachResult::Refused(why) if launcher.contested_socket().is_some_and(is_served) => {
-                launcher.be_guest(&why);
-                access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
-                launcher.start(now_ms);
+                if access.config.starts_cluster() {
+                    launcher.be_guest(&why);
+                    access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
+                    launcher.start(now_ms);
+                } else if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
+                    // Until now the node may only have been slow.
+                    access.stand_in(&why);
+                    access.segment.annex().end_join_wait();
+                }
             }
             AttachResult::Refused(_) | AttachResult::NoListener if is_loaded => launcher.start(now_ms),
             AttachResult::Refused(_) | AttachResult::NoListener => {}

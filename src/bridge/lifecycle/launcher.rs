@@ -144,7 +144,7 @@ impl NodeLauncher {
 
     /// Another segment's node holds the host socket, and has refused this process because of `why`.
     pub(crate) fn be_guest(&self, why: &str) {
-        if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() && self.config.starts_cluster() {
+        if !self.guest.swap(true, Ordering::Relaxed) && !self.is_script() {
             let _here = self.log.install();
             tracing::warn!("cannot attach to this host's node, joining as a client: {why}");
         }
@@ -281,7 +281,7 @@ impl NodeLauncher {
 
     fn plan(&self, runs_as: RunsAs) -> Start {
         let (script, is_refused) = (self.is_script(), self.guest.load(Ordering::Relaxed));
-        let guest = script || is_refused && self.config.starts_cluster();
+        let guest = script || is_refused;
         Start {
             node_id: if guest { self.guest_id() } else { self.config.host_id() },
             guest_id: self.guest_id(),

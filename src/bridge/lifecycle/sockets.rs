@@ -26,7 +26,7 @@ pub(crate) fn close_in_worker() {
 pub(crate) struct Sockets {
     /// The host sockets, for all users. Without a cluster: one named after php.ini, then one after the module's file.
     host: Vec<UnixAddr>,
-    /// Without a cluster: that of this user's servers on the command line. Another user's server may have `host`.
+    /// Without a cluster or a setting: that of this user's servers on the command line. Another user's server may have `host`.
     cli_servers: Option<UnixAddr>,
     /// That of this user's scripts, while no server runs.
     scripts: Option<UnixAddr>,
@@ -52,7 +52,8 @@ impl Sockets {
         let named =
             |prefix: String| of_user.map(|hash| UnixAddr::Abstract(format!("{prefix}/{hash:016x}").into_bytes()));
         Self {
-            cli_servers: named(format!("ephpm_kv/{}", config.cluster_id)).filter(|_| !in_cluster),
+            cli_servers: named(format!("ephpm_kv/{}", config.cluster_id))
+                .filter(|_| !in_cluster && config.socket == SocketName::Auto),
             scripts: named("ephpm_kv-scripts".to_owned()).filter(|_| sapi.is_script() && scripts_meet()),
             host,
         }

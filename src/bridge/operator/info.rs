@@ -66,9 +66,9 @@ pub struct Info {
 }
 
 impl Host {
-    /// See [`kv_store::store::Store::memory_report`].
-    pub fn memory_report(&self) -> Option<[KindUsage; Kind::SHOWN.len()]> {
-        self.current().ok()?.store.memory_report()
+    /// See [`kv_node::inspect::report_memory`].
+    pub fn report_memory(&self, warn: fn(std::fmt::Arguments<'_>)) {
+        self.current().into_iter().for_each(|access| kv_node::inspect::report_memory(&access.store, warn));
     }
 
     /// Node id of the key's owner; empty while there is none.

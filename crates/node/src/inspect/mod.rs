@@ -4,6 +4,7 @@
 //! add variants at the end, and change none.
 
 mod client;
+mod memory_log;
 mod page;
 mod pattern;
 mod redact;
@@ -16,6 +17,7 @@ use kv_store::record::Key;
 use kv_store::segment::refusals::Refused;
 use kv_store::segment::samples::Totals;
 use kv_store::store::{Store, Versioned};
+pub use memory_log::report_memory;
 pub use page::{Action, Found, Page, PageQuery, Selection};
 pub use redact::{MASK, redact};
 use serde::de::DeserializeOwned;

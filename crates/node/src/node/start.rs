@@ -8,22 +8,25 @@ use std::time::{Duration, Instant};
 
 use kv_net::dataplane::UnixAddr;
 use kv_net::wire::message::Call;
+use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::error::SetupError;
 use kv_store::metrics::Lost;
 use kv_store::reason::Reason;
 use kv_store::record::RequestId;
 use kv_store::segment::Segment;
-use kv_store::segment::annex::Usage;
+use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::descriptors::Descriptors;
 use kv_store::segment::mutex::Guard;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
+use kv_store::store::{Store, StoreOptions};
 use tokio::sync::oneshot;
 
 use super::log::LogSink;
 use super::snapshots::{Requests, Writer};
 use super::{failure, lifecycle, standalone};
+use crate::inspect::report_memory;
 use crate::router::Done;
 
 /// How long another process may hold the node mutex that runs no node, in milliseconds.
@@ -31,6 +34,9 @@ const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
 
 /// Time between two checks of whether the segment is damaged.
 const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Time between two checks of whether a full memory has cost something.
+const MEMORY_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The reason for the state of a standalone host.
 pub const NO_CLUSTER: &str = "no cluster is configured";
@@ -228,6 +234,16 @@ pub(super) async fn damaged(segment: &Segment) {
     }
 }
 
+/// PHP logs a full memory at the end of a request. On the command line, one request may last for weeks.
+async fn log_full_memory(segment: Arc<Segment>, config: Config) {
+    let options = StoreOptions { clustered: config.starts_cluster(), value_max: config.value_max };
+    let Ok(store) = Store::try_open(segment, Clock::System, options) else { return };
+    loop {
+        tokio::time::sleep(MEMORY_LOOK_EVERY).await;
+        report_memory(&store, |text| tracing::error!("{text}"));
+    }
+}
+
 /// Returns the description of a task's panic, which is empty after an orderly end.
 fn run_runtime(
     start: Start,
@@ -242,6 +258,9 @@ fn run_runtime(
         .build()
         .map_err(|error| SetupError::new("ephpm_kv node", error))?;
     let segment = start.segment.clone();
+    if segment.annex().maker() != Maker::Master {
+        runtime.spawn(log_full_memory(segment.clone(), start.config.clone()));
+    }
     let live = async {
         if !start.config.starts_cluster() {
             return standalone::live(start, saves).await;

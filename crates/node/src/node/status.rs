@@ -18,9 +18,6 @@ use super::diagnosis::Diagnosis;
 use crate::ownership::LEASE_MS;
 use crate::replicator::Synced;
 
-/// The reason of a client that finds other clients, but no member.
-const ONLY_CLIENTS: &str =
-    "only clients have answered: start a server, or set ephpm_kv.role=member on some hosts; counting alone (degraded)";
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
 const MOVES_TIMEOUT_MS: u64 = 2_000;
 
@@ -124,7 +121,8 @@ pub(super) fn publish(
             (NodeState::Joining, waits_for.unwrap_or_default())
         }
         (None, false) if view.members.len() > 1 && view.members.iter().all(|member| member.info.client) => {
-            (NodeState::Joining, ONLY_CLIENTS.to_string())
+            let advice = "start a server, or set ephpm_kv.role=member on some hosts";
+            (NodeState::Joining, format!("only clients have answered: {advice}; counting alone (degraded)"))
         }
         (None, false) if !view.joined => {
             (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())

@@ -1,21 +1,19 @@
 //! Tells the operator what a full memory has cost, and what to set.
 
+use std::fmt::Arguments;
+
 use kv_store::kind::Kind;
 use kv_store::metrics::KindUsage;
+use kv_store::store::Store;
 
-use super::{host, log};
-
-/// Logs the evictions and refusals since the last report, at most once a minute for the host.
-pub fn report() {
-    let Some(report) = host().memory_report() else { return };
+/// Has `warn` log the evictions and refusals since the last report, at most once a minute for the host.
+pub fn report_memory(store: &Store, warn: fn(Arguments<'_>)) {
+    let Some(report) = store.memory_report() else { return };
     let evicted = |kind: Kind| report[kind as usize].evictions;
     let (once, used) = (evicted(Kind::NewSession), evicted(Kind::Session));
     if once != 0 || used != 0 {
         let remedy = "raise ephpm_kv.memory, or lower session.gc_maxlifetime";
-        log(
-            libc::LOG_WARNING,
-            format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"),
-        );
+        warn(format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"));
     }
     for (kind, effect) in [
         (Kind::Limit, "so some clients get more hits than their limit"),
@@ -24,19 +22,13 @@ pub fn report() {
     ] {
         let (count, label) = (evicted(kind), kind.label());
         if count != 0 {
-            log(
-                libc::LOG_WARNING,
-                format_args!("memory is full: evicted {count} {label}, {effect}; raise ephpm_kv.memory"),
-            );
+            warn(format_args!("memory is full: evicted {count} {label}, {effect}; raise ephpm_kv.memory"));
         }
     }
     for (kind, KindUsage { refusals, bytes, .. }) in Kind::SHOWN.iter().zip(report).filter(|(_, it)| it.refusals != 0) {
         let (label, or) = (kind.label(), if kind.is_evictable() { "" } else { ", or give them a shorter TTL" });
-        log(
-            libc::LOG_WARNING,
-            format_args!(
-                "memory is full: refused {refusals} writes of {label}, which take {bytes} bytes; raise ephpm_kv.memory{or}"
-            ),
-        );
+        warn(format_args!(
+            "memory is full: refused {refusals} writes of {label}, which take {bytes} bytes; raise ephpm_kv.memory{or}"
+        ));
     }
 }
