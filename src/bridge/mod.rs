@@ -12,6 +12,7 @@ mod transport;
 
 pub use calls::session_user::USER_LEN_MAX;
 pub use host::Host;
+pub use lifecycle::process::FREE_HEAP;
 pub use lifecycle::sapi::Sapi;
 pub use operator::info::{Info, MemberInfo};
 pub use operator::overview::HostReport;

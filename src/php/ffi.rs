@@ -70,6 +70,8 @@ unsafe extern "C" {
     pub fn zend_hash_str_del(table: *mut HashTable, name: *const c_char, len: usize) -> c_int;
     /// Whether PHP is still starting. A request during that time is OPcache's preloading.
     pub fn php_during_module_startup() -> bool;
+    /// Frees the heap of this thread. With `full_shutdown`, nothing can be allocated on it afterwards.
+    pub fn shutdown_memory_manager(silent: bool, full_shutdown: bool);
     /// Removes a module's ini entries.
     pub fn zend_unregister_ini_entries_ex(module_number: c_int, module_type: c_int);
     /// Prints a module's ini entries as phpinfo does.

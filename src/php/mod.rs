@@ -37,7 +37,7 @@ use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use text::StackText;
 
-use crate::bridge::{Host, Sapi};
+use crate::bridge::{FREE_HEAP, Host, Sapi};
 
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
 static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
@@ -85,6 +85,8 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         limit::init_result_template();
         request_limits::start();
         session::register();
+        // SAFETY: it runs in a forked child with one thread, which uses nothing of PHP afterwards.
+        FREE_HEAP.get_or_init(|| || unsafe { ffi::shutdown_memory_manager(true, true) });
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
         if alone && ini::request_limits().limit > 0 {

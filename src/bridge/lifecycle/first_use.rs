@@ -55,6 +55,8 @@ impl Host {
             return access;
         }
         match attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
+            // Another process of the family has just started this segment's node.
+            AttachResult::Attached(segment) if segment.origin() == access.segment.origin() => {}
             AttachResult::Attached(segment) => {
                 if segment.annex().maker() == Maker::Script && !access.segment.table().keyring().is_empty() {
                     // A node of scripts may live for ever, and no reload gives it a new secret.

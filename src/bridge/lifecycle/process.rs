@@ -4,22 +4,26 @@
 //! - prepare: all signals are blocked, so that none of PHP's handlers runs in the child.
 //! - parent: waits for the intermediate child, which ends at once.
 //! - child: forks again, so that the node has no PHP parent, in a process group of its own; then it drops its inherited
-//!   resources and runs. It never returns to PHP, runs none of its exit handlers, and touches nothing of Zend.
+//!   resources and runs. It never returns to PHP, and runs none of its exit handlers.
 
 use std::ffi::{CString, c_char, c_int};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 /// Name of the process, as `ps -o comm` shows it.
 const NAME: &std::ffi::CStr = c"ephpm_kv";
+
+/// Frees PHP's heap in a child that never returns to PHP. A script may have filled it, and the node may live for weeks.
+pub static FREE_HEAP: OnceLock<fn()> = OnceLock::new();
 
 /// Runs `main` in a process of its own, which keeps the descriptors `keep` and shows `title` in `ps`. Returns once it
 /// has started. Error: a fork failed.
 pub(crate) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
     super::fork::with_signals_blocked(|| {
         // SAFETY: the child runs `middle`, which does not return. It uses only functions that the C library makes safe
-        // after a fork. PHP's forking servers have no other threads.
+        // after a fork. Threaded servers have no node process by default.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => middle(title, keep, main),
@@ -73,6 +77,7 @@ fn middle(title: &str, keep: &[RawFd], main: impl FnOnce()) -> ! {
         }
         raise_descriptor_limit();
         show(title);
+        FREE_HEAP.get().inspect(|free| free());
         main();
     }));
     exit(c_int::from(ended.is_err()))
