@@ -7,7 +7,7 @@ use kv_node::inspect;
 use kv_node::{LogSink, NO_CLUSTER};
 use kv_store::clock::Clock;
 use kv_store::config::secret::Keyring;
-use kv_store::config::{Config, LogTarget, Role, Runtime, SnapshotPath, SocketName};
+use kv_store::config::{Config, LogTarget, Runtime, SocketName};
 use kv_store::error::{Refusal, SetupError};
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
@@ -100,7 +100,7 @@ impl Host {
         if let Some(refusal) = &config.refusal {
             warn(&format!("no cluster is started, this host counts alone: {refusal}"));
         }
-        let may_become_server = sapi.is_script() && config.role == Role::Auto && config.starts_cluster();
+        let may_become_server = sapi.may_become_server(&config);
         if may_become_server {
             listeners::note_inherited(&[]);
         }
@@ -108,8 +108,7 @@ impl Host {
         let will_load = source == SegmentSource::Fresh || must_load.load(Ordering::Acquire) != 0;
         let is_visitor = is_visitor(&config, &sapi, &segment, source);
         let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
-        let may_get_file = may_become_server && matches!(config.snapshot, SnapshotPath::Path(_));
-        must_load.store((will_load && (file.is_some() || may_get_file)).into(), Ordering::Release);
+        must_load.store((will_load && (file.is_some() || may_become_server)).into(), Ordering::Release);
         if source != SegmentSource::Node {
             link_file(&config, &sapi, file.as_deref());
         }

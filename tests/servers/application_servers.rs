@@ -152,6 +152,9 @@ fn forking_servers_count_exactly_over_reloads() {
         );
         servers.into_iter().for_each(ForkingServer::stop);
         specs.iter().for_each(no_node_is_left);
+        // A script without a cluster has no snapshot.
+        let servers = start_forking(&specs, "");
+        assert_eq!(servers[0].eval("ephpm_kv_get('job')"), if count == 1 { "null" } else { "\"x\"" });
     }
 }
 

@@ -57,7 +57,9 @@ fn a_script_that_forks_has_its_node_in_a_process_and_ends_with_it() {
 fn the_node_keeps_nothing_of_the_heap_of_its_script() {
     let dir = TempDir::new().expect("a directory");
     let mut host = Host::start(&alone(&dir, "process"));
-    host.run("$GLOBALS['rows'] = array_map(fn($n) => str_repeat('x', 1000) . $n, range(1, 80000)); ephpm_kv_incr('k');");
+    host.run(
+        "$GLOBALS['rows'] = array_map(fn($n) => str_repeat('x', 1000) . $n, range(1, 80000)); ephpm_kv_incr('k');",
+    );
     let node = proc::status_number(host.nodes()[0], "RssAnon");
     assert!(node < 20_000 && proc::status_number(host.pid(), "RssAnon") > 80_000, "{node} KiB");
 }

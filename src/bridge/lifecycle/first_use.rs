@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use kv_net::dataplane::is_served;
 use kv_node::LogSink;
-use kv_store::config::Role;
 use kv_store::segment::annex::Maker;
 
 use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh};
@@ -106,15 +105,14 @@ impl Host {
     /// A script in a cluster that has begun to listen is a server, such as Swoole. Returns its access as one.
     pub(crate) fn become_server<'a>(&'a self, access: &'a SegmentAccess) -> Option<&'a SegmentAccess> {
         let SegmentAccess { config, segment, .. } = access;
-        let may_serve = access.sapi.is_script() && config.role == Role::Auto && config.starts_cluster();
-        let is_own = access.source == SegmentSource::Fresh;
-        if !may_serve || !(is_own && segment.annex().maker() == Maker::CliServer || listeners::first().is_some()) {
+        let sibling_listens = access.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
+        if !access.sapi.may_become_server(config) || !sibling_listens && listeners::first().is_none() {
             return None;
         }
-        let sapi = access.sapi.clone().serving();
+        let sapi = access.sapi.clone().listening();
         let _here = access.log.as_ref().map(LogSink::install);
         let warn = &mut |text: &str| tracing::warn!("{text}");
-        let file = open_file(config, &sapi, true, warn);
+        let file = open_file(config, &sapi, !segment.has_node(), warn);
         segment.annex().change_maker(Maker::Undecided, Maker::CliServer);
         let (segment, source) = if segment.annex().maker() == Maker::Script {
             // A member begins with its snapshot, and not with the copies of a client.

@@ -18,7 +18,7 @@ static ARGUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
 });
 
 /// The name of this server's state directory. It follows from the program, its user and its configuration files.
-pub(crate) fn server_name(sapi: &Sapi) -> String {
+pub(crate) fn server_name(config: &Config, sapi: &Sapi) -> String {
     let options: &[&str] = match sapi.name.as_str() {
         "fpm-fcgi" => &["-y", "--fpm-config", "-p", "--prefix"],
         "apache2handler" => &["-f", "-d"],
@@ -27,7 +27,12 @@ pub(crate) fn server_name(sapi: &Sapi) -> String {
         _ => &["-b"],
     };
     let program = ARGUMENTS.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-    let program = if sapi.is_cli() { "php" } else { program };
+    let program = match config.bind {
+        // Any number of programs share the command line's php.ini.
+        Some(bind) if sapi.is_listening => format!("php-{}", bind.port()),
+        _ if sapi.is_cli() => "php".to_owned(),
+        _ => program.to_owned(),
+    };
     let files = option_values(&ARGUMENTS, options).filter_map(|path| std::path::absolute(path).ok());
     let files: String = files.map(|path| format!("{}\n", path.display())).collect();
     // PHP resolves links in the path of php.ini, so that path may change with each deployment.

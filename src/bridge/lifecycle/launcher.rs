@@ -309,7 +309,7 @@ impl NodeLauncher {
 
     /// Whether its node is a client for the host's scripts, until a server runs one.
     fn is_script(&self) -> bool {
-        self.sapi.is_script() && self.config.role == Role::Auto && self.config.starts_cluster()
+        self.sapi.may_become_server(&self.config)
     }
 
     /// The node id that a node started here has.

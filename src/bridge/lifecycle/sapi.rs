@@ -26,6 +26,8 @@ pub struct Sapi {
     is_managed: bool,
     /// It runs on the command line, and is a server.
     is_cli_server: bool,
+    /// It has begun as a script in a cluster, and then opened a listening socket.
+    pub(crate) is_listening: bool,
 }
 
 impl Sapi {
@@ -33,17 +35,22 @@ impl Sapi {
     pub fn new(name: &str, thread_safe: bool, ini_file: String) -> Self {
         let is_managed = name == "cli" && SERVER_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
         let (name, founder) = (name.to_string(), std::process::id());
-        Self { name, thread_safe, ini_file, founder, is_managed, is_cli_server: is_managed }
+        Self { name, thread_safe, ini_file, founder, is_managed, is_cli_server: is_managed, is_listening: false }
     }
 
     /// The same with these settings: `ephpm_kv.role=member` makes any process a server.
     pub(crate) fn with_settings(self, config: &Config) -> Self {
-        if config.role == Role::Member { self.serving() } else { self }
+        Self { is_cli_server: self.is_managed || self.is_cli() && config.role == Role::Member, ..self }
     }
 
-    /// The same, as a server.
-    pub(crate) fn serving(self) -> Self {
-        Self { is_cli_server: self.is_cli(), ..self }
+    /// The same script as a server, because it listens.
+    pub(crate) fn listening(self) -> Self {
+        Self { is_cli_server: true, is_listening: true, ..self }
+    }
+
+    /// Whether it is a script that becomes a server when it listens.
+    pub(crate) fn may_become_server(&self, config: &Config) -> bool {
+        self.is_script() && config.role == Role::Auto && config.starts_cluster()
     }
 
     /// The command line: one script per process.
@@ -68,7 +75,7 @@ impl Sapi {
 
     /// Whether it writes snapshots by default. A development server should start empty.
     pub(crate) fn is_production_server(&self) -> bool {
-        self.is_managed || self.is_server() && !self.is_cli() && self.name != "cli-server"
+        self.is_managed || self.is_listening || self.is_server() && !self.is_cli() && self.name != "cli-server"
     }
 
     /// What its new segments say about their maker.

@@ -37,7 +37,7 @@ pub(crate) fn open_file(
     static KEPT: Mutex<Option<Arc<SnapshotFile>>> = Mutex::new(None);
     let path = match &config.snapshot {
         SnapshotPath::Auto if sapi.is_production_server() => {
-            snapshot::default_path(&server_name(sapi)).map(|DefaultPath { path, fallback }| {
+            snapshot::default_path(&server_name(config, sapi)).map(|DefaultPath { path, fallback }| {
                 // RoadRunner starts workers all day, and only the first one loads the file.
                 if let Some(why) = fallback.filter(|_| will_load || !sapi.is_cli()) {
                     warn(&format!(
