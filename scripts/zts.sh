@@ -47,15 +47,15 @@ cluster() { # cluster PORT PORT...: options of a host at the first port
 reports_leaks() {
     drive -l 1 2 2 "$tests/count.php" "$tests/total.php" 2>&1 | grep '1 memory leaks detected' >/dev/null
 }
-two_hosts() {
+two_hosts() { # two_hosts FUNCTION ARGUMENT...: runs the function for each host, with its options first
     local one two first
     one=$(free_port)
     two=$(free_port)
     # shellcheck disable=SC2046
-    count $(cluster "$one" "$two") 1 8 20 &
+    "$1" $(cluster "$one" "$two") "${@:2}" &
     first=$!
     # shellcheck disable=SC2046
-    count $(cluster "$two" "$one") 1 8 20
+    "$1" $(cluster "$two" "$one") "${@:2}"
     local second=$?
     wait "$first" && ((second == 0))
 }
@@ -74,7 +74,9 @@ of_one() {
 silent 'this PHP reports leaks' reports_leaks
 silent '1,000,000 increments in 16 threads' count 1 16 125
 silent '1,000,000 increments in 16 threads, in a cluster of one' of_one count 1 16 125
-ZTS_HOSTS=2 silent '80,000 increments in 8 threads of two hosts each' two_hosts
+ZTS_HOSTS=2 silent '80,000 increments in 8 threads of two hosts each' two_hosts count 1 8 20
+silent 'two FrankenPHP hosts restart PHP at once' two_hosts drive -f -d ephpm_kv.snapshot=off -d ephpm_kv.join_wait_ms=10000 \
+    4 2 5 "$tests/restarts.php" "$tests/restarts.php"
 silent 'PHP started five times in one process' count 5 16 10
 silent 'PHP started five times in one process, in a cluster of one' of_one count 5 16 10
 silent 'every function in 8 threads' drive 1 8 20 "$tests/every.php" "$tests/every.php"

@@ -1,10 +1,11 @@
 /* A threaded server: runs a script in many requests of many threads, then another in a request of the main thread,
  * which can tell what became of it. With more than one cycle PHP is shut down and started again in this process.
  *
- *   driver [-l] [-d NAME=VALUE]... CYCLES THREADS REQUESTS WORK CHECK
+ *   driver [-f] [-l] [-d NAME=VALUE]... CYCLES THREADS REQUESTS WORK CHECK
  *
  * WORK and CHECK are PHP files; they find $cycle, $thread and $request, and $threads and $requests. The exit status is
- * 1 when a script failed. -l leaks 42 bytes in every request of WORK, which a debug build of PHP must report. */
+ * 1 when a script failed. -l leaks 42 bytes in every request of WORK, which a debug build of PHP must report.
+ * -f gives the SAPI FrankenPHP's name. */
 
 #include <pthread.h>
 #include <sapi/embed/php_embed.h>
@@ -84,9 +85,11 @@ static void run_cycle(const char *check)
 int main(int argc, char **argv)
 {
 	int option;
-	while ((option = getopt(argc, argv, "ld:")) != -1) {
+	while ((option = getopt(argc, argv, "fld:")) != -1) {
 		if (option == 'l') {
 			leak = true;
+		} else if (option == 'f') {
+			php_embed_module.name = "frankenphp";
 		} else if (option == 'd') {
 			size_t length = strlen(ini);
 			snprintf(ini + length, sizeof ini - length, "%s\n", optarg);
@@ -95,7 +98,7 @@ int main(int argc, char **argv)
 		}
 	}
 	if (argc - optind != 5) {
-		fputs("usage: driver [-l] [-d NAME=VALUE]... CYCLES THREADS REQUESTS WORK CHECK\n", stderr);
+		fputs("usage: driver [-f] [-l] [-d NAME=VALUE]... CYCLES THREADS REQUESTS WORK CHECK\n", stderr);
 		return 2;
 	}
 	argv += optind;
