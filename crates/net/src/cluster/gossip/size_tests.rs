@@ -25,10 +25,8 @@ fn narrow_socket() -> UdpSocket {
     let (socket, program) = (socket(), libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() });
     let (value, len) = ((&raw const program).cast(), size_of_val(&program) as libc::socklen_t);
     // SAFETY: `program` and its steps outlive the call, and `len` is its size.
-    assert_eq!(
-        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) },
-        0
-    );
+    let status = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) };
+    assert_eq!(status, 0);
     socket
 }
 
