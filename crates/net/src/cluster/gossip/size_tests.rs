@@ -173,12 +173,12 @@ async fn a_released_host_that_lists_many_departed_nodes_stays_in_the_cluster() {
     // Today's hosts forget them meanwhile.
     tokio::time::sleep(Duration::from_secs(12)).await;
     assert_eq!(old.with_chitchat(|chitchat| chitchat.node_states().len()).await, 152);
+    old.with_chitchat(|chitchat| chitchat.self_node_state().set("n.position", 7)).await;
+    wait(&first, "its number", |gossip_state| live(gossip_state).iter().any(|peer| !peer.numbers.is_empty())).await;
 
     let last = unsealed(1_000, &seed).await;
     wait(&last, "both", |gossip_state| sees(gossip_state, "old") && sees(gossip_state, &name(0))).await;
-    old.with_chitchat(|chitchat| chitchat.self_node_state().set("n.position", 7)).await;
     for node in [&first, &last] {
-        wait(node, "its number", |gossip_state| live(gossip_state).iter().any(|peer| !peer.numbers.is_empty())).await;
         node.set_phase(Phase::Ready).await;
     }
     let mut seen = old.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
