@@ -7,11 +7,17 @@ use std::os::fd::AsRawFd;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 
-use super::tests::{config, live, sees, socket, wait};
+use super::tests::{config, live, sees, wait};
 use super::*;
 
 /// The UDP header and payload that fit an IPv6 packet of 1,280 bytes.
 const UDP_LEN_MAX: u32 = 1_280 - 40;
+
+/// A socket on a loopback address of this test alone. Nodes contact departed ones, whose ports other tests could get.
+fn socket() -> UdpSocket {
+    let thread = rustix::thread::gettid().as_raw_nonzero().get() as u32;
+    UdpSocket::bind((std::net::Ipv4Addr::from(0x7f80_0000 + thread), 0)).unwrap()
+}
 
 /// A socket that receives no datagram which needs fragments.
 fn narrow_socket() -> UdpSocket {

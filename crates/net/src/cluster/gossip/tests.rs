@@ -15,7 +15,7 @@ const INTERVAL_MS: u64 = 100;
 /// Timeout for events whose timing is not under test.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn socket() -> UdpSocket {
+fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").unwrap()
 }
 
