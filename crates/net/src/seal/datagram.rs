@@ -9,7 +9,7 @@
 //! - Plaintext: `kind u8 | sender's token u64 | number u64 | about u64 | message`.
 //! - `about` is the receiver's token, or in a greeting the number of the message that it answers.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -41,15 +41,16 @@ const REPLAY_WINDOW: u64 = u128::BITS as u64;
 /// Longer messages are not kept for resending; the next message replaces them.
 const HELD_MAX: usize = 8 << 10;
 
-/// How many recent message numbers are kept per address. A greeting must answer one of them.
-const RECENT: usize = 8;
+/// How many recent message numbers are kept per address. A greeting must answer one of them. A busy peer answers
+/// seconds late, and each round sends it a message or its parts meanwhile.
+const RECENT: usize = 128;
 
 /// The sending state for one address.
 #[derive(Default)]
 struct PeerTokens {
     /// The peer's token; 0: unknown.
     token: u64,
-    recent: [u64; RECENT],
+    recent: VecDeque<u64>,
     /// The latest message, kept for resending. `held_for` is the receiver's token that it contained.
     held: Vec<u8>,
     held_for: u64,
@@ -128,7 +129,8 @@ impl Exchange {
     pub fn seal(&mut self, to: SocketAddr, message: &[u8]) -> Vec<u8> {
         let number = self.number + 1;
         let peer = self.peer(to);
-        peer.recent[number as usize % RECENT] = number;
+        peer.recent.truncate(RECENT - 1);
+        peer.recent.push_front(number);
         peer.held_for = peer.token;
         peer.held.clear();
         if message.len() <= HELD_MAX {
@@ -212,7 +214,7 @@ impl Exchange {
     /// Handles a greeting. Finds the peer by `answered`, the number of the message that caused the greeting. The source
     /// address may differ: a host can have several, or use the IPv4-mapped form.
     fn greeted(&mut self, theirs: u64, number: u64, answered: u64) -> Opened {
-        let asked = |peer: &PeerTokens| answered != 0 && peer.recent.contains(&answered);
+        let asked = |peer: &PeerTokens| peer.recent.contains(&answered);
         let Some(to) = self.peers.iter().find(|(_, peer)| asked(peer)).map(|(to, _)| *to) else {
             return Opened::Nothing;
         };
@@ -320,6 +322,17 @@ mod tests {
         let mapped = "[::ffff:10.0.0.1]:2".parse().unwrap();
         let Ok(Opened::Answer(to, again)) = a.open(mapped, &greeting) else { panic!("not sent again") };
         assert_eq!((to, b.open(at(1), &again)), (at(2), Ok(Opened::Message(b"one".to_vec()))));
+    }
+
+    #[test]
+    fn a_greeting_may_come_many_rounds_late() {
+        let (mut a, mut b) = (exchange("hush"), exchange("hush"));
+        let Ok(Opened::Answer(_, greeting)) = b.open(at(1), &a.seal(at(2), b"one")) else { panic!("no greeting") };
+        for port in [2, 3].repeat(100) {
+            a.seal(at(port), b"later");
+        }
+        let Ok(Opened::Answer(_, again)) = a.open(at(2), &greeting) else { panic!("not sent again") };
+        assert_eq!(b.open(at(1), &again), Ok(Opened::Message(b"later".to_vec())));
     }
 
     #[test]
