@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
-use rustix::io::FdFlags;
+use rustix::io::{Errno, FdFlags};
 use rustix::pipe::PipeFlags;
 
 use crate::error::SetupError;
@@ -64,7 +64,7 @@ impl Descriptors {
         rustix::fs::fcntl_add_seals(&memory, SEALS).map_err(at("seals of the memfd"))?;
         let (hangup, alive) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC).map_err(at("pipe"))?;
         // The node makes a new write end out of the read end (see `revive`), perhaps as another user. The pipe can do
-        // nothing but keep a node alive. gVisor refuses the change; if the mode matters, `revive` reports that.
+        // nothing but keep a node alive. gVisor refuses the change, and `revive` does without it.
         let _ = rustix::fs::fchmod(&hangup, Mode::from_raw_mode(0o666));
         Ok(Self { memory, hangup, alive })
     }
@@ -76,12 +76,16 @@ impl Descriptors {
     }
 
     /// A new write end of the lifeline whose read end is `hangup`, for a process that must not hold one itself. Needs
-    /// `/proc`.
+    /// `/proc`. Where this user may not open the pipe, as under gVisor, it is another read end: its holder can use the
+    /// segment, but does not keep the node alive.
     pub fn revive(hangup: BorrowedFd<'_>) -> io::Result<OwnedFd> {
         let path = format!("/proc/self/fd/{}", hangup.as_raw_fd());
-        rustix::fs::open(&path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty()).map_err(|error| {
-            io::Error::new(io::Error::from(error).kind(), format!("{path} (is /proc mounted?): {error}"))
-        })
+        match rustix::fs::open(&path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty()) {
+            Err(Errno::ACCESS) => Ok(rustix::io::fcntl_dupfd_cloexec(hangup, 3)?),
+            opened => opened.map_err(|error| {
+                io::Error::new(io::Error::from(error).kind(), format!("{path} (is /proc mounted?): {error}"))
+            }),
+        }
     }
 
     /// Size of the memory, if it is a sealed memfd that this user or root made. Another user could tamper with a memfd
@@ -192,5 +196,18 @@ mod tests {
         assert_eq!(rustix::io::read(&hangup, &mut [0_u8; 1]), Err(rustix::io::Errno::AGAIN));
         drop(another);
         assert_eq!(rustix::io::read(&hangup, &mut [0_u8; 1]), Ok(0));
+    }
+
+    #[test]
+    fn a_user_that_may_not_open_the_pipe_gets_a_read_end() {
+        let Descriptors { hangup, .. } = Descriptors::create(1 << 16).unwrap();
+        rustix::fs::fchmod(&hangup, Mode::empty()).unwrap();
+        let revive = move || {
+            // Root opens any pipe. This changes only the thread, and nothing for another user.
+            let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65_534));
+            Descriptors::revive(std::os::fd::AsFd::as_fd(&hangup))
+        };
+        let end = std::thread::spawn(revive).join().unwrap().unwrap();
+        assert_eq!(rustix::fs::fcntl_getfl(&end).unwrap() & OFlags::RWMODE, OFlags::RDONLY);
     }
 }
