@@ -26,6 +26,7 @@ MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
+	test-arm64 test-musl test-gvisor orders \
 	fuzz sanitize bench bench-growth bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
@@ -80,6 +81,15 @@ test-php: setup-test $(MODULE)
 # Aliases of test-php.
 php84 php85 zts: setup-test $(MODULE)
 	@scripts/other-php.sh $(@:php%=%)
+
+# Run php-tests/ and tests/platforms/ on another platform: arm64 under QEMU, musl with BusyBox, gVisor (needs root).
+# The first run downloads that platform into target/.
+test-arm64 test-musl test-gvisor: $(MODULE)
+	@scripts/platform.sh $(@:test-%=%)
+
+# Checks the store's lock-free code with Loom, for processors that reorder more than x86 does.
+orders:
+	@CARGO_TARGET_DIR=$(CURDIR)/target/orders cargo test --locked --manifest-path tests/orders/Cargo.toml
 
 # Runs hosts in network namespaces under mixed load and seeded faults (needs root; reports go to target/chaos/).
 # Checks that the checker finds injected faults. Then runs the fault tests for longer, with a new seed each round.

@@ -10,7 +10,7 @@ archive() { # prints where this machine gets Debian's packages from, and its rel
     targets | awk '$2 !~ /-/ && !done++'
 }
 
-archive_apt() { # archive_apt FOLDER TYPE RELEASE: sets the array `apt` to options for apt-get and apt-cache
+archive_apt() { # archive_apt FOLDER TYPE RELEASE [APT OPTION...]: sets the array `apt` to options for apt-get and apt-cache
     local folder=$1 type=$2 release=$3 address
     read -r address _ < <(archive)
     mkdir -p "$folder/lists/partial"
@@ -18,6 +18,47 @@ archive_apt() { # archive_apt FOLDER TYPE RELEASE: sets the array `apt` to optio
         >"$folder/sources.list"
     apt=(-qq -o "Dir::Etc::SourceList=$folder/sources.list" -o Dir::Etc::SourceParts=/dev/null
         -o "Dir::State::Lists=$folder/lists" -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache=
-        -o APT::Sandbox::User=root -o Acquire::Languages=none -o Acquire::Retries=3)
+        -o APT::Sandbox::User=root -o Acquire::Languages=none -o Acquire::Retries=3 "${@:4}")
     apt-get "${apt[@]}" update >&2
+}
+
+# archive_unpack FOLDER RELEASE ARCHITECTURE 'PACKAGE...' 'PACKAGE...': extracts the first packages with all that they depend on,
+# and the second alone. Runs no install script. Does nothing if the folder exists.
+archive_unpack() {
+    local folder=$1 packages=$1.packages apt with alone
+    [[ ! -d $folder ]] || return 0
+    read -ra with <<<"$4"
+    read -ra alone <<<"$5"
+    rm -rf "$packages"
+    mkdir -p "$packages/archives/partial" "$packages/root"
+    # An empty status file makes apt download every dependency.
+    : >"$packages/status"
+    archive_apt "$packages" deb "$2" -o "APT::Architecture=$3" -o "APT::Architectures=$3" -o "Dir::State::status=$packages/status" \
+        -o "Dir::Cache::archives=$packages/archives" -o APT::Get::Download-Only=true &&
+        apt-get "${apt[@]}" install -y --no-install-recommends "${with[@]}" &&
+        (cd "$packages/archives" && apt-get "${apt[@]}" download "${alone[@]}") &&
+        find "$packages/archives" -name '*.deb' -exec dpkg-deb -x {} "$packages/root" \; &&
+        # The folder appears last, so that an interrupted run starts again.
+        mv "$packages/root" "$folder" &&
+        rm -r "$packages"
+} >&2
+
+archive_php_source() { # archive_php_source FOLDER: unpacks the source of this release's PHP as FOLDER/php and sets $version
+    local work=$1 apt release
+    # Avoids the security archive, which drops the sources of superseded versions.
+    read -r _ release < <(archive)
+    archive_apt "$work" deb-src "$release" || return
+    version=$(apt-cache "${apt[@]}" showsrc php8.2 | awk '/^Version:/ { print $2 }')
+    [[ -n $version ]] || return
+    (cd "$work" && apt-get "${apt[@]}" source --download-only "php8.2=$version" >/dev/null) || return
+    # Uses the upstream source: Debian's patches depend on Debian's build rules.
+    dpkg-source --no-check --skip-patches -x "$work"/php8.2_*.dsc "$work/php" >/dev/null
+}
+
+wrapper() { # wrapper PATH: writes stdin as a script, but only if it differs, because cargo checks the mtime
+    local lines
+    lines=$(printf '#!/bin/sh\n%s' "$(cat)")
+    [[ -x $1 && $(<"$1") == "$lines" ]] && return
+    printf '%s\n' "$lines" >"$1"
+    chmod +x "$1"
 }

@@ -4,6 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo fmt --all --check
 cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
+cargo fmt --manifest-path tests/orders/Cargo.toml --all --check
 cargo clippy --release --locked --workspace --all-targets --features testing -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1
@@ -11,4 +12,6 @@ done < <(find benches tests examples php php-tests \( -name '*.php' -o -name eph
 for file in scripts/*.sh .ci/run; do
     bash -n "$file"
 done
+# ext/ calls this one, also where there is no bash.
+sh -n scripts/build.sh
 echo 'lint: clean'

@@ -12,18 +12,6 @@ scripts/setup.sh zts
 root=$PWD/target/php-zts
 work=$root/work
 
-source_package() { # unpacks the source package of this release's PHP as $work/php and sets $version
-    local apt release
-    # Avoids the security archive, which drops the sources of superseded versions.
-    read -r _ release < <(archive)
-    archive_apt "$work" deb-src "$release" || return
-    version=$(apt-cache "${apt[@]}" showsrc php8.2 | awk '/^Version:/ { print $2 }')
-    [[ -n $version ]] || return
-    (cd "$work" && apt-get "${apt[@]}" source --download-only "php8.2=$version" >/dev/null) || return
-    # Uses the upstream source: Debian's patches depend on Debian's build rules.
-    dpkg-source --no-check --skip-patches -x "$work"/php8.2_*.dsc "$work/php" >/dev/null
-}
-
 built() { # PHP embeds its prefix, so a copy from another target folder does not count
     [[ -x $root/php/bin/php && $("$root/php/bin/php-config" --prefix) -ef $root/php ]]
 }
@@ -32,7 +20,7 @@ if ! built; then
     rm -rf "$work"
     mkdir -p "$work"
     # Status 75 means that this PHP is unavailable (no root for the packages, or no source archive).
-    source_package || exit 75
+    archive_php_source "$work" || exit 75
     echo "Building PHP $version (thread-safe, debug); the log is $work/log" >&2
     prefix=$root/$version
     configure=(./configure --prefix="$prefix" --disable-all --enable-zts --enable-debug --disable-cgi --disable-phpdbg

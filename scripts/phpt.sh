@@ -6,6 +6,7 @@
 #   PHPT_MODULES      the folder of its ephpm_kv.so (default: modules)
 #   PHPT_ALLOW_SKIP   1: a skipped test is no failure
 #   PHPT_JOBS         tests at a time (default 2)
+#   TEST_TIMEOUT      seconds for one test (default 60)
 #   PHPT_VALGRIND     1: run under valgrind, without PCRE's JIT, which causes false reports
 set -u
 cd -P "$(dirname "$0")/.." || exit 1

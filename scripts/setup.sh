@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
-# Usage: setup.sh build|conda|test|bench|zts|deb|packages
+# Usage: setup.sh build|conda|test|bench|zts|arm64|musl|deb|packages
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -113,6 +113,18 @@ bench)
     want valgrind has valgrind
     ;;
 zts) zts ;;
+arm64)
+    conda
+    want gcc-aarch64-linux-gnu has aarch64-linux-gnu-gcc
+    want libc6-dev-arm64-cross has_file /usr/aarch64-linux-gnu/include/stdio.h
+    want qemu-user has qemu-aarch64
+    ;;
+musl)
+    conda
+    zts
+    want musl-tools has musl-gcc
+    want busybox has busybox
+    ;;
 deb)
     build
     want build-essential has_file /usr/share/build-essential/essential-packages-list
@@ -126,7 +138,7 @@ packages)
     # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
-*) refuse "usage: $0 build|conda|test|bench|zts|deb|packages" ;;
+*) refuse "usage: $0 build|conda|test|bench|zts|arm64|musl|deb|packages" ;;
 esac
 
 if ((${#need[@]})); then

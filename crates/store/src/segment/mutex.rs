@@ -144,7 +144,7 @@ impl RobustMutex {
         // SAFETY: `until` is a valid timespec to write to.
         unsafe { libc::clock_gettime(clock, &mut until) };
         let nanos = until.tv_nsec as u64 + (ms % 1_000) * 1_000_000;
-        until.tv_sec += (ms / 1_000 + nanos / 1_000_000_000) as libc::time_t;
+        until.tv_sec += (ms / 1_000 + nanos / 1_000_000_000) as i64;
         until.tv_nsec = (nanos % 1_000_000_000) as _;
         #[cfg(target_env = "gnu")]
         // SAFETY: the mutex was initialised before it was shared, `until` is a valid instant.
