@@ -66,7 +66,7 @@ function one_cluster(Hosts $hosts, Build $own, Build $other): void
     foreach ($keys as $number) {
         $key = "{\\xe4$number}";
         foreach ($servers as $server) {
-            $probe = "ephpm_kv_append(\"$key:probe\", '.') && !ephpm_kv_degraded()";
+            $probe = "@ephpm_kv_append(\"$key:probe\", '.') && !ephpm_kv_degraded()";
             poll('the slot has arrived at its owner', fn () => $server->value($probe));
         }
         // The value of a call, which must not be degraded.

@@ -358,6 +358,12 @@ impl Blocking {
         if u32::try_from(listens) == Ok(node_pid) {
             return Ok(());
         }
+        // gVisor before late 2025 names the asking process for every socket, even for one without a peer. It cannot be asked.
+        let unconnected =
+            rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        if listens > 0 && super::peer_pid(unconnected.as_fd()).is_ok_and(|nobody| nobody == listens) {
+            return Ok(());
+        }
         let text = format!("process {listens} listens there, not the node (process {node_pid})");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
     }
