@@ -27,7 +27,7 @@ echo run(host(7946, ["bind" => "203.0.113.1:7946", "insecure" => "1"]), <<<'CODE
 ?>
 --EXPECTF--
 
-Warning: PHP Startup: the extension is disabled: host segment%smmap%SCannot allocate memory%S
+Warning: PHP Startup: the extension is disabled: host segment%smmap%S(os error 12)%S
 
 [false,null,false,""]
 string(8) "disabled"

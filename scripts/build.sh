@@ -5,7 +5,7 @@
 #   CARGO_BUILD_TARGET                  for another platform
 #   LTO=off                             for tests with another PHP: the link does not optimise all crates again
 set -eu
-cd "$(dirname "$0")/.."
+cd -P "$(dirname "$0")/.."
 path=$1
 shift
 # Overrides any target folder in cargo's configuration.

@@ -43,16 +43,16 @@ export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
 export CARGO_TARGET_DIR=$base/cargo CARGO_PROFILE_RELEASE_OPT_LEVEL=0
 mkdir -p "$CARGO_TARGET_DIR"
 
-# The build takes a user's steps in a copy of the source, with the programs of Alpine: BusyBox and no bash.
+# The build takes a user's steps in a copy of ext/, with the programs of Alpine: BusyBox and no bash.
 rm -rf "$base/bin" "$base/source"
 mkdir "$base/bin" "$base/source"
-for program in autoconf autoheader autom4te make m4 perl musl-gcc x86_64-linux-gnu-gcc as ld ar clang; do
+for program in autoconf autoheader autom4te make m4 perl install cc musl-gcc x86_64-linux-gnu-gcc as ld ar clang; do
     ln -s "$(command -v "$program")" "$base/bin"
 done
 for program in $(busybox --list); do
     [[ -e $base/bin/$program ]] || ln -s "$(command -v busybox)" "$base/bin/$program"
 done
-cp -a Cargo.toml Cargo.lock build.rs benches crates php scripts src tests "$base/source"
+ln -s "$PWD"/{Cargo.toml,Cargo.lock,build.rs,crates,php,scripts,src} "$base/source"
 install -D -t "$base/source/ext" ext/config.m4 ext/Makefile.frag
 cd "$base/source/ext"
 ln -s "$CARGO_TARGET_DIR" target

@@ -8,14 +8,17 @@ cd -P "$(dirname "$0")/.."
 name=$1
 base=$PWD/target/php-$name
 within=()
-# The tests that look for something in /proc which the platform lacks, with what that is.
+# The tests that read something in /proc which differs on the platform, with what that is.
 declare -A impossible=()
 case $name in
 arm64)
     php=$base/php config=$base/php-config modules=$base/modules
-    impossible=([disabled_cluster]='QEMU has a thread of its own')
+    impossible=([disabled_cluster]='QEMU has a thread of its own' [runtime]='no title of a process' [signals]='QEMU masks signals itself')
     ;;
-musl) php=$base/php/bin/php config=$base/php/bin/php-config modules=$base/modules ;;
+musl)
+    php=$base/php/bin/php config=$base/php/bin/php-config modules=$base/modules
+    impossible=([signals]='the mask of signals is that of glibc')
+    ;;
 gvisor)
     php=$(command -v php) config=php-config modules=$PWD/modules within=(scripts/gvisor.sh)
     impossible=([network_frame]='no peak of memory' [signals]='no mask of signals' [runtime]='no title of a process')
