@@ -1,5 +1,7 @@
 //! The C library with mutexes that Loom sees. They order memory as POSIX says: unlike x86's, they are no full fences.
 
+#![allow(clippy::disallowed_types, reason = "the signatures are those of the C library")]
+
 pub use libc::*;
 use loom_std::model;
 
