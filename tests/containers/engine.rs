@@ -29,13 +29,15 @@ const ENVIRONMENT: [(&str, &str); 2] = [
     ("PHP_INI_SCAN_DIR", "/usr/local/etc/php/conf.d"),
 ];
 
-/// The layout of PHP's official image. The pool `test` is for the test's client, which dials a Unix socket.
+/// The layout of PHP's official image. The pool `test` is for the test's client, which dials a Unix socket. With the longer
+/// timeout, a busy machine degrades no call.
 const BASE_IMAGE: &str = r#"
     mkdir -p bin sbin etc/php/conf.d etc/php-fpm.d lib/php/extensions
     program() { printf '#!/bin/sh\n%s\n' "$2" >"$1"; chmod 755 "$1"; }
     program bin/php 'exec /usr/bin/php -c /usr/local/etc/php "$@"'
     program sbin/php-fpm 'exec /usr/sbin/php-fpm8.2 -c /usr/local/etc/php -y /usr/local/etc/php-fpm.conf "$@"'
     program bin/docker-php-ext-enable 'echo extension=/usr/local/lib/php/extensions/$1.so >$PHP_INI_SCAN_DIR/docker-php-ext-$1.ini'
+    echo ephpm_kv.timeout_ms=2000 >etc/php/conf.d/test.ini
     printf '%s\n' '[global]' daemonize=no error_log=/proc/self/fd/2 'include=/usr/local/etc/php-fpm.d/*.conf' >etc/php-fpm.conf
     printf '[%s]\nlisten=%s\nuser=www-data\npm=static\npm.max_children=2\n' test /mnt/sock www 9000 >etc/php-fpm.d/www.conf
 "#;
@@ -254,8 +256,6 @@ impl Container {
 
     /// Repeats a probe until it succeeds within its timeout.
     pub fn await_probe(&self, words: &[&str], period: Duration, timeout: Duration) {
-        // Only a request starts the node.
-        self.client.eval("ephpm_kv_exists('start')");
         let timeout = timeout.as_secs().to_string();
         poll(&format!("{} is ready", self.spec.hostname), Duration::from_secs(40), || {
             let output = self.exec(&[&["timeout", &timeout], words].concat());

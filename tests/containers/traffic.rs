@@ -47,17 +47,12 @@ impl Traffic {
         self.hosts.lock().expect("the hosts").retain(|it| it.host != host.host);
     }
 
-    /// Stops, and returns the number of increments. An answer must be exact, unless it says that it is degraded.
+    /// Stops, and returns the number of increments. Every answer must be exact, and none degraded.
     pub fn finish(self) -> usize {
         drop(self.hosts);
         let answers = self.thread.join().expect("all requests succeed");
-        let (clean, degraded): (Vec<_>, Vec<_>) =
-            answers.iter().enumerate().partition(|(_, it)| it.ends_with(",\"\"]"));
-        println!("{} increments, {} degraded: {degraded:?}", answers.len(), degraded.len());
-        // The examples keep the default timeout of 50 ms, which a busy machine exceeds now and then.
-        assert!(answers.len() > 200 && degraded.len() * 100 < answers.len());
-        for (at, answer) in clean.into_iter().filter(|(at, _)| degraded.iter().all(|(other, _)| other % 50 != at % 50))
-        {
+        assert!(answers.len() > 200, "{} increments", answers.len());
+        for (at, answer) in answers.iter().enumerate() {
             assert_eq!(*answer, format!("[{},\"\"]", at / 50 + 1), "request {at}");
         }
         answers.len()
