@@ -14,7 +14,7 @@ root=$base/root
 
 read -r _ release < <(archive)
 # Status 75 means that this PHP is unavailable.
-archive_unpack "$root" "$release" arm64 php8.2-cli php8.2-dev && cross_rust || exit 75
+archive_unpack "$root" "$release" arm64 php8.2-cli php8.2-dev && cross_rust "$base" || exit 75
 # QEMU would follow this link out of the root.
 ln -sfr "$root/lib/aarch64-linux-gnu/ld-linux-aarch64.so.1" "$root/lib/"
 

@@ -27,7 +27,7 @@ if [[ -d $work || ! -x $base/php/bin/php || ! $("$base/php/bin/php-config" --pre
     rm -rf "$work"
 fi
 
-cross_rust || exit 75
+cross_rust "$base" || exit 75
 # Alpine has a libgcc_s for musl, Debian has none. This unwinder needs nothing that only glibc has.
 mkdir -p "$base/lib"
 ln -sf "$PWD"/target/cross/rust/lib/gcc/*/*/libgcc_eh.a "$base/lib/libgcc_s.a"
@@ -40,8 +40,7 @@ export BINDGEN_EXTRA_CLANG_ARGS_x86_64_unknown_linux_musl='-nostdlibinc -isystem
 # conda-forge has no standard library for musl, so cargo builds it. A stable compiler does that only with this variable.
 export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
 # This build tests the C library. Without optimisation it takes a fraction of the time.
-export CARGO_TARGET_DIR=$base/cargo CARGO_PROFILE_RELEASE_OPT_LEVEL=0
-mkdir -p "$CARGO_TARGET_DIR"
+export CARGO_PROFILE_RELEASE_OPT_LEVEL=0
 
 # The build takes a user's steps in a copy of ext/, with the programs of Alpine: BusyBox and no bash.
 rm -rf "$base/bin" "$base/source"
