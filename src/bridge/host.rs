@@ -27,7 +27,7 @@ use super::lifecycle::launcher::NodeLauncher;
 use super::lifecycle::sapi::Sapi;
 use super::lifecycle::snapshot::{link_file, open_file};
 use super::lifecycle::sockets::Sockets;
-use super::lifecycle::{early_start, listeners};
+use super::lifecycle::{early_start, listeners, presence};
 use super::transport::socket::NodeSocket;
 
 /// The extension in this process.
@@ -75,8 +75,6 @@ pub(crate) struct SegmentAccess {
     pub(super) log: Option<LogSink>,
     /// This script has found no server at its start, and has not used the store yet.
     pub(super) is_undecided: AtomicBool,
-    /// The host's keys are elsewhere, so every answer is degraded.
-    pub(super) is_stand_in: AtomicBool,
     /// The segment has (or has had) a node, or needs none: it stays this process's, and calls wait for no join.
     pub(super) settled: AtomicBool,
     /// The host's segment, when it turned out later that there is one.
@@ -130,8 +128,9 @@ impl Host {
     /// Has a server's node start without waiting for a visitor. `begin_request` must call [`Self::request_start`].
     pub fn start_early(&self, begin_request: fn()) {
         let Ok(access) = self.current() else { return };
-        if access.any_launcher().is_some() && access.sapi.is_server() && !access.sapi.is_cli() {
-            access.sockets.show_master();
+        presence::hide();
+        if let Some(launcher) = access.any_launcher().filter(|_| access.sapi.is_server() && !access.sapi.is_cli()) {
+            presence::show(launcher.sockets());
             early_start::arrange(&access.sapi, begin_request);
         }
     }
@@ -186,6 +185,9 @@ impl Host {
         let is_other = next.segment.origin() != access.segment.origin();
         if let Some(snapshots) = access.snapshots.as_ref().filter(|_| is_other) {
             snapshots.file.unlock();
+        }
+        if next.sapi.is_cli() {
+            presence::hide();
         }
         // Another process of the family may have started the node of the same segment already.
         if is_other || !next.segment.has_node() {
@@ -351,7 +353,6 @@ impl SegmentAccess {
             socket: NodeSocket::new(&config, &segment),
             opened_by: pid(),
             is_undecided: AtomicBool::new(false),
-            is_stand_in: AtomicBool::new(false),
             settled: AtomicBool::new(false),
             successor: OnceLock::new(),
             config,
@@ -435,8 +436,10 @@ impl SegmentAccess {
     }
 
     pub(super) fn ensure_standalone_node(&self, now_ms: u64) {
-        let is_wanted = |launcher: &&NodeLauncher| !launcher.may_yield() && !self.is_stand_in.load(Ordering::Relaxed);
-        if let Some(launcher) = self.standalone.as_ref().filter(is_wanted) {
+        if let Some(launcher) = self.standalone.as_ref().filter(|it| !it.may_yield() && !self.is_stand_in()) {
+            if self.sapi.is_cli() {
+                presence::show(launcher.sockets());
+            }
             launcher.ensure(now_ms);
         }
     }

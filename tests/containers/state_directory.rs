@@ -115,7 +115,8 @@ fn a_reload_leaves_the_snapshot_with_its_running_node_in_namespaces() {
 fn another_users_directory_in_var_tmp_is_not_loaded_in_namespaces() {
     let server = Server::new();
     server.count();
-    let private = fs::read_dir(&server.temporary).expect("a directory").flatten().next().expect("the fallback").path();
+    let mut paths = fs::read_dir(&server.temporary).expect("a directory").flatten().map(|entry| entry.path());
+    let private = paths.find(|path| path.is_dir()).expect("the fallback");
     chown(&private, Some(33), None)
         .and_then(|()| fs::set_permissions(&private, Permissions::from_mode(0o777)))
         .expect("it");

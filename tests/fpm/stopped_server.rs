@@ -5,9 +5,11 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use support::fpm::master::{Fpm, Plan, php};
+use support::fpm::master::{Fpm, php};
 use support::fpm::{need_root, proc, snapshot_path, standalone};
+use support::poll;
 
 use crate::queue_workers::Worker;
 
@@ -83,11 +85,16 @@ fn a_script_that_cannot_reach_the_keys_is_degraded_as_root() {
     let mut apart = as_user(stopped.dir.path(), 33);
     apart.args(["-d", "ephpm_kv.socket=off"]);
     assert_eq!(eval(apart, code), "[true,false,\"\"]");
+    // Root's scripts have a store without any snapshot.
+    stopped.plan.clone().set("snapshot", "off").write_settings(stopped.dir.path());
+    let mut of_root = Worker::start(stopped.dir.path());
+    assert_eq!(of_root.eval("ephpm_kv_setnx('down', 'x')"), "true");
+    assert!(eval(as_user(stopped.dir.path(), 33), code).starts_with("[true,true,"));
 }
 
 #[test]
 fn scripts_without_a_server_share_a_store_that_ends_with_the_last() {
-    let (dir, plan): (_, Plan) = (tempfile::TempDir::new().expect("a directory"), standalone());
+    let (dir, plan) = (tempfile::TempDir::new().expect("a directory"), standalone());
     plan.write(dir.path());
     let script = || {
         let mut command = php(dir.path());
@@ -110,6 +117,38 @@ fn scripts_without_a_server_share_a_store_that_ends_with_the_last() {
     let host = Fpm::start_in(&plan, dir);
     std::thread::scope(|scope| workers.iter_mut().for_each(|worker| _ = scope.spawn(|| worker.moves_to(&host))));
     assert_eq!(host.client(0).eval("ephpm_kv_get('jobs')"), "\"4\"");
+}
+
+#[test]
+fn a_killed_node_leads_to_no_second_store() {
+    let host = Fpm::start(&standalone().set("join_wait_ms", "100"));
+    host.client(0).eval("ephpm_kv_set('early', 'bird')");
+    let stopped = host.terminate();
+    let mut idle = Worker::start(stopped.dir.path());
+    assert_eq!(idle.eval("ephpm_kv_setnx('job', 'x')"), "true");
+    proc::kill_nodes(&stopped.plan.name);
+    let mut late = Worker::start(stopped.dir.path());
+    assert_eq!(late.eval("[ephpm_kv_incr('late'), ephpm_kv_degraded()]"), "[1,true]");
+    poll("one store", Duration::from_secs(10), || {
+        let seen = [&mut idle, &mut late]
+            .map(|it| it.eval("[ephpm_kv_get('late'), ephpm_kv_get('job'), ephpm_kv_degraded()]"));
+        if seen == [r#"["1","x",false]"#; 2] { Ok(()) } else { Err(format!("{seen:?}")) }
+    });
+}
+
+#[test]
+fn roadrunner_has_its_own_keys_whether_or_not_php_fpm_runs() {
+    let host = Fpm::start(&standalone().set("log_level", "error"));
+    host.client(0).eval("ephpm_kv_incr_by('n', 10)");
+    let count = |dir: &Path, variable: &str| {
+        let mut command = php(dir);
+        command.env(variable, "1");
+        eval(command, "[ephpm_kv_incr('n'), ephpm_kv_degraded()]")
+    };
+    assert_eq!([count(host.path(), "RR_MODE"), count(host.path(), "A_SCRIPT")], ["[1,false]", "[2,false]"]);
+    let stopped = host.terminate();
+    assert_eq!(count(stopped.dir.path(), "A_SCRIPT"), "[3,false]");
+    assert_eq!(stopped.start().client(0).eval("ephpm_kv_get('n')"), "\"10\"");
 }
 
 #[test]

@@ -256,6 +256,21 @@ fn the_last_worker_waits_for_the_snapshot_and_new_settings_replace_an_idle_node(
 }
 
 #[test]
+fn a_new_worker_is_degraded_until_an_idle_one_has_replaced_a_killed_node() {
+    let dir = TempDir::new().expect("a directory");
+    let spec = with_variable(readme_specs(1, dir.path()).remove(0), "RR_MODE");
+    let mut old = Host::start(&spec);
+    assert_eq!(old.incr("hits", 1), (1, false));
+    proc::kill_nodes(&spec.name);
+    let mut new = Host::start(&spec);
+    assert_eq!(new.incr("hits", 1), (1, true));
+    poll("one store", Duration::from_secs(10), || {
+        let seen = [old.incr("hits", 0), new.incr("hits", 0)];
+        if seen == [(2, false); 2] { Ok(()) } else { Err(format!("{seen:?}")) }
+    });
+}
+
+#[test]
 fn the_first_process_of_a_container_has_the_node_leave_in_namespaces() {
     need_own_namespaces();
     let dir = TempDir::new().expect("a directory");

@@ -130,6 +130,25 @@ fn the_last_script_delivers_everything_before_it_ends_and_other_settings_replace
 }
 
 #[test]
+fn the_node_of_a_script_keeps_its_counts_until_the_cluster_is_up() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let [member, mut script] = <[Spec; 2]>::try_from(specs(2, dir.path())).expect("two hosts");
+    script.ini.extend(
+        [("role", "auto"), ("join_wait_ms", "0"), ("leave_timeout_ms", "100")].map(|(a, b)| (a.into(), b.into())),
+    );
+    for expected in ["1", "2"] {
+        assert_eq!(
+            printed(&start(&script, "echo ephpm_kv_incr('cron');").wait_with_output().expect("its end")),
+            expected
+        );
+    }
+    let mut member =
+        Host::start(&Spec { ini: member.ini.into_iter().filter(|(name, _)| name != "join").collect(), ..member });
+    wait_value(&mut [&mut member], "cron", |value| value == 2);
+    proc::kill_nodes("host1#");
+}
+
+#[test]
 fn scripts_that_find_only_clients_name_the_role() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let mut specs = specs(2, dir.path());

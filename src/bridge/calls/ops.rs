@@ -1,7 +1,6 @@
 //! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`kv_node::caller`] decides where.
 
 use std::cell::Cell;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -467,7 +466,7 @@ impl SegmentAccess {
 
     #[inline(always)]
     pub(crate) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
-        let holds_lease = holds_lease && !self.is_stand_in.load(Ordering::Relaxed);
+        let holds_lease = holds_lease && !self.is_stand_in();
         if !holds_lease {
             self.explain(key.map(|key| key.name), false);
         }

@@ -20,7 +20,7 @@ use super::find_segment::{AttachResult, SEGMENT_VARIABLE, attach_to_node};
 use super::fork::pid;
 use super::sapi::Sapi;
 use super::snapshot::wait_for_node;
-use super::{process, sockets};
+use super::{presence, process};
 use crate::bridge::host::SegmentAccess;
 
 /// How long the last workers may take to end after their master.
@@ -64,6 +64,7 @@ impl Family {
             if pid() == 1 {
                 end_host(access);
             }
+            presence::hide();
             segment.descriptors().let_go();
             segment.descriptors().is_hung_up()
         } else {
@@ -115,7 +116,8 @@ impl Family {
         }
         self.entered.store(me, Ordering::Relaxed);
         if me != self.founder {
-            sockets::close_in_worker();
+            // The master shows the host. A worker may have few descriptors.
+            presence::hide();
         }
         if self.handed_on && me != self.founder {
             self.segment.descriptors().set_inherited(false);

@@ -4,18 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kv_net::dataplane::is_served;
+use kv_net::dataplane::{UnixAddr, is_served};
 use kv_node::LogSink;
+use kv_store::clock::Clock;
+use kv_store::config::Config;
 use kv_store::segment::annex::Maker;
+use kv_store::snapshot::{SnapshotFile, Snapshots};
+use kv_store::store::{Store, StoreOptions};
 
 use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh};
 use super::launcher::only_attaches;
-use super::listeners;
 use super::snapshot::{open_file, open_servers_file};
+use super::{listeners, presence};
 use crate::bridge::host::{Host, Parts, SegmentAccess, open_log};
 
 /// Time between two checks of whether a node listens, or has joined.
 const POLL: Duration = Duration::from_millis(2);
+
+/// Why a process cannot attach to a host that has other processes.
+const NO_NODE: &str = "the host has no node: it starts one at its next request or call";
 
 impl Host {
     /// Returns the host's segment when its node has joined, or has had its time for that.
@@ -42,8 +49,8 @@ impl Host {
         if access.is_undecided.swap(false, Ordering::Relaxed) {
             access = self.decide(access);
         }
-        let is_loaded = access.load_snapshot();
-        let Some(launcher) = access.any_launcher() else { return access };
+        let is_loaded = !access.is_stand_in() && !only_attaches(&access.sapi) && access.load_snapshot();
+        let Some(launcher) = access.any_launcher().filter(|_| !access.is_stand_in()) else { return access };
         let now_ms = access.store.clock().now_ms();
         launcher.begin_join_wait(now_ms);
         if !launcher.may_yield() {
@@ -67,19 +74,19 @@ impl Host {
                 }
                 return self.current().unwrap_or(access);
             }
-            AttachResult::Refused(why) if launcher.contested_socket().is_some_and(is_served) => {
-                if access.config.starts_cluster() {
-                    launcher.be_guest(&why);
-                    access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
-                    launcher.start(now_ms);
-                } else if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
-                    // Until now the node may only have been slow.
-                    access.stand_in(&why);
-                    access.segment.annex().end_join_wait();
-                }
+            AttachResult::Refused(why) if access.config.starts_cluster() && launcher.has_rival() => {
+                launcher.be_guest(&why);
+                access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
+                launcher.start(now_ms);
             }
-            AttachResult::Refused(_) | AttachResult::NoListener if is_loaded => launcher.start(now_ms),
-            AttachResult::Refused(_) | AttachResult::NoListener => {}
+            result if launcher.has_rival() => match result {
+                // The rival's node may only be slow, or start again soon.
+                _ if access.clustered || now_ms < access.segment.annex().join_until_ms.load(Ordering::Acquire) => {}
+                AttachResult::Refused(why) => access.stand_in(&why),
+                _ => access.stand_in(NO_NODE),
+            },
+            _ if is_loaded => launcher.start(now_ms),
+            _ => {}
         }
         access
     }
@@ -92,13 +99,16 @@ impl Host {
         if access.segment.annex().change_maker(Maker::Undecided, Maker::Script) {
             access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
         }
-        let found = match access.wait_for_server() {
-            AttachResult::Attached(segment) => Ok(_ = self.move_to(access, segment)),
-            _ if access.config.wants_cluster() || only_attaches() => Ok(()),
-            AttachResult::Refused(why) => Err(why),
-            AttachResult::NoListener => self.meet_other_scripts(access),
-        };
-        found.unwrap_or_else(|why| access.stand_in(&why));
+        match access.wait_for_server() {
+            AttachResult::Attached(segment) => _ = self.move_to(access, segment),
+            _ if access.config.wants_cluster() || only_attaches(&access.sapi) => {}
+            AttachResult::Refused(why) => access.stand_in(&why),
+            AttachResult::NoListener if access.sockets.own(&access.config, &access.sapi).is_empty() => {}
+            AttachResult::NoListener => match access.meet_other_scripts() {
+                Ok(parts) => _ = self.go_on_with(access, parts),
+                Err(why) => access.stand_in(&why),
+            },
+        }
         self.current().unwrap_or(access)
     }
 
@@ -126,62 +136,77 @@ impl Host {
         self.go_on_with(access, Parts { sapi, file, segment, source, ..access.parts() });
         self.current().ok()
     }
+}
 
+/// A snapshot that loads only in part must not get into the segment that the script then uses.
+fn snapshots_over_new_segment(config: &Config, file: Arc<SnapshotFile>) -> Result<Snapshots, String> {
+    let options = StoreOptions { clustered: false, value_max: config.value_max };
+    let store = fresh(config, Maker::Script, &mut |_| ()).and_then(|it| Store::try_open(it, Clock::System, options));
+    Ok(Snapshots { file, store: store.map_err(|error| error.to_string())?, config: config.clone() })
+}
+
+impl SegmentAccess {
     /// Without a cluster and a running server, scripts share a segment. It begins with the server's snapshot, if there
     /// is one. The error says why this script cannot have the host's keys.
-    fn meet_other_scripts(&self, access: &SegmentAccess) -> Result<(), String> {
-        let SegmentAccess { config, sapi, sockets, .. } = access;
-        if sockets.own(config, sapi).is_empty() {
-            return Ok(());
-        }
+    fn meet_other_scripts(&self) -> Result<Parts, String> {
+        let SegmentAccess { config, sapi, sockets, .. } = self;
         let stopped =
             |why: &dyn std::fmt::Display| format!("the server is stopped, and its snapshot is of no use: {why}");
         let file = open_servers_file(config, sapi).map_err(|error| stopped(&error))?;
         let log = Some(open_log(config, sapi, &mut |_| ()).map_err(|error| error.to_string())?);
-        let parts = Parts { file, log, ..access.parts() };
-        if parts.file.is_none() {
-            return Ok(_ = self.go_on_with(access, parts));
-        }
-        // A snapshot that loads in part must not get into the segment that the script then uses.
-        let segment = fresh(config, Maker::Script, &mut |_| ()).map_err(|error| error.to_string())?;
-        let loaded = SegmentAccess::over(Parts { segment, ..parts.clone() }).map_err(|error| error.to_string())?;
-        let Some(snapshots) = &loaded.snapshots else { return Ok(()) };
+        let parts = Parts { file, log, ..self.parts() };
+        let mut loaded = None;
         let is_needless = || sockets.all().any(is_served);
-        loop {
-            match attach_to_node(config, sapi, sockets.all()) {
+        let snapshots = loop {
+            match self.wait_for_node(|| sockets.all()) {
                 AttachResult::Attached(segment) => {
-                    return Ok(_ = self.go_on_with(access, Parts { segment, source: SegmentSource::Node, ..parts }));
+                    return Ok(Parts { segment, source: SegmentSource::Node, ..parts });
                 }
                 AttachResult::Refused(why) => return Err(why),
-                AttachResult::NoListener if snapshots.reserve(false, &is_needless) => break,
-                AttachResult::NoListener if is_needless() => std::thread::sleep(POLL),
-                AttachResult::NoListener => return Err(stopped(&"another process has reserved it")),
+                AttachResult::NoListener => {}
             }
-        }
+            if loaded.is_none() {
+                loaded = parts.file.clone().map(|file| snapshots_over_new_segment(config, file)).transpose()?;
+            }
+            match &loaded {
+                None => return Ok(parts),
+                Some(snapshots) if snapshots.reserve(false, &is_needless) => break snapshots,
+                Some(_) if is_needless() => std::thread::sleep(POLL),
+                Some(_) => return Err(stopped(&"another process has reserved it")),
+            }
+        };
         snapshots.load_whole().map_err(|why| stopped(&why))?;
-        self.go_on_with(access, Parts { segment: Arc::clone(&loaded.segment), ..parts });
-        Ok(())
+        Ok(Parts { segment: snapshots.store.segment().clone(), ..parts })
     }
-}
 
-impl SegmentAccess {
-    /// Asks a server's node for its segment. If a master runs whose node does not listen yet, waits for that first.
+    /// Asks a server's node for its segment. If the server runs and its node does not listen, waits for that first.
     pub(crate) fn wait_for_server(&self) -> AttachResult {
+        self.wait_for_node(|| self.sockets.of_servers())
+    }
+
+    fn wait_for_node<'a, I: Iterator<Item = &'a UnixAddr>>(&self, addresses: impl Fn() -> I) -> AttachResult {
         let deadline = Instant::now() + Duration::from_millis(self.config.join_wait_ms);
         loop {
-            match attach_to_node(&self.config, &self.sapi, self.sockets.of_servers()) {
-                AttachResult::NoListener if self.sockets.has_master() => std::thread::sleep(POLL),
+            match attach_to_node(&self.config, &self.sapi, addresses()) {
+                AttachResult::NoListener if addresses().any(presence::is_shown) => std::thread::sleep(POLL),
                 result => return result,
             }
             if Instant::now() >= deadline {
-                return AttachResult::Refused("the server has no node: it starts one at its next request".to_owned());
+                return AttachResult::Refused(NO_NODE.to_owned());
             }
         }
     }
 
-    /// The host's keys are out of this script's reach. It goes on with this segment, and its answers are degraded.
+    /// The host's keys are out of this process's reach. It goes on with this segment, and its answers are degraded.
     pub(crate) fn stand_in(&self, why: &str) {
         self.segment.table().reason.set(&format!("this store is not the host's: {why}"));
-        self.is_stand_in.store(true, Ordering::Relaxed);
+        self.segment.annex().is_stand_in.store(1, Ordering::Relaxed);
+        self.segment.annex().end_join_wait();
+    }
+
+    /// Whether [`Self::stand_in`] was called for this segment.
+    #[inline(always)]
+    pub(crate) fn is_stand_in(&self) -> bool {
+        self.segment.annex().is_stand_in.load(Ordering::Relaxed) != 0
     }
 }

@@ -20,6 +20,7 @@ use kv_store::snapshot::WRITE_TIMEOUT;
 use kv_store::store::{Store, Value, WriteRole};
 
 use super::find_segment::{AttachResult, SegmentSource, attach_to_node};
+use super::presence;
 use crate::bridge::calls::backlog::Backlog;
 use crate::bridge::calls::held_locks;
 use crate::bridge::host::{Host, SegmentAccess};
@@ -115,7 +116,7 @@ impl Host {
         if access.is_undecided.load(Ordering::Relaxed) {
             return access;
         }
-        let is_of_scripts = segment.annex().maker() == Maker::Script;
+        let is_provisional = segment.annex().maker() == Maker::Script || access.is_stand_in();
         if access.config.wants_cluster() {
             if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
                 return access;
@@ -129,25 +130,31 @@ impl Host {
                 // A reload has added or removed `ephpm_kv.bind`.
                 self.move_to(access, segment.clone());
             }
-            if !is_of_scripts {
+            if !is_provisional {
                 return self.current().unwrap_or(access);
             }
         } else if !access.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
+            presence::hide();
             access.wait_for_last_snapshot();
         }
-        match attach_to_node(&access.config, &access.sapi, access.sockets.of_servers()) {
-            AttachResult::Attached(found) if found.origin() != segment.origin() => {
-                if access.may_leave_for(&found) && self.move_to(access, found) {
-                    follower.backlog.repeat(self);
-                    // The keys of a cluster are there anyway, and those of a snapshot are in its file.
-                    if is_of_scripts && !access.clustered && segment.annex().snapshot.path.get().is_empty() {
-                        self.move_keys(&access.store);
-                    }
-                    segment.descriptors().let_go();
-                    self.release_before(access);
+        let found = match access.is_stand_in() {
+            true => attach_to_node(&access.config, &access.sapi, access.sockets.all()),
+            false => attach_to_node(&access.config, &access.sapi, access.sockets.of_servers()),
+        };
+        match found {
+            AttachResult::Attached(found) if found.origin() != segment.origin() && access.may_leave_for(&found) => {
+                if !self.move_to(access, found) {
+                    return self.current().unwrap_or(access);
                 }
+                follower.backlog.repeat(self);
+                // The keys of a cluster are there anyway, and those of a snapshot are in its file.
+                if is_provisional && !access.clustered && segment.annex().position.predecessors().is_empty() {
+                    self.move_keys(&access.store);
+                }
+                segment.descriptors().let_go();
+                self.release_before(access);
             }
-            AttachResult::Refused(why) if is_of_scripts => {
+            AttachResult::Refused(why) if is_provisional => {
                 follower.next_look_ms.store(now_ms + REFUSED_LOOK_EVERY_MS, Ordering::Relaxed);
                 if !access.clustered {
                     access.stand_in(&why);

@@ -56,14 +56,14 @@ pub(crate) fn is_module_on_command_line() -> bool {
         .any(|entry| entry.starts_with("extension") && entry.contains("ephpm_kv"))
 }
 
-/// What a standalone server and its scripts have in common, also while it is stopped.
-pub(crate) fn host_name(config: &Config, sapi: &Sapi) -> u64 {
+/// What a standalone server and its scripts have in common, also while it is stopped. `is_managed`: see [`Sapi`].
+pub(crate) fn host_name(config: &Config, sapi: &Sapi, is_managed: bool) -> u64 {
     // Debian has a folder for the php.ini of each SAPI.
     let is_of_sapi = |folder: &&Path| ["cli", "fpm", "apache2", "cgi"].iter().any(|name| folder.ends_with(name));
     let ini = Path::new(&sapi.ini_file);
     let place = ini.parent().filter(is_of_sapi).and_then(Path::parent).unwrap_or(ini);
     let module = module_file().filter(|_| sapi.ini_file.is_empty());
-    xxh3_64(format!("{place:?} {module:?} {} {:?}", config.cluster_id, config.socket).as_bytes())
+    xxh3_64(format!("{place:?} {module:?} {is_managed} {} {:?}", config.cluster_id, config.socket).as_bytes())
 }
 
 /// Like [`config_hash`], without what differs between the processes of one host.

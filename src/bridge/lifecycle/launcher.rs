@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 
 use super::fork::{OfProcess, pid, with_signals_blocked};
 use super::identity::config_hash;
-use super::process;
 use super::sapi::Sapi;
 use super::sockets::Sockets;
+use super::{presence, process};
 use crate::bridge::transport::channel::NodeQueue;
 
 /// Time between two checks of whether the segment's node is gone.
@@ -39,8 +39,8 @@ const LISTEN_WAIT_MS: u64 = 2_000;
 const ATTACH_ONLY_VARIABLE: &str = "EPHPM_KV_ATTACH_ONLY";
 
 /// Whether this script has asked to start no node.
-pub(crate) fn only_attaches() -> bool {
-    std::env::var_os(ATTACH_ONLY_VARIABLE).is_some()
+pub(crate) fn only_attaches(sapi: &Sapi) -> bool {
+    sapi.is_cli() && std::env::var_os(ATTACH_ONLY_VARIABLE).is_some()
 }
 
 /// The node, where this process runs it.
@@ -51,7 +51,6 @@ pub(crate) struct NodeLauncher {
     segment: Arc<Segment>,
     log: LogSink,
     snapshots: Option<Snapshots>,
-    /// Where the node listens.
     sockets: Vec<UnixAddr>,
     /// Hash of the node's settings and of the module's file.
     config_hash: u64,
@@ -137,9 +136,15 @@ impl NodeLauncher {
         }
     }
 
-    /// The socket that decides which of these segments wins.
-    pub(crate) fn contested_socket(&self) -> Option<&UnixAddr> {
-        self.sockets.first().filter(|_| self.may_yield() && !self.guest.load(Ordering::Relaxed))
+    /// Where the node listens.
+    pub(crate) fn sockets(&self) -> &[UnixAddr] {
+        &self.sockets
+    }
+
+    /// Whether another segment has won. Its node listens, or it is standalone and its processes live.
+    pub(crate) fn has_rival(&self) -> bool {
+        let is_taken = |address| is_served(address) || !self.config.starts_cluster() && presence::is_shown(address);
+        self.may_yield() && !self.guest.load(Ordering::Relaxed) && self.sockets.first().is_some_and(is_taken)
     }
 
     /// Another segment's node holds the host socket, and has refused this process because of `why`.
@@ -181,7 +186,7 @@ impl NodeLauncher {
     }
 
     fn is_armed(&self) -> bool {
-        self.armed.load(Ordering::Relaxed) && !(self.sapi.is_script() && only_attaches())
+        self.armed.load(Ordering::Relaxed) && !only_attaches(&self.sapi)
     }
 
     /// Begins the time for which calls wait for the segment's first node, unless it has begun.

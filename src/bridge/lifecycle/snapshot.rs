@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kv_net::dataplane::is_served;
 use kv_node::{LAST_CALLS, LogSink};
 use kv_store::clock::Clock;
 use kv_store::config::{Config, Role, SnapshotPath, SocketName};
@@ -65,14 +64,16 @@ pub(crate) fn open_file(
 pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) {
     if sapi.is_production_server() && config.socket != SocketName::Off {
         let path = file.map(SnapshotFile::path).filter(|_| !config.wants_cluster());
-        snapshot::link::set(host_name(config, sapi), path);
+        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path);
     }
 }
 
 /// The snapshot of a script's stopped server; `None`: there is none. The error says why the script cannot use it.
 pub(crate) fn open_servers_file(config: &Config, sapi: &Sapi) -> io::Result<Option<Arc<SnapshotFile>>> {
+    let linked = |is_managed| snapshot::link::get(host_name(config, sapi, is_managed)).transpose();
     let path = match &config.snapshot {
-        SnapshotPath::Auto => snapshot::link::get(host_name(config, sapi))?,
+        // The same order as that of the sockets.
+        SnapshotPath::Auto => linked(true).or_else(|| linked(false)).transpose()?,
         SnapshotPath::Path(path) => Some(path.clone()),
         SnapshotPath::Off => None,
     };
@@ -96,10 +97,13 @@ impl SegmentAccess {
                 continue;
             };
             if let Some(snapshots) = self.snapshots.as_ref().filter(|_| must_load.load(Ordering::Acquire) != 0) {
-                let own = self.any_launcher().and_then(NodeLauncher::contested_socket);
-                let is_needless = || own.is_some_and(is_served);
-                if is_needless() || !snapshots.reserve(true, &is_needless) && is_needless() {
+                let has_rival = || self.any_launcher().is_some_and(NodeLauncher::has_rival);
+                let is_reserved = !has_rival() && snapshots.reserve(true, &has_rival);
+                if !is_reserved && has_rival() {
                     return false;
+                }
+                if !is_reserved && self.sapi.is_cli() && !self.clustered {
+                    self.stand_in("another server uses its snapshot file");
                 }
                 let _here = self.log.as_ref().map(LogSink::install);
                 snapshots.load();

@@ -1,26 +1,15 @@
 //! The Unix sockets on which the processes of a host find each other.
 
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use kv_net::dataplane::UnixAddr;
 use kv_node::host_address;
 use kv_store::config::{Config, Role, SnapshotPath, SocketName};
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::identity::{is_module_on_command_line, module_file};
 use super::sapi::Sapi;
-
-/// The sockets that show this master, by name. They stay when the module restarts.
-static MASTER_SOCKETS: Mutex<Vec<(String, UnixDatagram)>> = Mutex::new(Vec::new());
-
-/// Closes a worker's copies of the sockets that show its master.
-pub(crate) fn close_in_worker() {
-    MASTER_SOCKETS.lock().clear();
-}
 
 /// The sockets of one process's host.
 pub(crate) struct Sockets {
@@ -28,18 +17,21 @@ pub(crate) struct Sockets {
     host: Vec<UnixAddr>,
     /// Without a cluster or a setting: that of this user's servers on the command line. Another user's server may have `host`.
     cli_servers: Option<UnixAddr>,
-    /// That of this user's scripts, while no server runs.
+    /// That of scripts, while no server runs. In a cluster each user has one, and so one client.
     scripts: Option<UnixAddr>,
+    /// Octane and RoadRunner are hosts of their own, whether or not php-fpm runs beside them.
+    is_own_host: bool,
 }
 
 impl Sockets {
     pub(crate) fn of(config: &Config, sapi: &Sapi) -> Self {
         let in_cluster = config.starts_cluster() || config.wants_cluster() && sapi.is_cli();
         let host = if in_cluster { host_address(config).into_iter().collect() } else { standalone(config, sapi) };
-        let of_user = host.first().filter(|_| sapi.is_cli()).map(|first| {
-            let name = format!("{first}\n{}\n{:?}", rustix::process::geteuid().as_raw(), config.snapshot);
-            xxh3_64(name.as_bytes())
-        });
+        let named = |prefix: &str, user: Option<u32>| {
+            let hash = xxh3_64(format!("{} {user:?} {:?}", host.first()?, config.snapshot).as_bytes());
+            Some(UnixAddr::Abstract(format!("{prefix}/{hash:016x}").into_bytes()))
+        };
+        let user = Some(rustix::process::geteuid().as_raw());
         let scripts_meet = || match in_cluster {
             true => config.role == Role::Auto,
             // A script that loads the module by hand tries it out or tests it, and expects an empty store.
@@ -49,19 +41,16 @@ impl Sockets {
                     || !is_module_on_command_line()
             }
         };
-        let named =
-            |prefix: String| of_user.map(|hash| UnixAddr::Abstract(format!("{prefix}/{hash:016x}").into_bytes()));
-        Self {
-            cli_servers: named(format!("ephpm_kv/{}", config.cluster_id))
-                .filter(|_| !in_cluster && config.socket == SocketName::Auto),
-            scripts: named("ephpm_kv-scripts".to_owned()).filter(|_| sapi.is_script() && scripts_meet()),
-            host,
-        }
+        let cli_servers = named(&format!("ephpm_kv/{}", config.cluster_id), user)
+            .filter(|_| sapi.is_cli() && !in_cluster && config.socket == SocketName::Auto);
+        let scripts =
+            named("ephpm_kv-scripts", user.filter(|_| in_cluster)).filter(|_| sapi.is_script() && scripts_meet());
+        Self { is_own_host: sapi.is_managed() && cli_servers.is_some(), cli_servers, scripts, host }
     }
 
-    /// Where a server's node may listen, in the order to ask.
+    /// Where this process may find a server's node, in the order to ask.
     pub(crate) fn of_servers(&self) -> impl Iterator<Item = &UnixAddr> {
-        self.cli_servers.iter().chain(&self.host)
+        self.cli_servers.iter().chain(self.host.iter().filter(|_| !self.is_own_host))
     }
 
     /// Where this process may find its host's node, in the order to ask.
@@ -72,30 +61,10 @@ impl Sockets {
     /// Where a node of this process listens.
     pub(crate) fn own(&self, config: &Config, sapi: &Sapi) -> Vec<UnixAddr> {
         let is_for_scripts = sapi.is_script() && (config.role == Role::Auto || !config.starts_cluster());
-        if is_for_scripts { self.scripts.iter().cloned().collect() } else { self.of_servers().cloned().collect() }
-    }
-
-    /// Shows scripts that a master runs here, whether or not its node listens yet.
-    pub(crate) fn show_master(&self) {
-        let mut bound = MASTER_SOCKETS.lock();
-        bound.retain(|(name, _)| self.master_names().any(|wanted| wanted == *name));
-        for name in self.master_names() {
-            // Another master may have the name, which shows the same.
-            if let Ok(socket) = SocketAddr::from_abstract_name(&name).and_then(|it| UnixDatagram::bind_addr(&it)) {
-                let _ = socket.shutdown(std::net::Shutdown::Read);
-                bound.push((name, socket));
-            }
+        match is_for_scripts {
+            true => self.scripts.iter().cloned().collect(),
+            false => self.cli_servers.iter().chain(&self.host).cloned().collect(),
         }
-    }
-
-    /// Whether a master has called [`Self::show_master`], and lives.
-    pub(crate) fn has_master(&self) -> bool {
-        let connect = |name| UnixDatagram::unbound()?.connect_addr(&SocketAddr::from_abstract_name(name)?);
-        self.master_names().any(|name| connect(name).is_ok())
-    }
-
-    fn master_names(&self) -> impl Iterator<Item = String> {
-        self.host.iter().map(|host| format!("ephpm_kv-master/{:016x}", xxh3_64(host.to_string().as_bytes())))
     }
 }
 

@@ -165,7 +165,7 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
     }
     if host_sockets.is_listening() {
         let node = node.clone();
-        let secure = Box::new(move || Box::pin(secure(node.clone(), begun, saves.clone())) as _);
+        let secure = Box::new(move || Box::pin(secure(node.clone(), begun, others, saves.clone())) as _);
         shutdown.stay(Idle { timeout: start.idle_timeout, attached: host_sockets.attached.clone(), secure });
     }
     let take = &mut |job| take_job(&node, job);
@@ -194,15 +194,16 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
 }
 
 /// Puts all that this host has counted and written on other hosts and in its snapshot. `begun`: the node's start.
-/// `false`: it is a client that has found no member, as on a laptop, and need not stay.
-async fn secure(node: Arc<Node>, begun: Instant, saves: Option<Requests>) -> bool {
+/// `false`: it is a client that has found no member, and has nothing to deliver to the `others` of `ephpm_kv.join`.
+async fn secure(node: Arc<Node>, begun: Instant, others: bool, saves: Option<Requests>) -> bool {
     let timeout = Duration::from_millis(node.config.leave_timeout_ms);
     let deadline = Instant::now() + timeout;
     find_owners(&node, begun + timeout).await;
     deliver(&node, deadline).await;
     Requests::save(saves).await;
     let view = node.peers.view();
-    node.segment.table().state() == NodeState::Ready || view.members.iter().any(|member| !member.info.client)
+    let has_member = node.segment.table().state() == NodeState::Ready || view.members.iter().any(|it| !it.info.client);
+    has_member || others && !node.handoff.all_delivered()
 }
 
 /// The host's own node as a seed, if it may be running: `ephpm_kv.join` need not name it.

@@ -104,7 +104,7 @@ fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Send
                 snapshots.save(!in_cluster, &mut || Ok(()));
                 takes_requests_at = begun + REQUESTED_SHARE * begun.elapsed();
             }
-            // The request may have interrupted a periodic snapshot.
+            // It has come too early, so the next periodic snapshot follows soon.
             Ok(_done) => due = due.min(takes_requests_at.max(Instant::now()) + LOOK_EVERY),
         }
     }

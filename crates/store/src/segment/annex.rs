@@ -65,6 +65,8 @@ pub struct Annex {
     maker: AtomicU32,
     /// 1 while no PHP process has the segment, and its node has delivered and saved everything and waits for the next.
     pub is_idle: AtomicU32,
+    /// 1 if the host's keys are elsewhere, so that every answer is degraded.
+    pub is_stand_in: AtomicU32,
     /// Hash of the settings of the process that has made the segment, or has reloaded with it.
     pub settings_hash: AtomicU64,
     /// The config hash of the last node that was started to replace a running one.

@@ -9,6 +9,7 @@ use std::io::{self, Seek};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::process::geteuid;
@@ -19,6 +20,8 @@ const UNFINISHED: &str = ".tmp";
 /// The suffixes of names that no file has. A lock on them says that a server waits for the file, or that it is loaded.
 const WANTED: &str = ".wanted";
 const LOADING: &str = ".loading";
+/// Attempts of [`SnapshotFile::keep_lock`]. Together they take 45 ms.
+const KEEP_ATTEMPTS: u32 = 10;
 /// Each file name has this many bytes of the directory's lock range.
 const LOCK_RANGE: i64 = 1 << 32;
 
@@ -171,11 +174,24 @@ impl SnapshotFile {
     /// Each segment locks one byte of the directory, and looks for locks on the others. That needs no lock file, works
     /// on a read-only disk, and admits a reloaded master beside its node.
     pub(super) fn lock(&self, origin: u64) -> bool {
+        self.lock_within(origin, 1)
+    }
+
+    /// Like [`Self::lock`], for a segment that has the file already. A process that waits for it locks its own byte for a
+    /// moment, again and again, and must not get the file by that.
+    pub(super) fn keep_lock(&self, origin: u64) -> bool {
+        self.lock_within(origin, KEEP_ATTEMPTS)
+    }
+
+    fn lock_within(&self, origin: u64, attempts: u32) -> bool {
         let own = 1 + (origin >> 33) as i64;
         self.lock_range("", libc::F_OFD_SETLK, libc::F_RDLCK, own..own + 1);
-        let is_free = [0..own, own + 1..LOCK_RANGE].into_iter().all(|others| {
-            self.lock_range("", libc::F_OFD_SETLK, libc::F_UNLCK, others.clone());
-            self.lock_range("", libc::F_OFD_GETLK, libc::F_WRLCK, others) != libc::F_RDLCK
+        let is_free = (0..attempts).any(|attempt| {
+            std::thread::sleep(Duration::from_millis(attempt.into()));
+            [0..own, own + 1..LOCK_RANGE].into_iter().all(|others| {
+                self.lock_range("", libc::F_OFD_SETLK, libc::F_UNLCK, others.clone());
+                self.lock_range("", libc::F_OFD_GETLK, libc::F_WRLCK, others) != libc::F_RDLCK
+            })
         });
         if !is_free {
             self.unlock();

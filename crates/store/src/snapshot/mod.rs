@@ -96,7 +96,7 @@ impl Snapshots {
     /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.
     pub fn load(&self) {
         let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
-        if !self.file.lock(self.store.segment().origin()) {
+        if !self.file.keep_lock(self.store.segment().origin()) {
             tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
             self.status().failures.fetch_add(1, Relaxed);
             return self.refuse("another server uses this file");
@@ -182,7 +182,7 @@ impl Snapshots {
         }
         status.writing.store(1, Release);
         let locked = || {
-            if self.file.lock(segment.origin()) {
+            if self.file.keep_lock(segment.origin()) {
                 write()
             } else {
                 Err(io::Error::other("another server uses this file"))
