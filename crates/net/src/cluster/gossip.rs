@@ -409,6 +409,4 @@ impl Supervisor {
 }
 
 #[cfg(test)]
-mod size_tests;
-#[cfg(test)]
 mod tests;

@@ -1,5 +1,7 @@
 //! Tests the real chitchat with several nodes in one process, over UDP on loopback.
 
+mod size;
+
 use std::future::Future;
 use std::io;
 use std::sync::atomic::AtomicBool;
@@ -19,7 +21,7 @@ fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").unwrap()
 }
 
-pub(super) fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConfig {
+fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConfig {
     let address = socket.local_addr().unwrap();
     GossipConfig {
         cluster_id: "test".into(),
@@ -53,20 +55,16 @@ async fn cluster(size: usize) -> Vec<Gossip> {
     nodes
 }
 
-pub(super) fn live(gossip_state: &GossipState) -> Vec<&GossipPeer> {
+fn live(gossip_state: &GossipState) -> Vec<&GossipPeer> {
     gossip_state.peers.iter().filter(|peer| peer.live).collect()
 }
 
-pub(super) fn sees(gossip_state: &GossipState, node_id: &str) -> bool {
+fn sees(gossip_state: &GossipState, node_id: &str) -> bool {
     live(gossip_state).iter().any(|peer| peer.info.node_id == node_id)
 }
 
 /// Waits until the node's gossip state satisfies `holds`. Returns the gossip state and the time waited.
-pub(super) async fn wait(
-    node: &Gossip,
-    what: &str,
-    holds: impl Fn(&GossipState) -> bool,
-) -> (Arc<GossipState>, Duration) {
+async fn wait(node: &Gossip, what: &str, holds: impl Fn(&GossipState) -> bool) -> (Arc<GossipState>, Duration) {
     let start = Instant::now();
     let mut gossip_states = node.watch();
     let found = tokio::time::timeout(TIMEOUT, gossip_states.wait_for(|gossip_state| holds(gossip_state)))

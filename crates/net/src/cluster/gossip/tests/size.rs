@@ -7,7 +7,6 @@ use std::os::fd::AsRawFd;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 
-use super::tests::{config, live, sees, wait};
 use super::*;
 
 /// The UDP header and payload that fit an IPv6 packet of 1,280 bytes.
