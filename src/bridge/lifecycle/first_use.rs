@@ -33,6 +33,8 @@ impl Host {
             if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
                 let is_settled = access.any_launcher().is_none_or(|launcher| !launcher.may_yield());
                 if is_settled && !access.settled.swap(true, Ordering::Relaxed) {
+                    // The node may have joined since `settle`, which has then not shown this process.
+                    access.ensure_standalone_node(now_ms);
                     self.keep_for_parent(access);
                 }
                 return access;
