@@ -19,7 +19,7 @@ use rustix::mm::{MapFlags, ProtFlags};
 use super::find_segment::{AttachResult, SEGMENT_VARIABLE, attach_to_node};
 use super::fork::pid;
 use super::sapi::Sapi;
-use super::snapshot::wait_for_node;
+use super::snapshot::{end_node, wait_for_node};
 use super::{presence, process};
 use crate::bridge::host::SegmentAccess;
 
@@ -149,12 +149,9 @@ fn shared_word() -> std::io::Result<&'static AtomicU32> {
 /// The kernel kills a container's processes when its first one exits. So that one has the node leave first, even if it
 /// has only started the server, as `artisan octane:start` does.
 fn end_host(access: &SegmentAccess) {
-    let segment = match attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
-        AttachResult::Attached(segment) => segment,
-        AttachResult::NoListener | AttachResult::Refused(_) => return,
-    };
-    segment.descriptors().notify(Notice::Abandoned);
-    wait_for_node(&segment, Duration::from_millis(access.config.leave_timeout_ms), || true);
+    if let AttachResult::Attached(segment) = attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
+        end_node(&segment, &access.config);
+    }
 }
 
 /// Keeps the host of `new` alive for as long as a process has `inherited`. A forked child has moved from one to the other,

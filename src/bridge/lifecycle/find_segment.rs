@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::identity::settings_hash;
 use super::sapi::Sapi;
-use super::snapshot::{move_entries, open_file, wait_for_node};
+use super::snapshot::{end_node, move_entries, open_file};
 use super::sockets::Sockets;
 
 /// The environment variable that names the segment's descriptors over php-fpm's `exec`.
@@ -198,8 +198,7 @@ fn replace_if_idle(segment: &Segment, config: &Config, sapi: &Sapi) -> bool {
         && annex.settings_hash.load(Ordering::Acquire) != settings_hash(config)
         && (!sapi.is_script() || annex.maker() == Maker::Script);
     if is_replaced {
-        segment.descriptors().notify(Notice::Abandoned);
-        wait_for_node(segment, Duration::from_millis(config.leave_timeout_ms), || true);
+        end_node(segment, config);
     }
     is_replaced
 }

@@ -128,6 +128,12 @@ impl SegmentAccess {
     }
 }
 
+/// Has the node process of `segment` leave, and waits for that and for its snapshot.
+pub(crate) fn end_node(segment: &Segment, config: &Config) {
+    segment.descriptors().notify(Notice::Abandoned);
+    wait_for_node(segment, Duration::from_millis(config.leave_timeout_ms), || true);
+}
+
 /// Waits for a node that is leaving, and then for its snapshot, as long as that `is_needed`.
 pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration, is_needed: impl Fn() -> bool) {
     let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
@@ -148,8 +154,7 @@ pub(crate) fn move_entries(
 ) -> Result<(u64, File), Box<dyn std::error::Error>> {
     old.annex().advance_to(Usage::Closing);
     old.table().retire();
-    old.descriptors().notify(Notice::Abandoned);
-    wait_for_node(old, Duration::from_millis(config.leave_timeout_ms), || true);
+    end_node(old, config);
     let node_mutex = old.node_mutex().lock_timeout(100);
     std::thread::sleep(LAST_CALLS);
 
