@@ -314,14 +314,17 @@ impl Host {
     }
 
     /// Kills every process of the host at once, without warning.
-    pub fn kill(mut self) -> Spec {
-        self.signal(libc::SIGKILL);
+    pub fn kill(self) -> Spec {
+        Self::kill_all(vec![self]).remove(0)
+    }
+
+    /// Waits until the killed host's processes have ended, with its `nodes` and any that has started since.
+    fn await_end(mut self, mut nodes: Vec<u32>) -> Spec {
         self.child.wait().expect("its end");
         poll("the node ends", Duration::from_secs(10), || {
-            self.nodes()
-                .pop()
-                .inspect(|node| proc::signal(*node, libc::SIGKILL))
-                .map_or(Ok(()), |it| Err(it.to_string()))
+            nodes.extend(self.nodes().into_iter().inspect(|node| proc::signal(*node, libc::SIGKILL)));
+            nodes.retain(|node| !proc::has_ended(*node));
+            if nodes.is_empty() { Ok(()) } else { Err(format!("{nodes:?}")) }
         });
         self.ended = true;
         self.spec.clone()
@@ -329,8 +332,9 @@ impl Host {
 
     /// Kills several hosts at once.
     pub fn kill_all(hosts: Vec<Self>) -> Vec<Spec> {
+        let nodes: Vec<Vec<u32>> = hosts.iter().map(Self::nodes).collect();
         hosts.iter().for_each(|host| host.signal(libc::SIGKILL));
-        hosts.into_iter().map(Self::kill).collect()
+        hosts.into_iter().zip(nodes).map(|(host, nodes)| host.await_end(nodes)).collect()
     }
 
     /// Shuts the host down gracefully and waits for its exit.

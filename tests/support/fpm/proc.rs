@@ -26,6 +26,11 @@ pub fn alive(pid: u32) -> bool {
     stat(pid).is_some_and(|fields| fields[0] != "Z")
 }
 
+/// Whether all its threads have ended. Only then are its sockets closed: its command line is empty earlier.
+pub fn has_ended(pid: u32) -> bool {
+    !alive(pid) && matches!(status(pid, "Threads").as_str(), "" | "0" | "1")
+}
+
 /// Its living children.
 pub fn children(pid: u32) -> Vec<u32> {
     let parent = pid.to_string();
