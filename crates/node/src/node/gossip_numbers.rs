@@ -72,7 +72,7 @@ impl PublishedNumbers {
         if !*node.leaving.borrow() {
             let (kept, text) = (&node.segment.annex().vote, vote.to_string());
             let is_agreed = vote.number != 0 && !node.peers.view().me().info.client;
-            kept.set(if is_agreed && kept.fitted(&text) == text { &text } else { "" });
+            _ = kept.set(if is_agreed { &text } else { "" });
         }
         gossip.set_vote(vote.clone());
         self.vote = vote;

@@ -99,7 +99,7 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
     node.store.close_buffer();
     if node.peers.view().quorum {
         // The others remove this voter. The next node may have settings for another cluster.
-        node.segment.annex().vote.set("");
+        _ = node.segment.annex().vote.set("");
     }
     node.membership.lock().set_phase(Phase::Leaving);
     gossip.set_phase(Phase::Leaving).await;

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::position::ClusterPosition;
-use super::published::Text;
+use super::published::{KeptText, Text};
 use super::refusals::Refusals;
 use super::samples::Samples;
 use super::table::{MEMBERS_MAX, SLOTS};
@@ -55,8 +55,8 @@ pub struct Annex {
     pub waits: Waits,
     /// The wanted config hash at the start of the latest node, unless that was a script's.
     pub started_for_hash: AtomicU64,
-    /// The vote of the segment's member, for the next node. Empty: there is none, or it does not fit.
-    pub vote: Text<2_800>,
+    /// Layout 7 has its vote here.
+    _unused: Text<2_800>,
     /// The state of the increment buffer.
     pub buffer: BufferStatus,
     /// 1 while the node rests and no thread has rung.
@@ -73,6 +73,8 @@ pub struct Annex {
     pub successor_hash: AtomicU64,
     /// The origin of another segment that is kept open for as long as a process has this one.
     pub kept_origin: AtomicU64,
+    /// The vote of the segment's member, for the next node. Layout 7 has a part of its store here.
+    pub vote: KeptText<28_000>,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -85,7 +85,11 @@ struct Header {
 
 // The size in layout 7. It is the same on arm64, because no field's type depends on the platform: see `clippy.toml`.
 const _: () = assert!(size_of::<Header>() == 413_184);
-const _: () = assert!(size_of::<Header>() + size_of::<Annex>() <= size_of::<Header>().next_multiple_of(1 << 16));
+const _: () = assert!(size_of::<Header>() + size_of::<Annex>() <= AREA_START);
+
+/// Where the store's area begins, in layout 7 and today.
+const AREA_START_7: usize = 7 << 16;
+const AREA_START: usize = 8 << 16;
 
 /// The mapping. Forked children share it; it is left out of core dumps; its pages are touched only when used.
 pub struct Segment {
@@ -369,7 +373,7 @@ impl Segment {
 
     /// The memory behind the header, for the store: its start (64 KiB aligned) and length in bytes.
     pub fn area(&self) -> (NonNull<u8>, usize) {
-        let start = std::mem::size_of::<Header>().next_multiple_of(1 << 16);
+        let start = if self.has_layout_7() { AREA_START_7 } else { AREA_START };
         // SAFETY: the mapping (at least 2 MiB) is larger than the header.
         (unsafe { self.base.add(start) }, self.size - start)
     }

@@ -71,9 +71,46 @@ impl<const N: usize> Text<N> {
     }
 }
 
+/// A text that outlives its writer. If that is killed during a change, the text before the change stays.
+#[repr(C)]
+pub struct KeptText<const N: usize> {
+    current: AtomicU32,
+    texts: [Text<N>; 2],
+}
+
+impl<const N: usize> KeptText<N> {
+    /// Replaces the text. `false`: it is longer than `N` bytes, and nothing has changed.
+    #[must_use]
+    pub fn set(&self, text: &str) -> bool {
+        let next = (self.current.load(Ordering::Acquire) ^ 1) & 1;
+        if text.len() <= N {
+            self.texts[next as usize].set(text);
+            self.current.store(next, Ordering::Release);
+        }
+        text.len() <= N
+    }
+
+    /// Reads the text.
+    pub fn get(&self) -> String {
+        self.texts[(self.current.load(Ordering::Acquire) & 1) as usize].get()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_kept_text_survives_a_torn_or_oversized_change() {
+        // SAFETY: every field is an atomic integer, for which all-zero is valid.
+        let kept: KeptText<8> = unsafe { std::mem::zeroed() };
+        assert!(kept.set("first") && kept.set("second") && !kept.set("much too long"));
+        // A writer that is killed leaves the other text with an odd sequence.
+        kept.texts[kept.current.load(Ordering::Relaxed) as usize ^ 1].0.sequence.fetch_or(1, Ordering::Relaxed);
+        assert_eq!(kept.get(), "second");
+        assert!(kept.set("third"));
+        assert_eq!(kept.get(), "third");
+    }
 
     #[test]
     fn what_is_replaced_leaves_nothing() {
