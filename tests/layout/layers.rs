@@ -8,6 +8,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/node/src",
         &[
+            &["health", "lease"],
             &["busy", "caller", "inspect", "peers"],
             &["replicator", "session"],
             &["router", "hinted_handoff"],

@@ -5,14 +5,18 @@
 
 mod busy;
 pub mod caller;
+mod health;
 mod hinted_handoff;
 pub mod inspect;
+mod lease;
 mod node;
 mod ownership;
 mod peers;
 mod replicator;
 mod router;
 pub mod session;
+#[cfg(test)]
+mod tests;
 
 pub use node::{
     FLUSH_TIMEOUTS, INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address,

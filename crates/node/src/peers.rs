@@ -1,9 +1,8 @@
 //! Keeps a link and a circuit breaker for each node of the view, and publishes these nodes in the host's table.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_net::cluster::{Member, NodeInfo, Phase, View};
@@ -11,15 +10,19 @@ use kv_net::dataplane::Peer;
 use kv_net::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use kv_net::wire::hello::RefusalCode;
 use kv_net::wire::message::{Request, Response};
+use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+
+use crate::health::Health;
+use crate::lease::Lease;
 
 /// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
@@ -45,15 +48,15 @@ pub struct Peers {
     segment: Arc<Segment>,
     dialer: Arc<dyn Dialer>,
     events: mpsc::UnboundedSender<(String, PeerEvent)>,
+    clock: Clock,
     inner: Mutex<PeersState>,
-    /// Another member reports that a default voter is away. This node may never have seen that voter.
+    lease: Mutex<Lease>,
+    health: Mutex<Health>,
+    /// Another member reports that a member is away. This node may never have seen that one.
     others_miss: AtomicBool,
     /// Notified when owners or the view change. Wakes the calls that wait for an owner.
     pub changed: Notify,
 }
-
-/// How long an owner stays fenced if the claimant does not announce its takeover. See [`Peers::fence`].
-pub const TAKEOVER_MAX: Duration = Duration::from_secs(3);
 
 struct PeersState {
     view: Arc<View>,
@@ -63,10 +66,10 @@ struct PeersState {
     faults: BTreeMap<String, Reason>,
     /// By node id: the origin of a member that has left gracefully.
     left: BTreeMap<String, u64>,
-    /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.
-    fenced: BTreeMap<(String, u64, String), Instant>,
-    /// By node id: the send time of the latest request whose reply vouched for this node.
-    answered: BTreeMap<String, Instant>,
+    /// The ejected members that have given up their slots.
+    released: BTreeSet<String>,
+    /// The members that others suspect of being slow.
+    others_suspect: BTreeSet<String>,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, u64>,
     /// By table index.
@@ -77,14 +80,17 @@ struct PeersState {
 struct MemberLink {
     generation: u64,
     link: Arc<dyn PeerLink>,
-    /// The origin of the segment that it has reached last; 0: none.
-    reached: Arc<AtomicU64>,
+    /// It is connected to this generation. A host that restarts answers on the link before the view has its new node,
+    /// and must not be taken for the voter that it was.
+    has_reached: Arc<AtomicBool>,
 }
 
 impl Peers {
     /// Starts without links. Link events go to `events`, with the peer's node id.
     pub fn new(
         segment: Arc<Segment>,
+        clock: Clock,
+        health: Health,
         dialer: Arc<dyn Dialer>,
         view: Arc<View>,
         events: mpsc::UnboundedSender<(String, PeerEvent)>,
@@ -93,13 +99,16 @@ impl Peers {
             segment,
             dialer,
             events,
+            clock,
+            lease: Mutex::default(),
+            health: Mutex::new(health),
             inner: Mutex::new(PeersState {
                 view,
                 indices: BTreeMap::new(),
                 faults: BTreeMap::new(),
                 left: BTreeMap::new(),
-                fenced: BTreeMap::new(),
-                answered: BTreeMap::new(),
+                released: BTreeSet::new(),
+                others_suspect: BTreeSet::new(),
                 copy_terms: BTreeMap::new(),
                 links: BTreeMap::new(),
             }),
@@ -119,13 +128,68 @@ impl Peers {
         self.inner.lock().view.clone()
     }
 
-    /// Records whether another member reports that a default voter is away.
+    /// The time of [`Lease`] and [`Health`].
+    pub fn since_boot_ms(&self) -> u64 {
+        self.clock.since_boot_ms()
+    }
+
+    /// The state of the lease. Take no other lock while you hold it.
+    pub fn lease(&self) -> MutexGuard<'_, Lease> {
+        self.lease.lock()
+    }
+
+    /// For how many more milliseconds a quorum's replies allow this node the lease.
+    pub fn lease_left_ms(&self) -> u64 {
+        let view = self.view();
+        self.lease().left_ms(&view, self.since_boot_ms())
+    }
+
+    /// How the other members answer. Take no other lock while you hold it.
+    pub fn health(&self) -> MutexGuard<'_, Health> {
+        self.health.lock()
+    }
+
+    /// Records the members that others suspect of being slow.
+    pub fn others_suspect(&self, node_ids: BTreeSet<String>) {
+        self.inner.lock().others_suspect = node_ids;
+    }
+
+    /// Whether this node or another one suspects `node_id` of being slow.
+    pub fn is_watched(&self, node_id: &str) -> bool {
+        let by_others = self.inner.lock().others_suspect.contains(node_id);
+        by_others || self.health().is_suspected(node_id, self.since_boot_ms())
+    }
+
+    /// Records the ejected members that have given up their slots up to a term. These slots have no owner now.
+    pub fn set_released(&self, terms: BTreeMap<String, u64>) {
+        for (index, term) in terms.iter().filter_map(|(node_id, term)| Some((self.index_of(node_id)?, *term))) {
+            if self.table().disown(index, term) {
+                self.changed.notify_waiters();
+            }
+        }
+        self.inner.lock().released = terms.into_keys().collect();
+    }
+
+    /// Whether `node_id` is ejected and has given up its slots.
+    pub fn has_released(&self, node_id: &str) -> bool {
+        self.inner.lock().released.contains(node_id)
+    }
+
+    /// The other members whose answers this node must wait for. An ejected member owns nothing, so it is left out while
+    /// the rest are a quorum.
+    pub fn consulted<'v>(&self, view: &'v View) -> Vec<&'v Member> {
+        let is_needless = |node_id: &str| self.has_released(node_id);
+        let has_quorum = view.voters.is_quorum(|node_id| view.member(node_id).is_some() && !is_needless(node_id));
+        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        others.filter(|member| !(has_quorum && is_needless(&member.info.node_id))).collect()
+    }
+
+    /// Records whether another member reports that a member is away.
     pub fn others_miss(&self, anyone: bool) {
         self.others_miss.store(anyone, Ordering::Relaxed);
     }
 
-    /// Whether any member, including this one, misses a default voter. That voter may return with data that only it
-    /// has.
+    /// Whether any member, including this one, misses a member. That one may return with data that only it has.
     pub fn misses_anyone(&self) -> bool {
         self.others_miss.load(Ordering::Relaxed) || self.view().misses_anyone()
     }
@@ -133,7 +197,11 @@ impl Peers {
     /// Takes a new view: publishes its members and makes, keeps or closes links. Must run on the node's runtime.
     pub fn set_view(&self, view: Arc<View>) {
         let table = self.table();
+        let (before, now_ms) = (self.view(), self.since_boot_ms());
         self.inner.lock().note_departures(&view);
+        self.disown_replaced(&view, now_ms);
+        self.lease().set_view(&before, &view, now_ms);
+        self.health().retain(|node_id| view.member(node_id).is_some());
         for cell in &table.members {
             if cell.is_present() && view.member(&cell.node_id.get()).is_none() {
                 let has_left = self.has_left(&cell.node_id.get(), cell.origin.load(Ordering::Acquire));
@@ -156,29 +224,49 @@ impl Peers {
             inner.links.insert(*index, link);
         }
         inner.indices = indices;
-
-        inner.answered.retain(|node_id, _| view.member(node_id).is_some());
         inner.view = view;
         drop(inner);
         self.changed.notify_waiters();
     }
 
+    /// A host that comes back with another segment does not own the slots of the old one.
+    fn disown_replaced(&self, view: &View, now_ms: u64) {
+        for NodeInfo { node_id, origin, .. } in view.members.iter().map(|member| &member.info) {
+            let Some(index) = self.table().index_of(node_id) else { continue };
+            let before = self.table().member(index).origin.load(Ordering::Acquire);
+            if before != *origin && self.table().disown(index, u64::MAX) && !self.has_left(node_id, before) {
+                self.lease().lose_track_of(node_id.clone(), before, now_ms);
+            }
+        }
+    }
+
+    /// Records that this host's previous node may have vouched for the members that it has left in the table.
+    pub fn resume_vouching(&self) {
+        let (own, now_ms) = (self.segment.origin(), self.since_boot_ms());
+        for cell in self.table().members.iter().filter(|cell| cell.may_be_running()) {
+            let origin = cell.origin.load(Ordering::Acquire);
+            if origin != own && cell.client.load(Ordering::Acquire) == 0 {
+                self.lease().lose_track_of(cell.node_id.get(), origin, now_ms);
+            }
+        }
+    }
+
     fn dial(&self, member: &Member) -> MemberLink {
         let (link_events, mut link_news) = mpsc::unbounded_channel();
         let target = LinkTarget { address: member.info.address, expected_node_id: Some(member.info.node_id.clone()) };
-        let reached = Arc::<AtomicU64>::default();
-        let link = MemberLink {
-            generation: member.info.generation,
-            link: self.dialer.dial(target, link_events),
-            reached: reached.clone(),
-        };
+        let (generation, has_reached) = (member.info.generation, Arc::<AtomicBool>::default());
+        let link =
+            MemberLink { generation, link: self.dialer.dial(target, link_events), has_reached: has_reached.clone() };
         let (node_id, events) = (member.info.node_id.clone(), self.events.clone());
         tokio::spawn(async move {
             let mut refused: Option<(String, Instant)> = None;
             while let Some(news) = link_news.recv().await {
-                let event = news.fault().map_or(PeerEvent::Up, PeerEvent::Down);
+                let is_up = matches!(&news, LinkEvent::Up { peer } if peer.generation == generation);
+                has_reached.store(is_up, Ordering::Relaxed);
+                let event =
+                    if is_up { PeerEvent::Up } else { PeerEvent::Down(news.fault().unwrap_or(Reason::Refused)) };
                 match news {
-                    LinkEvent::Up { peer } => reached.store(peer.origin, Ordering::Relaxed),
+                    LinkEvent::Up { .. } => {}
                     LinkEvent::Down { reason, was_up, .. } => {
                         tracing::debug!(peer = %node_id, reason = %reason, was_up, "no connection");
                     }
@@ -213,7 +301,7 @@ impl Peers {
     /// The node ids of the connected peers.
     pub fn up(&self) -> Vec<String> {
         let inner = self.inner.lock();
-        let is_up = |index: &u16| inner.links.get(index).is_some_and(|it| it.link.is_up());
+        let is_up = |index: &u16| inner.link_at(*index).is_some_and(|link| link.is_up());
         inner.indices.iter().filter(|(_, index)| is_up(index)).map(|(node_id, _)| node_id.clone()).collect()
     }
 
@@ -223,10 +311,9 @@ impl Peers {
         inner.link(node_id).is_some_and(|link| link.is_up())
     }
 
-    /// Whether the link to `node_id` has last reached the segment `origin`. A host that restarts answers on the link
-    /// before the view has its new segment.
+    /// Whether the link to `node_id` leads to the segment `origin`.
     pub fn has_reached(&self, node_id: &str, origin: u64) -> bool {
-        self.inner.lock().member_link(node_id).is_some_and(|link| link.reached.load(Ordering::Relaxed) == origin)
+        self.is_up(node_id) && self.view().member(node_id).is_some_and(|member| member.info.origin == origin)
     }
 
     /// Whether calls to `node_id` are sent: its link is connected and its circuit breaker is closed.
@@ -238,7 +325,7 @@ impl Peers {
     pub fn is_breaker_open(&self, node_id: &str) -> Option<bool> {
         let inner = self.inner.lock();
         let index = *inner.indices.get(node_id)?;
-        let is_up = inner.links.get(&index)?.link.is_up();
+        let is_up = inner.link_at(index)?.is_up();
         is_up.then(|| self.table().member(index).breaker_open.load(Ordering::Relaxed) != 0)
     }
 
@@ -250,17 +337,21 @@ impl Peers {
 
     /// Like [`Self::send`], to the member at `index` of the table.
     pub fn send_to(&self, index: u16, request: Request) -> CallResult<InFlight> {
-        let link = self.inner.lock().links.get(&index).map(|it| it.link.clone());
+        let link = self.inner.lock().link_at(index).cloned();
         link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
 
     /// Sends `request` to `node_id` and waits for the answer.
     pub async fn ask(&self, node_id: &str, request: Request, timeout: Duration) -> CallResult<Response> {
-        let sent = Instant::now();
+        let sent_ms = self.since_boot_ms();
         let answer = self.send(node_id, request)?.answer();
         let response = tokio::time::timeout(timeout, answer).await.map_err(|_| Unknown(Cause::TimedOut))??;
-        if response == (Response::Pong { vouches: true }) {
-            self.note_answer(node_id, sent);
+        if let Response::Pong { vouches } = response {
+            let now_ms = self.since_boot_ms();
+            self.health().note_reply(node_id, now_ms - sent_ms, now_ms);
+            if vouches {
+                self.note_vouch(node_id, sent_ms);
+            }
         }
         Ok(response)
     }
@@ -276,26 +367,16 @@ impl Peers {
         Some(copies)
     }
 
-    /// Records that `node_id` vouched for this node in its reply to a request sent at `sent`.
-    pub fn note_answer(&self, node_id: &str, sent: Instant) {
-        let mut inner = self.inner.lock();
-        if inner.indices.contains_key(node_id) {
-            let latest = inner.answered.entry(node_id.to_owned()).or_insert(sent);
-            *latest = (*latest).max(sent);
+    /// Records that `node_id` vouched for this node in its reply to a request sent at `sent_ms` since boot.
+    pub fn note_vouch(&self, node_id: &str, sent_ms: u64) {
+        if self.index_of(node_id).is_some() {
+            self.lease().note_vouch(node_id, sent_ms);
         }
     }
 
     /// The age of the latest request in whose reply `node_id` vouched for this node. `None`: there is no such request.
     pub fn answered_ago(&self, node_id: &str) -> Option<Duration> {
-        self.inner.lock().answered.get(node_id).map(Instant::elapsed)
-    }
-
-    /// How long ago a quorum last vouched for this node, measured from the sending of the requests. The lease runs from
-    /// that time. `None`: no quorum has vouched.
-    pub fn quorum_answered_ago(&self) -> Option<Duration> {
-        let view = self.view();
-        let ago = |node_id: &str| if view.is_me(node_id) { Some(Duration::ZERO) } else { self.answered_ago(node_id) };
-        view.voters.reached(|node_id| ago(node_id).map(Reverse)).map(|Reverse(ago)| ago)
+        Some(Duration::from_millis(self.since_boot_ms().saturating_sub(self.lease().vouched_ms(node_id)?)))
     }
 
     /// Index in the table of a member of the view.
@@ -316,29 +397,10 @@ impl Peers {
         self.index_of_generation(peer).is_some()
     }
 
-    /// Whether this node's replies may count towards the quorum of `peer`. They do if this generation of it is in the
-    /// view, knows the voters, and is not fenced.
+    /// Whether this node's replies may count towards the quorum of `peer`.
     pub fn vouches_for(&self, peer: &Peer) -> bool {
-        let inner = self.inner.lock();
-        let over = inner.fenced.iter().any(|((owner, generation, _), at)| {
-            (owner, *generation) == (&peer.node_id, peer.generation) && at.elapsed() < TAKEOVER_MAX
-        });
-        let outdated = inner.view.outdated.contains(&peer.node_id);
-        drop(inner);
-        !over && !outdated && self.is_member(peer)
-    }
-
-    /// Stops vouching for the table's generation of `owner`, because this node tells `claimant` that it is gone.
-    pub fn fence(&self, owner: &str, claimant: &str) {
-        let Some(generation) = self.cell(owner).map(|cell| cell.generation.load(Ordering::Acquire)) else { return };
-        let over = (owner.to_string(), generation, claimant.to_string());
-        self.inner.lock().fenced.insert(over, Instant::now());
-    }
-
-    /// Lifts the fences that were set for `claimant`, which has announced its takeover.
-    pub fn has_taken_over(&self, claimant: &str) {
-        let mut inner = self.inner.lock();
-        inner.fenced.retain(|(_, _, by), at| by != claimant && at.elapsed() < TAKEOVER_MAX);
+        let view = self.view();
+        self.lease().vouches_for(&view, &peer.node_id, peer.generation, self.since_boot_ms())
     }
 
     /// The table's cell of `node_id`.
@@ -349,6 +411,7 @@ impl Peers {
     /// Counts a timeout of the member at `index` towards opening its circuit breaker.
     pub fn timed_out(&self, index: u16) {
         let cell = self.table().member(index);
+        self.health().suspect(&cell.node_id.get(), self.since_boot_ms());
         if cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_TO_OPEN {
             self.open(cell, Reason::Silent);
         }
@@ -405,13 +468,13 @@ impl Peers {
         answered
     }
 
-    /// Whether `suspect` answers a new connection at its address, with the same origin as before.
+    /// Whether `suspect` answers a new connection at its address, in the same generation as before.
     pub async fn probe(&self, suspect: &NodeInfo, timeout: Duration) -> bool {
         let (events, mut news) = mpsc::unbounded_channel();
         let target = LinkTarget { address: suspect.address, expected_node_id: Some(suspect.node_id.clone()) };
         let _link = self.dialer.dial(target, events);
         match tokio::time::timeout(timeout, news.recv()).await {
-            Ok(Some(LinkEvent::Up { peer })) => peer.origin == suspect.origin,
+            Ok(Some(LinkEvent::Up { peer })) => peer.generation == suspect.generation,
             _ => false,
         }
     }
@@ -478,12 +541,12 @@ impl PeersState {
         self.left.retain(|node_id, origin| !is_there(node_id, *origin));
     }
 
-    fn member_link(&self, node_id: &str) -> Option<&MemberLink> {
-        self.links.get(self.indices.get(node_id)?)
+    fn link_at(&self, index: u16) -> Option<&Arc<dyn PeerLink>> {
+        self.links.get(&index).filter(|it| it.has_reached.load(Ordering::Relaxed)).map(|it| &it.link)
     }
 
     fn link(&self, node_id: &str) -> Option<&Arc<dyn PeerLink>> {
-        self.member_link(node_id).map(|it| &it.link)
+        self.link_at(*self.indices.get(node_id)?)
     }
 }
 

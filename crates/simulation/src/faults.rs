@@ -70,12 +70,6 @@ const TROUBLE_OVER_MS: u64 = 2_500;
 /// A node that starts is known to all within this.
 const MEET_MS: u64 = 1_000;
 
-/// A node that starts is ready within this, where nothing holds it up.
-const JOIN_MS: u64 = 1_000;
-
-/// Who is cut off has lost its lease, and its neighbours know.
-const CUT_NOTICED_MS: u64 = 1_300;
-
 /// The hosts of the beginning have met.
 const FOUNDED_MS: u64 = 300 + MEET_MS;
 
@@ -123,8 +117,6 @@ impl Plan {
                 plan.add(random);
             }
         }
-        plan.cut_no_founders_apart();
-        plan.keep_joiners_out_of_the_moment_of_a_cut();
         plan
     }
 
@@ -226,43 +218,6 @@ impl Plan {
         let mut plan = Self::between(3, begin, begin + 10_000, random);
         plan.faults.push((begin, Fault::KillHost(random.below(3))));
         plan
-    }
-
-    /// Hosts that start together and are cut off from each other before all have heard of all may found a cluster on each
-    /// side, as those do that never meet. Nothing short of consensus on who is to come prevents that, either.
-    fn cut_no_founders_apart(&mut self) {
-        for (at, fault) in &mut self.faults {
-            match fault {
-                Fault::Cut { .. } => *at = (*at).max(FOUNDED_MS),
-                Fault::Mend { .. } => *at = (*at).max(FOUNDED_MS + 1),
-                _ => {}
-            }
-        }
-    }
-
-    /// Members that are cut off say so when their lease has run out. A new host, or a machine that knows nobody any more, that
-    /// becomes ready before that makes a majority of their side while the other one, which has not heard of it, still is
-    /// one. An agreed voter set prevents that for new names: see [`Plan::of_changing_voters`].
-    fn keep_joiners_out_of_the_moment_of_a_cut(&mut self) {
-        let cuts = |(at, fault): &(u64, Fault)| matches!(fault, Fault::Cut { .. }).then_some(*at);
-        let mut cuts: Vec<u64> = self.faults.iter().filter_map(cuts).collect();
-        cuts.sort_unstable();
-        let killed = self.faults.clone();
-        let knows_nobody = |at: u64, place: HostIndex| {
-            let lost = |(by, fault): &(u64, Fault)| *by < at && matches!(fault, Fault::KillHost(it) if *it == place);
-            place >= self.hosts || killed.iter().any(lost)
-        };
-        for (at, fault) in &mut self.faults {
-            let Fault::Start(place) = fault else { continue };
-            if !knows_nobody(*at, *place) {
-                continue;
-            }
-            for cut in &cuts {
-                if (cut.saturating_sub(JOIN_MS)..cut + CUT_NOTICED_MS).contains(at) {
-                    *at = (cut + CUT_NOTICED_MS).min(self.heal);
-                }
-            }
-        }
     }
 
     fn add(&mut self, random: &mut Random) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Phase, Vote};
+use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Phase, Vote, Voters};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -55,6 +55,10 @@ impl GossipHandle for SimulatedHandle {
     fn set_vote(&self, vote: Vote) {
         let mut said = self.said.lock();
         (said.vote, said.urgent) = (Arc::new(vote), true);
+    }
+
+    fn tell_all(&self) {
+        self.said.lock().urgent = true;
     }
 }
 
@@ -267,11 +271,15 @@ impl Gossips {
         let mut peers: Vec<GossipPeer> = best.into_values().collect();
         peers.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let heard_anyone = peers.iter().any(|peer| peer.live);
-        let is_lease_status_held = |seed: HostIndex| {
+        let is_heard = |seed: HostIndex| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
-        let seeds_silent = !(0..self.seeds).all(is_lease_status_held);
-        let gossip_state = GossipState { peers, heard_anyone, namesakes: Vec::new(), seeds_are_me, seeds_silent };
+        let seeds_silent = !(0..self.seeds).all(is_heard);
+        let seeds: Voters = (0..self.seeds).map(|seed| seed.to_string()).collect();
+        let seeds_lack_quorum = !seeds.is_quorum(|seed| seed.parse().is_ok_and(is_heard));
+        let namesakes = Vec::new();
+        let gossip_state =
+            GossipState { peers, heard_anyone, namesakes, seeds_are_me, seeds_silent, seeds_lack_quorum };
         if gossip_state == *talker.shown {
             return false;
         }

@@ -16,7 +16,7 @@ use kv_node::internals::Node;
 use kv_node::internals::forget_predecessor;
 use kv_node::internals::start_timers;
 use kv_node::internals::{PeerHandler, deadline_of};
-use kv_node::internals::{find_owners, leave};
+use kv_node::internals::{find_owners, leave, voter_id};
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::record::{KeyBuf, RequestId};
@@ -182,6 +182,7 @@ impl Host {
             address,
             client: self.client,
             origin,
+            voter_id: voter_id(&segment, generation),
             protocol: PROTOCOL,
         };
         let peer =

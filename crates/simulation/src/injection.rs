@@ -11,7 +11,6 @@ use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, term_after};
 use kv_store::store::{Op, Outcome, WriteRole};
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::history::{Counted, OwnerLog};
 use super::network::HostIndex;
@@ -166,7 +165,9 @@ impl FaultyHandler {
             }
             Injection::RenewUnheard => {
                 let view = node.peers.view();
-                view.members.iter().for_each(|member| node.peers.note_answer(&member.info.node_id, Instant::now()));
+                view.members
+                    .iter()
+                    .for_each(|member| node.peers.note_vouch(&member.info.node_id, node.peers.since_boot_ms()));
             }
             Injection::ForgetVoters => {
                 let mut membership = node.membership.lock();

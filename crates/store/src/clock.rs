@@ -13,6 +13,15 @@ pub enum Clock {
     Manual(Arc<AtomicU64>),
 }
 
+/// One moment on the clocks that a lease needs, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// See [`Clock::now_ms`].
+    pub now_ms: u64,
+    /// The coarse wall clock and the time since boot. `None`: the clock is manual, and knows no suspend.
+    pub system_ms: Option<(u64, u64)>,
+}
+
 impl Clock {
     /// A manual clock and the handle that moves it (milliseconds).
     pub fn manual(start_ms: u64) -> (Self, Arc<AtomicU64>) {
@@ -37,7 +46,14 @@ impl Clock {
         }
     }
 
+    /// Reads the clocks of a lease.
+    pub fn moment(&self) -> Moment {
+        let system_ms = matches!(self, Self::System).then(|| (self.wall_ms(), self.since_boot_ms()));
+        Moment { now_ms: self.now_ms(), system_ms }
+    }
+
     /// Wall-clock milliseconds since 1970. They seed stamps, and measure how long a host was stopped.
+    #[inline]
     pub fn wall_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_REALTIME_COARSE),

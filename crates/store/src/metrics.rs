@@ -170,6 +170,10 @@ pub struct Gauges {
     pub kinds: [KindUsage; Kind::SHOWN.len()],
     /// By [`Dropped::ALL`].
     pub dropped: [u64; Dropped::ALL.len()],
+    /// Keys whose last copy has gone before this host had it.
+    pub lost_keys: u64,
+    /// How often this host was ejected.
+    pub ejections: u64,
     /// Live members in the view.
     pub members: u64,
     /// Shares that no owner has acknowledged.
@@ -262,10 +266,13 @@ impl Metrics {
         let _ = writeln!(out, "ephpm_kv_remote_seconds_bucket{{le=\"+Inf\"}} {cumulative}");
         let _ = writeln!(out, "ephpm_kv_remote_seconds_sum {}", load(&self.remote_us_sum) as f64 / 1e6);
         let _ = writeln!(out, "ephpm_kv_remote_seconds_count {cumulative}");
-        header(&mut out, "ephpm_kv_lost_total", "counter", "Increments that are in no count, by reason.");
+        header(&mut out, "ephpm_kv_lost_total", "counter", "Increments that are in no count and lost keys, by reason.");
         for (cell, reason) in self.lost.iter().zip(LOST) {
             let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"{reason}\"}} {}", load(cell));
         }
+        let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"last_copy\"}} {}", gauges.lost_keys);
+        header(&mut out, "ephpm_kv_ejections_total", "counter", "Times that this host was ejected.");
+        let _ = writeln!(out, "ephpm_kv_ejections_total {}", gauges.ejections);
         header(&mut out, "ephpm_kv_dropped_total", "counter", "Work that a full queue has dropped.");
         for (count, what) in gauges.dropped.iter().zip(Dropped::ALL) {
             let _ = writeln!(out, "ephpm_kv_dropped_total{{what=\"{}\"}} {count}", what.label());

@@ -334,14 +334,19 @@ impl NodeLauncher {
     pub(crate) fn stop(&self) {
         let Some(running) = self.running.lock().take().and_then(OfProcess::into_inner) else { return };
         let timeout = Duration::from_millis(self.config.leave_timeout_ms);
-        let deadline = Instant::now() + timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
+        let mut deadline =
+            Instant::now() + timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
         while !running.channel.post(Job::Stop { timeout }) {
             if running.thread.is_finished() || Instant::now() >= deadline {
                 break;
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+        let latest = deadline + WRITE_TIMEOUT;
         while !running.thread.is_finished() && Instant::now() < deadline {
+            if self.segment.annex().is_handing_over.load(Ordering::Acquire) != 0 {
+                deadline = deadline.max(Instant::now() + LEAVE_SLACK).min(latest);
+            }
             std::thread::sleep(Duration::from_millis(1));
         }
         if running.thread.is_finished() {

@@ -138,7 +138,8 @@ pub(crate) fn end_node(segment: &Segment, config: &Config) {
 pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration, is_needed: impl Fn() -> bool) {
     let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
     while segment.has_node() && is_needed() && begun.elapsed() < patience {
-        if segment.annex().snapshot.writing.load(Ordering::Acquire) != 0 {
+        let annex = segment.annex();
+        if annex.snapshot.writing.load(Ordering::Acquire) != 0 || annex.is_handing_over.load(Ordering::Acquire) != 0 {
             patience = patience.max(begun.elapsed() + LEAVE_SLACK).min(leave_timeout + WRITE_TIMEOUT);
         }
         std::thread::sleep(POLL);

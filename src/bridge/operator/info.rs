@@ -173,6 +173,8 @@ impl Host {
             memory_bytes: stats.bytes_used,
             memory_total_bytes: stats.bytes_total,
             dropped: access.segment.annex().dropped(),
+            lost_keys: access.segment.annex().lost_keys.load(Ordering::Relaxed),
+            ejections: access.segment.annex().ejections.load(Ordering::Relaxed),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),
             shares_pending: table.shares_pending.load(Ordering::Relaxed),

@@ -1,7 +1,7 @@
 //! Agrees on the voter set: one instance of Paxos for each set number, carried by gossip. This module does no I/O.
 //!
 //! Each node publishes its [`Vote`] and reads those of the others, so there is no leader. A ballot adds or removes one
-//! node. Half of the voters can be a quorum, so a quorum of the old set and one of the new set need not overlap. Two
+//! voter. Half of the voters can be a quorum, so a quorum of the old set and one of the new set need not overlap. Two
 //! rules close that gap:
 //!
 //! - A node that has promised a ballot needs a quorum of both sets.
@@ -11,19 +11,19 @@ use std::collections::BTreeSet;
 
 use super::gossip_peer::Phase;
 use super::quorum::Voters;
-use super::vote::{Ballot, Vote};
+use super::vote::{Ballot, Vote, Voter};
 
 /// While dead voters are remembered, deaths alone do not shrink the set below this size. A smaller set might not
 /// survive another death, and a dead host would not count when it returns.
 const VOTERS_KEPT: usize = 3;
 
 /// A write that a quorum has confirmed reaches the other members within this time, in milliseconds.
-pub(super) const PROPAGATION_MS: u64 = 200;
+const PROPAGATION_MS: u64 = 200;
 
-/// A node that may own slots, as this node last heard of it.
+/// A node that may own slots, as this node last heard of it. No two have one node id.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Elector<'a> {
-    pub node_id: &'a str,
+    pub voter: &'a Voter,
     pub phase: Phase,
     /// It is in the view.
     pub present: bool,
@@ -33,7 +33,7 @@ pub(super) struct Elector<'a> {
 /// This node's own state, as the input of one step.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
-    pub node_id: &'a str,
+    pub voter: &'a Voter,
     pub phase: Phase,
     /// The time up to which it has all keys of the ready members. `None`: it lacks some.
     pub in_sync_ms: Option<u64>,
@@ -46,11 +46,10 @@ pub(super) struct Facts<'a> {
 }
 
 /// This node's part in the agreement.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash, PartialEq, Eq)]
 pub(super) struct Election {
-    vote: Vote,
-    /// The node ids of all ballots that this node has promised for this set. Any of them may have been chosen.
-    changes: BTreeSet<String>,
+    /// The vote that this node publishes. It is all that the next node of the segment needs.
+    pub vote: Vote,
     /// The time since which all members have promised this node's ballot.
     promised_ms: Option<u64>,
     /// `ephpm_kv.two_host_failover`
@@ -58,67 +57,60 @@ pub(super) struct Election {
 }
 
 impl Election {
-    /// The vote that this node publishes.
-    pub fn vote(&self) -> &Vote {
-        &self.vote
-    }
-
     /// Whether a voter is removed as soon as it is dead.
     pub fn can_shrink(&self) -> bool {
         self.vote.number != 0 && self.vote.voters.len() > if self.failover { 2 } else { VOTERS_KEPT }
     }
 
-    /// Replaces the set.
-    pub fn install(&mut self, number: u64, voters: BTreeSet<String>) {
-        self.vote = Vote::new(number, voters);
-        self.changes.clear();
+    /// The voters, and those that a ballot may have added.
+    pub fn candidates(&self) -> impl Iterator<Item = &Voter> {
+        self.vote.voters.union(&self.vote.changes)
     }
 
-    /// Goes on from the vote of an earlier node.
-    pub fn resume(&mut self, vote: Vote) {
-        self.changes = vote.promised.iter().chain(&vote.accepted).map(|ballot| ballot.node_id.clone()).collect();
-        self.vote = vote;
+    /// The sets in each of which this node now needs a quorum. `id_in_view` gives the voter id of a node in the view.
+    pub fn voters(&self, id_in_view: impl Fn(&str) -> Option<u64>) -> Voters {
+        if self.vote.number == 0 { Voters::default() } else { self.joint(self.vote.changes.iter(), id_in_view) }
     }
 
-    /// The voters, and the nodes that a ballot may have added.
-    pub fn names(&self) -> impl Iterator<Item = &String> {
-        self.vote.voters.union(&self.changes)
-    }
-
-    /// The sets in each of which this node now needs a quorum.
-    pub fn voters(&self, is_present: impl Fn(&str) -> bool) -> Voters {
-        self.joint(self.changes.iter().map(String::as_str), is_present)
-    }
-
-    fn joint<'a>(&self, changes: impl Iterator<Item = &'a str>, is_present: impl Fn(&str) -> bool) -> Voters {
-        let sets = changes.map(|node_id| self.vote.after(node_id)).chain([self.vote.voters.clone()]);
-        let voters = Voters::joint(sets.collect());
-        if self.failover { voters.with_failover(is_present) } else { voters }
+    fn joint<'a>(&self, changes: impl Iterator<Item = &'a Voter>, id_in_view: impl Fn(&str) -> Option<u64>) -> Voters {
+        let counts = |voter: Voter| {
+            let counts = id_in_view(&voter.node_id).is_none_or(|id| id == voter.id);
+            (voter.node_id, counts)
+        };
+        let sets = changes.map(|voter| self.vote.after(voter)).chain([self.vote.voters.clone()]);
+        let voters = Voters::joint(sets.map(|set| set.into_iter().map(counts).collect()).collect());
+        if self.failover { voters.with_failover(|node_id| id_in_view(node_id).is_some()) } else { voters }
     }
 
     /// Whether a member with this vote could count a quorum that does not overlap those of this node's latest set.
     pub fn is_outdated(&self, theirs: &Vote) -> bool {
-        let next = |vote: &Vote, ballot: &Option<Ballot>| ballot.as_ref().map(|ballot| vote.after(&ballot.node_id));
+        let next = |vote: &Vote, ballot: &Option<Ballot>| ballot.as_ref().map(|ballot| vote.after(&ballot.voter));
         let accepted = next(&self.vote, &self.vote.accepted);
         let latest = accepted.as_ref().unwrap_or(&self.vote.voters);
         let knows = theirs.voters == *latest || next(theirs, &theirs.promised).as_ref() == Some(latest);
         self.vote.number != 0 && theirs.rank() <= self.vote.rank() && !knows
     }
 
-    /// Adopts the highest-ranked set of the members in the view. If there is none, uses the default voters in `seen`.
-    /// `me` is this node's id, or `None` if it does not vote.
-    pub fn follow(&mut self, me: Option<&str>, others: &[Elector<'_>], seen: BTreeSet<String>) {
-        // A set without any known node belongs to a cluster that has ended. New hosts must not pass it on.
-        let mut known: BTreeSet<&str> = others.iter().map(|other| other.node_id).collect();
-        known.extend(me);
-        let is_valid = |vote: &&Vote| vote.number != 0 && vote.voters.iter().any(|voter| known.contains(&**voter));
+    /// Adopts the highest-ranked set of the members in the view. If there is none, proposes the `founders`. `me` is
+    /// `None` if this node does not vote.
+    pub fn follow(&mut self, me: Option<&Voter>, others: &[Elector<'_>], founders: BTreeSet<Voter>) {
+        let is_known =
+            |voter: &Voter| me.is_some_and(|me| me.node_id == voter.node_id) || named(others, voter).is_some();
+        let is_over = |voter: &Voter| match me.filter(|me| me.node_id == voter.node_id) {
+            Some(me) => me != voter,
+            None => named(others, voter).is_some_and(|it| it.voter != voter || !it.present && it.phase.leaves()),
+        };
+        // Any other set belongs to a cluster that has ended. New hosts must not pass it on.
+        let is_valid = |vote: &&Vote| {
+            vote.number != 0 && vote.voters.iter().any(is_known) && !vote.voters.union(&vote.changes).all(is_over)
+        };
         let present = || others.iter().filter(|other| other.present).map(|other| other.vote);
         // A client can outlive its cluster and meet a new one.
         let own = (me.is_some() || present().next().is_none()).then_some(&self.vote);
         match present().chain(own).filter(is_valid).max_by_key(|vote| vote.rank()) {
             Some(best) if best.rank() == self.vote.rank() => {}
-            Some(best) => self.install(best.number, best.voters.clone()),
-            None => self.install(0, seen),
+            Some(best) => self.vote = Vote::new(best.number, best.voters.clone()),
+            None => self.vote = Vote::new(0, founders),
         }
     }
 
@@ -127,8 +119,10 @@ impl Election {
         loop {
             let before = self.vote.clone();
             let mut all = others.to_vec();
-            all.push(Elector { node_id: me.node_id, phase: me.phase, present: true, vote: &before });
+            all.push(Elector { voter: me.voter, phase: me.phase, present: true, vote: &before });
             self.step(me, &all);
+            debug_assert!(self.vote.number > before.number || self.vote.promised >= before.promised);
+            debug_assert!(self.vote.accepted <= self.vote.promised, "{:?}", self.vote);
             if self.vote == before {
                 return;
             }
@@ -139,8 +133,9 @@ impl Election {
         let agrees = |elector: &Elector<'_>| elector.vote.rank() == self.vote.rank();
         if self.vote.number == 0 {
             // The first set has no set before it, so it needs all of its voters.
-            let is_there = |voter: &String| find(all, voter).is_some_and(|voter| voter.present && agrees(voter));
-            if self.vote.voters.contains(me.node_id) && self.vote.voters.iter().all(is_there) {
+            let is_there = |voter: &Voter| find(all, voter).is_some_and(|voter| voter.present && agrees(voter));
+            if me.phase == Phase::Ready && self.vote.voters.contains(me.voter) && self.vote.voters.iter().all(is_there)
+            {
                 self.vote.number = 1;
             }
             return;
@@ -148,35 +143,36 @@ impl Election {
         let votes = || all.iter().filter(|elector| agrees(elector)).map(|elector| elector.vote);
         let accepted = votes().filter_map(|vote| vote.accepted.as_ref()).max();
         let has_accepted = |elector: &Elector<'_>| agrees(elector) && elector.vote.accepted.as_ref() == accepted;
-        if let Some(chosen) = accepted.filter(|ballot| self.decides(&ballot.node_id, all, has_accepted)) {
-            return self.install(self.vote.number.saturating_add(1), self.vote.after(&chosen.node_id));
+        if let Some(chosen) = accepted.filter(|ballot| self.decides(&ballot.voter, all, has_accepted)) {
+            self.vote = Vote::new(self.vote.number.saturating_add(1), self.vote.after(&chosen.voter));
+            return;
         }
         let ballot = match (votes().filter_map(|vote| vote.promised.as_ref()).max(), accepted) {
             // An accepted ballot may have been chosen, so every later ballot proposes the same change.
-            (Some(highest), Some(accepted)) if highest.node_id != accepted.node_id => {
+            (Some(highest), Some(accepted)) if highest.voter != accepted.voter => {
                 Ballot { round: highest.round.saturating_add(1), ..accepted.clone() }
             }
             (Some(highest), _) => highest.clone(),
             (None, _) => match self.next_change(me, all) {
-                Some(node_id) => Ballot { round: 1, node_id },
+                Some(voter) => Ballot { round: 1, voter },
                 None => return,
             },
         };
         let has_promised = |elector: &Elector<'_>| agrees(elector) && elector.vote.promised.as_ref() == Some(&ballot);
         if self.vote.promised.as_ref() != Some(&ballot) {
-            self.changes.insert(ballot.node_id.clone());
+            self.vote.changes.insert(ballot.voter.clone());
             (self.vote.promised, self.promised_ms) = (Some(ballot), None);
-        } else if self.decides(&ballot.node_id, all, has_promised)
+        } else if self.decides(&ballot.voter, all, has_promised)
             // A member that has not promised yet would lose its lease for a moment.
             && all.iter().filter(|elector| elector.present && !elector.phase.leaves()).all(has_promised)
-            && self.has_data_for(&ballot.node_id, me, all)
+            && self.has_data_for(&ballot.voter, me, all)
         {
             self.vote.accepted = Some(ballot);
         }
     }
 
     /// Whether this node has all writes that quorums of the old set confirmed. Call it after all members have promised.
-    fn has_data_for(&mut self, change: &str, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
+    fn has_data_for(&mut self, change: &Voter, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
         // If the ballot removes a voter, its slots have just moved, and their new owners are resending every key.
         let wait_ms = if self.vote.voters.contains(change) { PROPAGATION_MS } else { 0 };
         let since_ms = *self.promised_ms.get_or_insert(me.now_ms) + wait_ms;
@@ -190,44 +186,55 @@ impl Election {
         (me.has_lease || me.phase.leaves() || is_whole()) && (me.slots_are_owned)()
     }
 
-    /// Whether the nodes that match `pick` can decide a ballot: a quorum of both sets, or all that are not leaving.
-    fn decides(&self, change: &str, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
-        let picks = |node_id: &str| find(all, node_id).is_some_and(&pick);
-        let stays = |node_id: &str| !find(all, node_id).is_some_and(|elector| elector.phase.leaves());
-        let both = self.joint([change].into_iter(), |node_id| find(all, node_id).is_some_and(|it| it.present));
-        both.is_quorum(picks) || both.any(stays) && !both.any(|node_id| stays(node_id) && !picks(node_id))
+    /// Whether the nodes that match `pick` can decide a ballot: a quorum of both sets, or all voters that stay.
+    fn decides(&self, change: &Voter, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
+        let picks = |voter: &Voter| find(all, voter).is_some_and(&pick);
+        let leaves = |voter: &&Voter| find(all, voter).is_some_and(|elector| elector.phase.leaves());
+        let both = || self.vote.voters.iter().chain([change]);
+        let staying = || both().filter(|voter| !leaves(voter) && !is_replaced(all, voter));
+        let id_in_view = |node_id: &str| all.iter().find(|it| it.present && it.voter.node_id == node_id);
+        let sets = self.joint([change].into_iter(), |node_id| id_in_view(node_id).map(|it| it.voter.id));
+        sets.is_quorum(|node_id| both().any(|voter| voter.node_id == node_id && picks(voter)))
+            || staying().next().is_some() && staying().all(picks)
     }
 
-    /// The node that this node proposes to add or remove. Dead voters go first, while a leaving node can still vote.
-    fn next_change(&self, me: Facts<'_>, all: &[Elector<'_>]) -> Option<String> {
+    /// The voter that this node proposes to add or remove. Dead voters go first, while a leaving node can still vote.
+    fn next_change(&self, me: Facts<'_>, all: &[Elector<'_>]) -> Option<Voter> {
         let voters = &self.vote.voters;
-        let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.node_id).min();
-        let joiner = first(&|it| it.present && it.phase == Phase::Ready && !voters.contains(it.node_id));
-        let leaver = first(&|it| it.phase.leaves() && voters.contains(it.node_id));
+        let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.voter).min();
+        let is_new = |voter: &Voter| !voters.iter().any(|it| it.node_id == voter.node_id);
+        let joiner = first(&|it| it.present && it.phase == Phase::Ready && is_new(it.voter));
+        let leaver = first(&|it| it.phase.leaves() && voters.contains(it.voter));
+        let replaced = voters.iter().find(|voter| is_replaced(all, voter));
 
         let is_forgotten = me.knows_the_dead && voters.iter().any(|voter| find(all, voter).is_none());
         let must_go = self.can_shrink() || joiner.or(leaver).is_some() || is_forgotten;
-        let change = voters
-            .iter()
-            .find(|voter| is_dead(all, voter))
-            .filter(|_| must_go)
-            .map(String::as_str)
-            .or(joiner)
-            .or(leaver)?;
+        let dead = voters.iter().find(|voter| must_go && is_dead(all, voter));
+        let change = replaced.or(dead).or(joiner).or(leaver)?;
         // A ballot that cannot pass would only make the quorum harder to get.
         let can_pass =
             me.phase == Phase::Ready && me.in_sync_ms.is_some() && self.decides(change, all, |elector| elector.present);
-        (can_pass && self.owners_have_all(me, all)).then(|| change.to_owned())
+        (can_pass && self.owners_have_all(me, all)).then(|| change.clone())
     }
 }
 
-/// Whether a node is out of the view without a graceful leave.
-fn is_dead(all: &[Elector<'_>], node_id: &str) -> bool {
-    find(all, node_id).is_none_or(|it| !it.present && !it.phase.leaves())
+/// Whether a voter is out of the view, and may return: it has neither left gracefully nor been replaced.
+fn is_dead(all: &[Elector<'_>], voter: &Voter) -> bool {
+    find(all, voter).is_none_or(|it| !it.present && !it.phase.leaves()) && !is_replaced(all, voter)
 }
 
-fn find<'a, 'b>(all: &'a [Elector<'b>], node_id: &str) -> Option<&'a Elector<'b>> {
-    all.iter().find(|elector| elector.node_id == node_id)
+/// Whether the host of a voter is back as another voter.
+fn is_replaced(all: &[Elector<'_>], voter: &Voter) -> bool {
+    named(all, voter).is_some_and(|it| it.present && it.voter != voter)
+}
+
+fn find<'a, 'b>(all: &'a [Elector<'b>], voter: &Voter) -> Option<&'a Elector<'b>> {
+    named(all, voter).filter(|elector| elector.voter == voter)
+}
+
+/// The node with the node id of `voter`.
+fn named<'a, 'b>(all: &'a [Elector<'b>], voter: &Voter) -> Option<&'a Elector<'b>> {
+    all.iter().find(|elector| elector.voter.node_id == voter.node_id)
 }
 
 #[cfg(test)]

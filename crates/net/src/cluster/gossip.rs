@@ -59,6 +59,8 @@ pub struct GossipConfig {
     pub interval_ms: u64,
     /// The origin of this node's segment.
     pub origin: u64,
+    /// See [`NodeInfo::voter_id`](super::NodeInfo::voter_id).
+    pub voter_id: u64,
     /// This node never owns slots.
     pub client: bool,
     /// The protocol version it speaks.
@@ -71,6 +73,7 @@ enum Command {
     Phase(Phase, oneshot::Sender<()>),
     Number(String, u64, oneshot::Sender<()>),
     Vote(Vote),
+    TellAll,
     Shutdown {
         rounds: u32,
     },
@@ -115,7 +118,8 @@ impl Gossip {
         let stats = Arc::new(GossipStats::default());
         let seeds = Seeds::start(&cfg.seeds, cfg.listen, advertise, &lookup, retry);
         let seeds_are_me = seeds.are_me();
-        let first = GossipState { seeds_are_me, seeds_silent: !seeds_are_me, ..GossipState::default() };
+        let (seeds_silent, seeds_lack_quorum) = (!seeds_are_me, !seeds_are_me);
+        let first = GossipState { seeds_are_me, seeds_silent, seeds_lack_quorum, ..GossipState::default() };
         let (publish, gossip_states) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
@@ -173,6 +177,11 @@ impl Gossip {
     /// Publishes a vote and tells all live nodes at once.
     pub fn set_vote(&self, vote: Vote) {
         let _ = self.commands.send(Command::Vote(vote));
+    }
+
+    /// Starts an exchange with all live nodes.
+    pub fn tell_all(&self) {
+        let _ = self.commands.send(Command::TellAll);
     }
 
     /// Sends the last phase to all live nodes, runs for `rounds` more intervals and stops. The port is free afterwards.
@@ -336,6 +345,7 @@ impl Supervisor {
                 }
                 self.published.vote = vote;
             }
+            Command::TellAll => task.into_iter().for_each(|task| self.contact_all(task)),
             Command::Number(name, value, done) => {
                 let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();
                 if fits && (self.published.numbers.len() < NUMBERS_MAX || self.published.numbers.contains_key(&name)) {
@@ -404,7 +414,9 @@ impl Supervisor {
         }
         let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
         let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));
-        self.publish.send_replace(Arc::new(GossipState { seeds_silent, ..gossip_state }));
+        let seeds_lack_quorum = !self.seeds.has_quorum(|address| self.hears(address));
+        self.seeds.set_alone(!gossip_state.peers.iter().any(|peer| peer.live && !peer.info.client));
+        self.publish.send_replace(Arc::new(GossipState { seeds_silent, seeds_lack_quorum, ..gossip_state }));
     }
 }
 

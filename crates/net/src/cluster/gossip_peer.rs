@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::vote::Vote;
+use super::vote::{Vote, Voter};
 
 /// The stage of a node's lifecycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -54,8 +54,17 @@ pub struct NodeInfo {
     pub client: bool,
     /// The origin of its segment.
     pub origin: u64,
+    /// The generation of the first node that has kept its vote in this segment. 0 for release 0.2.0.
+    pub voter_id: u64,
     /// Its protocol version.
     pub protocol: u16,
+}
+
+impl NodeInfo {
+    /// The node as it stands in a voter set.
+    pub fn voter(&self) -> Voter {
+        Voter { node_id: self.node_id.clone(), id: self.voter_id }
+    }
 }
 
 /// The gossiped state of one other node.
@@ -69,7 +78,7 @@ pub struct GossipPeer {
     pub live: bool,
     /// The small numbers it publishes, by name.
     pub numbers: Arc<BTreeMap<String, u64>>,
-    /// Its voter set; `None`: its release has none.
+    /// Its voter set; `None`: it runs release 0.1.0.
     pub vote: Option<Arc<Vote>>,
 }
 
@@ -87,4 +96,6 @@ pub struct GossipState {
     pub seeds_are_me: bool,
     /// Whether a seed is silent: its name has not resolved, or no live node has its address.
     pub seeds_silent: bool,
+    /// Whether the seeds that are heard, or are this node, are no quorum of all seeds' addresses.
+    pub seeds_lack_quorum: bool,
 }

@@ -21,6 +21,9 @@ pub trait GossipHandle: Send + Sync {
 
     /// Publishes this node's vote and tells all live nodes at once.
     fn set_vote(&self, vote: Vote);
+
+    /// Starts an exchange with all live nodes, so that they need not wait for the next round.
+    fn tell_all(&self);
 }
 
 #[async_trait]
@@ -39,5 +42,9 @@ impl GossipHandle for Gossip {
 
     fn set_vote(&self, vote: Vote) {
         Gossip::set_vote(self, vote);
+    }
+
+    fn tell_all(&self) {
+        Gossip::tell_all(self);
     }
 }

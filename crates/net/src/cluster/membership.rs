@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kv_store::config::testing_number;
 
-use super::election::{Election, PROPAGATION_MS};
+use super::election::Election;
 use super::gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
 use super::quorum::Voters;
 
@@ -59,6 +59,8 @@ pub struct View {
     pub quorum: bool,
     /// Why this node must not take part: another node has its id and was there first.
     pub refused: Option<String>,
+    /// A live node of release 0.1.0, with whether it may own slots. Such a node has no vote, and is in no view.
+    pub too_old: Option<(String, bool)>,
 }
 
 impl View {
@@ -80,7 +82,7 @@ impl View {
         self.me().info.node_id == node_id
     }
 
-    /// Whether a default voter is out of the view and may return.
+    /// Whether a member that was ready is out of the view and may return.
     pub fn misses_anyone(&self) -> bool {
         self.anyone_away
     }
@@ -107,11 +109,8 @@ struct KnownNode {
     peer: GossipPeer,
     liveness: Liveness,
     last_heard_ms: u64,
-    /// It votes while no voter set is agreed. Set for a member that was seen ready, or seen while the cluster was being
-    /// founded. Cleared after a graceful leave.
-    default_voter: bool,
-    /// When this node learned of its graceful leave.
-    left_ms: Option<u64>,
+    /// It is a member that was seen ready, in this run or an earlier one.
+    was_ready: bool,
 }
 
 impl KnownNode {
@@ -119,16 +118,9 @@ impl KnownNode {
         self.liveness != Liveness::Dead
     }
 
-    /// Stores the state that the node publishes. For `founding` see [`Membership::is_founding`].
-    fn learn(&mut self, peer: &GossipPeer, founding: bool) {
-        self.default_voter = match peer.phase {
-            _ if peer.info.client => false,
-            Phase::Ready => true,
-            // A default voter that has restarted remains one.
-            Phase::Joining => self.default_voter || founding,
-            Phase::Leaving | Phase::Gone => self.default_voter,
-        };
-        self.peer = peer.clone();
+    /// Whether it is out of the view without a graceful leave, and may return with copies of keys.
+    fn is_away(&self) -> bool {
+        self.was_ready && !self.in_view() && !self.peer.phase.leaves()
     }
 }
 
@@ -158,6 +150,7 @@ pub struct Membership {
     /// See [`Membership::set_in_sync`].
     in_sync_ms: Option<u64>,
     election: Election,
+    too_old: Option<(String, bool)>,
     started_ms: Option<u64>,
 }
 
@@ -176,6 +169,7 @@ impl Membership {
             remember_ms: remember_ms(),
             in_sync_ms: None,
             election: Election::default(),
+            too_old: None,
             started_ms: None,
         }
     }
@@ -191,7 +185,12 @@ impl Membership {
         self.joined |= gossip_state.seeds_are_me;
         self.observe_namesakes(&gossip_state.namesakes, now_ms);
         let mut by_id: BTreeMap<&str, Vec<&GossipPeer>> = BTreeMap::new();
-        for peer in gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id) {
+        let others = || gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id);
+        let too_old = others().filter(|peer| peer.live && peer.vote.is_none());
+        self.too_old = too_old
+            .map(|peer| (peer.info.node_id.clone(), peer.phase == Phase::Ready && !peer.info.client))
+            .max_by_key(|(_, owns)| *owns);
+        for peer in others().filter(|peer| peer.vote.is_some()) {
             by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
         // A node that is missing from the gossip state is not live either.
@@ -200,7 +199,6 @@ impl Membership {
         }
         let mut votes = gossip_state.peers.iter().filter(|peer| peer.live).filter_map(|peer| peer.vote.as_ref());
         self.heard_of_voters |= votes.any(|vote| vote.voters.len() > 1);
-        let founding = self.is_founding(&by_id);
         for (node_id, peers) in by_id {
             let Some(chosen) = choose(self.known.get(node_id), &peers) else { continue };
             // Many scripts can start together, so a client that has not joined is no evidence of a cluster.
@@ -210,18 +208,16 @@ impl Membership {
                 peer: chosen.clone(),
                 liveness: Liveness::Live,
                 last_heard_ms: now_ms,
-                default_voter: false,
-                left_ms: None,
+                was_ready: false,
             });
             let moved = known.peer.info.address != chosen.info.address;
             if moved && known.in_view() && !known.peer.phase.leaves() {
                 tracing::warn!(node_id, from = %known.peer.info.address, to = %chosen.info.address, "a member has changed its address");
             }
-            known.learn(chosen, founding);
+            known.was_ready = !chosen.info.client && (known.was_ready || chosen.phase == Phase::Ready);
+            known.peer = chosen.clone();
         }
         for known in self.known.values_mut() {
-            let leaves = known.peer.phase.leaves();
-            known.left_ms = known.left_ms.filter(|_| leaves).or(leaves.then_some(now_ms));
             if known.peer.live {
                 known.liveness = Liveness::Live;
                 known.last_heard_ms = now_ms;
@@ -229,33 +225,8 @@ impl Membership {
                 known.liveness = Liveness::Suspect;
             }
         }
-        self.release_leavers();
         let remember_ms = self.remember_ms;
         self.known.retain(|_, known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < remember_ms);
-    }
-
-    /// Whether this node and its peers are founding a cluster. Then joining members count for the quorum, so that an
-    /// early partition does not create several clusters. In an existing cluster they do not count: nodes in a crash
-    /// loop must not outvote the ready members.
-    fn is_founding(&self, peers: &BTreeMap<&str, Vec<&GossipPeer>>) -> bool {
-        let is_ready = |peer: &GossipPeer| peer.phase == Phase::Ready && !peer.info.client;
-        let seen = peers.values().flatten().copied();
-        let mut all = seen.chain(self.known.values().map(|known| &known.peer));
-        self.phase == Phase::Joining && !all.any(is_ready)
-    }
-
-    /// Removes leaving members from the default voters, once this node has all writes that others confirmed with them.
-    ///
-    /// A quorum with the leaving member and one without it need not overlap. For example, A and B cannot reach each
-    /// other, and C confirms a write with A. If C then stopped counting, B could be a quorum without that write. So C
-    /// counts while another default voter is missing, or has not replied since C began to leave.
-    fn release_leavers(&mut self) {
-        let left = |known: &KnownNode| known.peer.phase.leaves();
-        let missing = |known: &KnownNode| known.default_voter && !known.in_view() && !left(known);
-        let Some(in_sync_ms) = self.in_sync_ms.filter(|_| !self.known.values().any(missing)) else { return };
-        let since = |left_ms: u64| in_sync_ms >= left_ms + PROPAGATION_MS;
-        let released = |known: &&mut KnownNode| left(known) && known.left_ms.is_some_and(since);
-        self.known.values_mut().filter(released).for_each(|known| known.default_voter = false);
     }
 
     fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
@@ -312,16 +283,10 @@ impl Membership {
         silent.map(|known| &known.peer).chain(namesakes.map(|n| &n.peer)).map(|peer| peer.info.clone()).collect()
     }
 
-    /// The dead default voters that are still remembered. If TCP reaches one and gossip does not, a ping restores it.
+    /// The dead members that are still remembered. If TCP reaches one and gossip does not, a ping restores it.
     pub fn lost(&self) -> Vec<NodeInfo> {
-        let dead = self.known.values().filter(|known| known.liveness == Liveness::Dead && known.default_voter);
+        let dead = self.known.values().filter(|known| known.is_away());
         dead.map(|known| known.peer.info.clone()).collect()
-    }
-
-    /// Whether a default voter is out of the view. It may return with copies of keys that are deleted meanwhile.
-    pub fn anyone_away(&self, now_ms: u64) -> bool {
-        let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
-        self.known.values().any(|known| known.default_voter && !known.in_view() && remembered(known))
     }
 
     /// The origins of this node and of all known nodes, including dead ones that are still remembered.
@@ -345,11 +310,13 @@ impl Membership {
         let mut members: Vec<Member> = self.known.values().filter(|known| known.in_view()).map(member).collect();
         members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true, last_heard_ms: now_ms });
         members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
-        let voters = self.voters(now_ms);
+        let voters = self.voters();
         let majority = voters.is_quorum(|node_id| members.iter().any(|member| member.info.node_id == node_id));
         let quorum = self.joined && refused.is_none() && majority;
-        let (outdated, anyone_away) = (self.outdated(), self.anyone_away(now_ms));
-        let mut view = View { epoch: 1, members, voters, outdated, anyone_away, joined: self.joined, quorum, refused };
+        let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
+        let anyone_away = self.known.values().any(|known| known.is_away() && remembered(known));
+        let (outdated, joined, too_old) = (self.outdated(), self.joined, self.too_old.clone());
+        let mut view = View { epoch: 1, members, voters, outdated, anyone_away, joined, quorum, refused, too_old };
         if let Some(last) = &self.view {
             view.epoch = last.epoch + u64::from(!same(last, &view));
         }
@@ -389,7 +356,7 @@ fn member(known: &KnownNode) -> Member {
 fn same(a: &View, b: &View) -> bool {
     let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
     (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
-        && (&a.outdated, a.anyone_away) == (&b.outdated, b.anyone_away)
+        && (&a.outdated, a.anyone_away, &a.too_old) == (&b.outdated, b.anyone_away, &b.too_old)
         && a.members.len() == b.members.len()
         && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
 }

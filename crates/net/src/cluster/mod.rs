@@ -20,6 +20,6 @@ pub use handle::GossipHandle;
 pub use membership::{Member, Membership, View};
 pub use quorum::Voters;
 pub use schema::parse_peer;
-pub use seeds::names_others;
+pub use seeds::{has_name, names_others};
 pub use transport::{GossipStats, bind, is_message};
-pub use vote::Vote;
+pub use vote::{Vote, Voter};

@@ -1,28 +1,29 @@
 //! Decides whether a group of nodes is a quorum of the voters.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The node ids that count for the quorum, in the view or not. While the voter set changes there are several sets, and
-/// a quorum is needed in each.
+/// a quorum is needed in each. A node id is `false` if its node in the view is another voter, which does not count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Voters(Vec<BTreeSet<String>>);
+pub struct Voters(Vec<BTreeMap<String, bool>>);
 
 impl FromIterator<String> for Voters {
     fn from_iter<I: IntoIterator<Item = String>>(node_ids: I) -> Self {
-        Self(vec![node_ids.into_iter().collect()])
+        Self(vec![node_ids.into_iter().map(|node_id| (node_id, true)).collect()])
     }
 }
 
 impl Voters {
-    /// A quorum is needed of each of these sets.
-    pub(super) fn joint(sets: Vec<BTreeSet<String>>) -> Self {
+    /// A quorum is needed of each of these sets. Without any set there is no quorum.
+    pub(super) fn joint(sets: Vec<BTreeMap<String, bool>>) -> Self {
         Self(sets)
     }
 
     /// Of two voters, one that is alone in the view is a quorum.
-    pub fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
-        for set in self.0.iter_mut().filter(|set| set.len() == 2 && set.iter().any(|node_id| is_present(node_id))) {
-            set.retain(|node_id| is_present(node_id));
+    pub(super) fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
+        let is_here = |node_id: &String, counts: &bool| *counts && is_present(node_id);
+        for set in self.0.iter_mut().filter(|set| set.len() == 2 && set.iter().any(|it| is_here(it.0, it.1))) {
+            set.retain(|node_id, counts| is_here(node_id, counts));
         }
         self
     }
@@ -30,8 +31,9 @@ impl Voters {
     /// The largest value that a quorum has reached: more than half of the voters, or half of them with the lowest
     /// node id among them. `None`: no quorum has any.
     pub fn reached<T: Ord + Copy>(&self, by: impl Fn(&str) -> Option<T>) -> Option<T> {
-        let in_set = |set: &BTreeSet<String>| {
-            let mut values: Vec<Option<T>> = set.iter().map(|node_id| by(node_id)).collect();
+        let in_set = |set: &BTreeMap<String, bool>| {
+            let value = |(node_id, counts): (&String, &bool)| by(node_id).filter(|_| *counts);
+            let mut values: Vec<Option<T>> = set.iter().map(value).collect();
             let lowest = values.first().copied().flatten();
             values.sort_unstable_by(|a, b| b.cmp(a));
             let half = values.len() / 2;
@@ -44,18 +46,18 @@ impl Voters {
 
     /// The node ids of all sets.
     pub fn names(&self) -> BTreeSet<String> {
-        self.0.iter().flatten().cloned().collect()
+        self.0.iter().flat_map(BTreeMap::keys).cloned().collect()
     }
 
-    /// Whether any voter matches `pick`.
+    /// Whether any voter that counts matches `pick`.
     pub fn any(&self, pick: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().flatten().any(|node_id| pick(node_id))
+        self.0.iter().flatten().any(|(node_id, counts)| *counts && pick(node_id))
     }
 
     /// The voters without `node_id`.
     pub fn without(&self, node_id: &str) -> Self {
         let mut sets = self.0.clone();
-        sets.retain_mut(|set| !(set.remove(node_id) && set.is_empty()));
+        sets.retain_mut(|set| !(set.remove(node_id).is_some() && set.is_empty()));
         Self(sets)
     }
 

@@ -17,8 +17,11 @@ pub(super) const ORIGIN: &str = "origin";
 pub(super) const PROTOCOL: &str = "protocol";
 /// The node's start time in nanoseconds.
 pub(super) const GENERATION: &str = "generation";
-/// A [`Vote`].
-pub(super) const VOTE: &str = "vote";
+/// The voter id, in hexadecimal. Release 0.2.0 has none.
+pub(super) const VOTER_ID: &str = "voter";
+/// A [`Vote`], and the same for release 0.2.0. The second name is a prefix of the first.
+pub(super) const VOTE: &str = "vote.2";
+pub(super) const VOTE_BY_NAME: &str = "vote";
 /// The prefix of a number's name.
 pub(super) const NUMBER: &str = "n.";
 pub(super) const CLIENT: &str = "client";
@@ -32,14 +35,16 @@ pub fn parse_peer<'a>(
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<GossipPeer> {
     let (mut generation, mut phase, mut client, mut origin, mut protocol) = (None, None, None, None, None);
-    let (mut numbers, mut vote) = (BTreeMap::new(), None);
+    let (mut numbers, mut vote, mut by_name, mut voter_id) = (BTreeMap::new(), None, None, 0);
     for (name, value) in values {
         match name {
             PHASE => phase = Phase::parse(value),
             ROLE => client = Some(value == CLIENT),
             ORIGIN => origin = u64::from_str_radix(value, 16).ok(),
             PROTOCOL => protocol = value.parse().ok(),
-            VOTE => vote = Vote::parse(value).map(Arc::new),
+            VOTER_ID => voter_id = u64::from_str_radix(value, 16).ok()?,
+            VOTE => vote = Some(value),
+            VOTE_BY_NAME => by_name = Some(value),
             GENERATION => generation = value.parse().ok(),
             _ => {
                 if let (Some(name), Ok(value)) = (name.strip_prefix(NUMBER), value.parse()) {
@@ -48,6 +53,8 @@ pub fn parse_peer<'a>(
             }
         }
     }
+    // A key that changes moves to the end. So the phase can arrive before the vote, if a message is full.
+    let vote = if voter_id == 0 { by_name.and_then(Vote::parse_by_name) } else { Some(Vote::parse(vote?)?) };
     Some(GossipPeer {
         info: NodeInfo {
             node_id: node_id.to_owned(),
@@ -55,11 +62,12 @@ pub fn parse_peer<'a>(
             address,
             client: client?,
             origin: origin?,
+            voter_id,
             protocol: protocol?,
         },
         phase: phase?,
         live,
         numbers: numbers.into(),
-        vote,
+        vote: vote.map(Arc::new),
     })
 }

@@ -1,14 +1,16 @@
 //! Resolves the seeds of `ephpm_kv.join` in the background, and leaves out this node's own address.
 //!
 //! chitchat's own lookup delays its start and then runs once a minute. A name that appears just after the start (a
-//! container's, say) would delay the join by up to that minute. So this module retries a name every [`RETRY`] until it
-//! resolves, and gives chitchat only addresses.
+//! container's, say) would delay the join by up to that minute. So this module looks a name up every [`RETRY`] while the
+//! node knows no other member, and gives chitchat only addresses.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_store::config::HostPort;
@@ -16,12 +18,13 @@ use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+use super::quorum::Voters;
 use super::transport::is_local;
 
-/// Time between lookups of a name that does not resolve.
-pub(super) const RETRY: Duration = Duration::from_secs(2);
-/// Time between lookups of a resolved name. Its addresses may change while the node runs.
-const REFRESH: Duration = Duration::from_secs(30);
+/// Time between lookups of a name that does not resolve, or has led to no other member.
+pub(super) const RETRY: Duration = Duration::from_secs(1);
+/// Otherwise a name is looked up after so many of those. A new address may be that of another cluster.
+const RETRIES_TO_REFRESH: u32 = 5;
 
 /// Resolves one name.
 pub(super) type Lookup =
@@ -45,6 +48,11 @@ pub fn names_others(seeds: &[HostPort], listen: SocketAddr, advertise: SocketAdd
             !(seed.host.eq_ignore_ascii_case("localhost") && own.is((IpAddr::from([127, 0, 0, 1]), seed.port).into()))
         }
     })
+}
+
+/// Whether a seed is a name whose addresses can change, so that it may not have all hosts yet.
+pub fn has_name(seeds: &[HostPort]) -> bool {
+    seeds.iter().any(|seed| literal(seed).is_none() && !seed.host.eq_ignore_ascii_case("localhost"))
 }
 
 fn literal(seed: &HostPort) -> Option<SocketAddr> {
@@ -74,13 +82,27 @@ impl Own {
 
 /// The addresses of the seeds, as they become known. Look-ups end when it is dropped.
 pub(super) struct Seeds {
-    /// Per seed `None` while unknown, then its addresses without this node's own.
-    others: Arc<Mutex<Vec<Option<Vec<SocketAddr>>>>>,
+    found: Arc<Found>,
     _lookups: JoinSet<()>,
 }
 
+/// What the lookups share with their reader.
+struct Found {
+    own: Own,
+    /// Per seed `None` while unknown, then its addresses, each with whether it is this node's own.
+    addresses: Mutex<Vec<Option<Vec<(SocketAddr, bool)>>>>,
+    is_alone: AtomicBool,
+}
+
+impl Found {
+    fn set(&self, index: usize, addresses: &[SocketAddr]) {
+        let addresses = addresses.iter().map(|address| (*address, self.own.is(*address))).collect();
+        self.addresses.lock()[index] = Some(addresses);
+    }
+}
+
 impl Seeds {
-    /// Starts the lookups without blocking. A failed one is repeated every `retry`. Needs a tokio runtime.
+    /// Starts the lookups without blocking. See [`RETRY`] for `retry`. Needs a tokio runtime.
     pub fn start(
         seeds: &[HostPort],
         listen: SocketAddr,
@@ -88,77 +110,75 @@ impl Seeds {
         lookup: &Lookup,
         retry: Duration,
     ) -> Self {
-        let own = Own { listen, advertise };
-        let mut lookups = JoinSet::new();
-        let others = Arc::new(Mutex::new(vec![None; seeds.len()]));
+        let (own, addresses) = (Own { listen, advertise }, Mutex::new(vec![None; seeds.len()]));
+        let (found, mut lookups) = (Arc::new(Found { own, addresses, is_alone: true.into() }), JoinSet::new());
         for (index, seed) in seeds.iter().enumerate() {
             match literal(seed) {
-                Some(address) => others.lock()[index] = Some(without_own(own, &[address])),
-                None => {
-                    lookups.spawn(keep_looking_up(seed.clone(), index, own, others.clone(), lookup.clone(), retry));
-                }
+                Some(address) => found.set(index, &[address]),
+                None => _ = lookups.spawn(keep_looking_up(seed.clone(), index, found.clone(), lookup.clone(), retry)),
             }
         }
-        Self { others, _lookups: lookups }
+        Self { found, _lookups: lookups }
+    }
+
+    /// Tells the lookups whether this node knows no other member.
+    pub fn set_alone(&self, is_alone: bool) {
+        self.found.is_alone.store(is_alone, Ordering::Relaxed);
     }
 
     /// The known addresses of seeds that are not this node, each once.
     pub fn others(&self) -> Vec<SocketAddr> {
-        let mut all: Vec<_> = self.others.lock().iter().flatten().flatten().copied().collect();
-        all.sort_unstable();
-        all.dedup();
-        all
+        self.known().into_iter().filter(|(_, is_own)| !is_own).map(|(address, _)| address).collect()
+    }
+
+    fn known(&self) -> BTreeMap<SocketAddr, bool> {
+        self.found.addresses.lock().iter().flatten().flatten().copied().collect()
     }
 
     /// Whether every seed is known, and `is_heard` is true of all its addresses but this node's own.
     pub fn are_heard(&self, is_heard: impl Fn(SocketAddr) -> bool) -> bool {
-        let all_heard = |addresses: &Vec<SocketAddr>| addresses.iter().copied().all(&is_heard);
-        self.others.lock().iter().all(|seed| seed.as_ref().is_some_and(all_heard))
+        let are_known = self.found.addresses.lock().iter().all(Option::is_some);
+        are_known && self.others().into_iter().all(is_heard)
+    }
+
+    /// Whether this node and the addresses for which `is_heard` is true are a quorum of the known addresses. Of two
+    /// groups of hosts with the same seeds, only one can be.
+    pub fn has_quorum(&self, is_heard: impl Fn(SocketAddr) -> bool) -> bool {
+        let heard = |(address, is_own): (SocketAddr, bool)| (address.to_string(), is_own || is_heard(address));
+        let seeds: BTreeMap<String, bool> = self.known().into_iter().map(heard).collect();
+        seeds.is_empty() || seeds.keys().cloned().collect::<Voters>().is_quorum(|address| seeds[address])
     }
 
     /// Whether every seed is known and none of them is another node.
     pub fn are_me(&self) -> bool {
-        self.others.lock().iter().all(|seed| seed.as_ref().is_some_and(Vec::is_empty))
+        self.are_heard(|_| false)
     }
 }
 
-fn without_own(own: Own, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-    addresses.iter().copied().filter(|address| !own.is(*address)).collect()
-}
-
-async fn keep_looking_up(
-    seed: HostPort,
-    index: usize,
-    own: Own,
-    others: Arc<Mutex<Vec<Option<Vec<SocketAddr>>>>>,
-    lookup: Lookup,
-    retry: Duration,
-) {
+async fn keep_looking_up(seed: HostPort, index: usize, found: Arc<Found>, lookup: Lookup, retry: Duration) {
     let mut throttle = LogThrottle::default();
     loop {
-        let usable = lookup(seed.clone()).await.and_then(|found| {
-            let usable: Vec<_> = found.into_iter().filter(|address| own.can_reach(*address)).collect();
+        let usable = lookup(seed.clone()).await.and_then(|addresses| {
+            let usable: Vec<_> = addresses.into_iter().filter(|address| found.own.can_reach(*address)).collect();
             if usable.is_empty() {
                 Err(io::Error::other("it has no address that this node can reach"))
             } else {
                 Ok(usable)
             }
         });
-        let pause = match usable {
-            Ok(addresses) => {
-                others.lock()[index] = Some(without_own(own, &addresses));
-                REFRESH
+        match &usable {
+            Ok(addresses) => found.set(index, addresses),
+            // Keep the previous addresses, so that a failing name server does not break up the cluster.
+            Err(error) if throttle.due() => tracing::warn!(name = %seed.host, port = seed.port, %error,
+                "a seed in ephpm_kv.join does not resolve; trying again"),
+            Err(_) => {}
+        }
+        for _ in 0..RETRIES_TO_REFRESH {
+            tokio::time::sleep(retry).await;
+            if usable.is_err() || found.is_alone.load(Ordering::Relaxed) {
+                break;
             }
-            Err(error) => {
-                // Keep the previous addresses, so that a failing name server does not break up the cluster.
-                if throttle.due() {
-                    tracing::warn!(name = %seed.host, port = seed.port, %error,
-                        "a seed in ephpm_kv.join does not resolve; trying again");
-                }
-                retry
-            }
-        };
-        tokio::time::sleep(pause).await;
+        }
     }
 }
 

@@ -1,50 +1,90 @@
-//! A node's published Paxos state for the voter set, and its text form in gossip.
+//! A node's published Paxos state for the voter set, and its text forms.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+/// A member with its memory. A host that comes back without its keys or its promises is another voter.
+#[derive(Clone, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Voter {
+    /// The name of its host.
+    pub node_id: String,
+    /// See [`NodeInfo::voter_id`](super::NodeInfo::voter_id).
+    pub id: u64,
+}
+
 /// A proposal for the next voter set. A higher ballot replaces a lower one.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ballot {
     /// Counts the proposals for one voter set, from 1.
     pub round: u32,
-    /// The node to remove if it is a voter, or else to add.
-    pub node_id: String,
+    /// The voter to remove if it is in the set, or else to add.
+    pub voter: Voter,
 }
 
 /// A node's voter set, and its part in the choice of the next one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Hash, PartialEq, Eq)]
 pub struct Vote {
-    /// The number of the set. 0: no set is agreed, and `voters` are the node's default voters.
+    /// The number of the set. 0: no set is agreed, and `voters` are the founders that the node proposes.
     pub number: u64,
-    /// Node ids.
-    pub voters: BTreeSet<String>,
+    /// No two have one node id.
+    pub voters: BTreeSet<Voter>,
     /// The highest ballot that the node has seen. It accepts no lower one.
     pub promised: Option<Ballot>,
     /// The last ballot that the node has accepted.
     pub accepted: Option<Ballot>,
+    /// The voters of all ballots that the node has promised for this set. Any of them may have been chosen.
+    pub changes: BTreeSet<Voter>,
 }
 
 impl Vote {
     /// A set without a proposal.
-    pub fn new(number: u64, voters: BTreeSet<String>) -> Self {
-        Self { number, voters, promised: None, accepted: None }
+    pub fn new(number: u64, voters: BTreeSet<Voter>) -> Self {
+        Self { number, voters, ..Self::default() }
     }
 
     /// The set with the higher rank wins. Clusters that were founded separately can have the same number.
-    pub fn rank(&self) -> (u64, usize, &BTreeSet<String>) {
+    pub fn rank(&self) -> (u64, usize, &BTreeSet<Voter>) {
         (self.number, self.voters.len(), &self.voters)
     }
 
-    /// The voters after a ballot about `node_id`.
-    pub fn after(&self, node_id: &str) -> BTreeSet<String> {
-        &self.voters ^ &BTreeSet::from([node_id.to_owned()])
+    /// The voters after a ballot about `voter`.
+    pub fn after(&self, voter: &Voter) -> BTreeSet<Voter> {
+        &self.voters ^ &BTreeSet::from([voter.clone()])
     }
 
     /// Parses the output of `Display`. `None`: the text is invalid.
     pub fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let mut vote = Self::new(lines.next()?.parse().ok()?, BTreeSet::new());
+        for line in lines {
+            let mut words = line.splitn(3, ' ');
+            let (tag, id) = (words.next()?, u64::from_str_radix(words.next()?, 16).ok()?);
+            let voter = Voter { node_id: words.next()?.to_owned(), id };
+            match tag.split_at_checked(1)? {
+                ("v", "") => _ = vote.voters.insert(voter),
+                ("c", "") => _ = vote.changes.insert(voter),
+                ("p", round) => vote.promised = Some(Ballot { round: round.parse().ok()?, voter }),
+                ("a", round) => vote.accepted = Some(Ballot { round: round.parse().ok()?, voter }),
+                _ => return None,
+            }
+        }
+        Some(vote)
+    }
+
+    /// The text for release 0.2.0, which knows voters only by their node ids.
+    pub fn by_name(&self) -> String {
+        let ballot = |ballot: &Option<Ballot>| {
+            ballot.as_ref().map_or(String::new(), |it| format!("{} {}", it.round, it.voter.node_id))
+        };
+        let head = [self.number.to_string(), ballot(&self.promised), ballot(&self.accepted)];
+        head.iter().chain(self.voters.iter().map(|voter| &voter.node_id)).map(|line| format!("{line}\n")).collect()
+    }
+
+    /// Parses the output of [`Self::by_name`]. Every voter gets the id 0. `None`: the text is invalid.
+    pub fn parse_by_name(text: &str) -> Option<Self> {
+        let voter = |node_id: &str| Voter { node_id: node_id.to_owned(), id: 0 };
         let ballot = |line: &str| match line.split_once(' ') {
-            Some((round, node_id)) => Some(Some(Ballot { round: round.parse().ok()?, node_id: node_id.to_owned() })),
+            Some((round, node_id)) => Some(Some(Ballot { round: round.parse().ok()?, voter: voter(node_id) })),
             None => line.is_empty().then_some(None),
         };
         let mut lines = text.lines();
@@ -52,20 +92,41 @@ impl Vote {
             number: lines.next()?.parse().ok()?,
             promised: ballot(lines.next()?)?,
             accepted: ballot(lines.next()?)?,
-            voters: lines.map(str::to_owned).collect(),
+            voters: lines.map(voter).collect(),
+            changes: BTreeSet::new(),
         })
+    }
+
+    /// This vote of release 0.2.0, with the voter ids that `id_of` gives for its node ids.
+    pub fn with_ids(&self, id_of: impl Fn(&str) -> u64) -> Self {
+        let voter = |voter: &Voter| Voter { node_id: voter.node_id.clone(), id: id_of(&voter.node_id) };
+        let ballot = |ballot: &Ballot| Ballot { round: ballot.round, voter: voter(&ballot.voter) };
+        Self {
+            promised: self.promised.as_ref().map(ballot),
+            accepted: self.accepted.as_ref().map(ballot),
+            ..Self::new(self.number, self.voters.iter().map(voter).collect())
+        }
     }
 }
 
 impl fmt::Display for Vote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.number)?;
-        for ballot in [&self.promised, &self.accepted] {
-            match ballot {
-                Some(Ballot { round, node_id }) => writeln!(f, "{round} {node_id}")?,
-                None => writeln!(f)?,
+        for (tag, ballot) in [('p', &self.promised), ('a', &self.accepted)] {
+            if let Some(Ballot { round, voter }) = ballot {
+                writeln!(f, "{tag}{round} {:x} {}", voter.id, voter.node_id)?;
             }
         }
-        self.voters.iter().try_for_each(|node_id| writeln!(f, "{node_id}"))
+        for (tag, voters) in [('c', &self.changes), ('v', &self.voters)] {
+            voters.iter().try_for_each(|voter| writeln!(f, "{tag} {:x} {}", voter.id, voter.node_id))?;
+        }
+        Ok(())
+    }
+}
+
+/// The node id and the end of the voter id, which is enough to tell two voters of one host apart in a log.
+impl fmt::Debug for Voter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{:04x}", self.node_id, self.id & 0xffff)
     }
 }

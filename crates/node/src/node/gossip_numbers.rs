@@ -1,8 +1,11 @@
 //! The small numbers that nodes publish in gossip.
 
-use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote, Voters};
+use std::collections::BTreeMap;
+
+use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote};
 
 use super::Node;
+use super::ejection::Named;
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -16,8 +19,18 @@ pub(super) const ISOLATED: &str = "apart";
 /// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
 const MINORITY: &str = "minority";
 
-/// Gossip key: 1 while the node misses a default voter. A new host has no other way to learn that one is away.
+/// Gossip key: 1 while the node misses a member. A new host has no other way to learn that one is away.
 const MISSES: &str = "misses";
+
+/// Gossip key: the number of the host's keys.
+const KEYS: &str = "keys";
+
+/// Gossip keys: the members that have just been slow, and those that keep failing. Each is a [`Named`].
+const SUSPECTS: &str = "suspects";
+pub(super) const COMPLAINS_OF: &str = "complains";
+
+/// Gossip key: an ejected member has given up all slots whose term is below this number.
+const RELEASED: &str = "released";
 
 /// The number that the view's generation of `node_id` publishes under `name`.
 pub(super) fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
@@ -29,66 +42,88 @@ fn peer_of<'a>(gossip_state: &'a GossipState, view: &View, node_id: &str) -> Opt
     gossip_state.peers.iter().find(|s| s.info.generation == member.info.generation && s.info.node_id == node_id)
 }
 
-/// The numbers that this node has published.
+/// Whether gossip reports the view's generation of `node_id` as live.
+pub(super) fn is_live(gossip_state: &GossipState, view: &View, node_id: &str) -> bool {
+    peer_of(gossip_state, view, node_id).is_some_and(|peer| peer.live)
+}
+
+/// The number of keys that a member reports. Release 0.2.0 reports none.
+pub(super) fn keys_of(gossip_state: &GossipState, view: &View, node_id: &str) -> u64 {
+    number_of(gossip_state, view, node_id, KEYS).unwrap_or(0)
+}
+
+/// The numbers that this node has published. One that it has not published counts as 0.
 #[derive(Default)]
 pub(super) struct PublishedNumbers {
-    position: u64,
-    isolated: bool,
-    minority: bool,
-    misses: bool,
+    numbers: BTreeMap<&'static str, u64>,
     at_ms: u64,
     vote: Vote,
 }
 
 impl PublishedNumbers {
+    /// Returns whether the number has changed.
+    async fn set(&mut self, gossip: &dyn GossipHandle, name: &'static str, value: u64) -> bool {
+        let has_changed = self.numbers.insert(name, value).unwrap_or(0) != value;
+        if has_changed {
+            gossip.set_number(name, value).await;
+        }
+        has_changed
+    }
+
     /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
     pub(super) async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
         let isolated = node.segment.table().is_isolated();
-        for (name, is_so, published) in [
-            (MINORITY, minority, &mut self.minority),
-            (MISSES, view.misses_anyone(), &mut self.misses),
-            (ISOLATED, isolated, &mut self.isolated),
-        ] {
-            if is_so != *published {
-                *published = is_so;
-                gossip.set_number(name, is_so.into()).await;
-            }
+        for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
+            self.set(gossip, name, is_so.into()).await;
         }
-        let (position, now) = (node.replicator.position(), node.now_ms());
-        if position != self.position && now >= self.at_ms + POSITION_EVERY_MS {
-            (self.position, self.at_ms) = (position, now);
-            gossip.set_number(POSITION, position).await;
+        let now = node.now_ms();
+        if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {
+            self.at_ms = now;
+            self.set(gossip, KEYS, node.store.stats().entries).await;
         }
     }
 
-    /// Keeps and publishes this node's vote if it has changed. The caller must first apply the view that follows from it.
-    pub(super) fn publish_vote(&mut self, node: &Node, gossip: &dyn GossipHandle, vote: Vote) {
+    /// Publishes this node's judgement of the other members.
+    pub(super) async fn publish_complaints(&mut self, gossip: &dyn GossipHandle, suspects: Named, accused: Named) {
+        if self.set(gossip, SUSPECTS, suspects.0).await | self.set(gossip, COMPLAINS_OF, accused.0).await {
+            gossip.tell_all();
+        }
+    }
+
+    /// Publishes that this node has given up all slots up to a `term`, or that it may own slots again.
+    pub(super) async fn publish_release(&mut self, gossip: &dyn GossipHandle, term: Option<u64>) {
+        self.set(gossip, RELEASED, term.map_or(0, |term| term + 1)).await;
+    }
+
+    /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from it.
+    pub(super) fn publish_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
         if vote == self.vote {
             return;
         }
         if vote.number != 0 && vote.rank() != self.vote.rank() {
             tracing::info!(number = vote.number, voters = ?vote.voters, "new voter set");
         }
-        if !*node.leaving.borrow() {
-            let (kept, text) = (&node.segment.annex().vote, vote.to_string());
-            let is_agreed = vote.number != 0 && !node.peers.view().me().info.client;
-            _ = kept.set(if is_agreed { &text } else { "" });
-        }
         gossip.set_vote(vote.clone());
         self.vote = vote;
     }
 }
 
-/// Reads the peers' batch positions, and whether any peer misses a default voter.
+/// Passes the peers' numbers to the node's parts.
 pub(super) fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
-    let mut misses = false;
+    let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
     for member in view.members.iter().filter(|member| !member.is_me) {
-        if let Some(position) = number_of(gossip_state, view, &member.info.node_id, POSITION) {
+        let number = |name| number_of(gossip_state, view, &member.info.node_id, name);
+        if let Some(position) = number(POSITION) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
-        misses |= number_of(gossip_state, view, &member.info.node_id, MISSES) == Some(1);
+        misses |= number(MISSES) == Some(1);
+        released.extend(number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), it.checked_sub(1)?))));
+        suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
     }
     node.peers.others_miss(misses);
+    node.peers.set_released(released);
+    let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));
+    node.peers.others_suspect(suspects.map(|member| member.info.node_id.clone()).collect());
 }
 
 /// Returns a test for whether a member reports that it is isolated.
@@ -99,16 +134,4 @@ pub(super) fn is_isolated<'a>(gossip_state: &'a GossipState, view: &'a View) -> 
 /// Returns a test for whether a member reports that it has no quorum.
 pub(super) fn is_in_minority<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
     move |node_id| number_of(gossip_state, view, node_id, MINORITY) == Some(1)
-}
-
-/// Whether a member has default voters that this node does not know, and no quorum of them in this view. A member
-/// reports no minority before it is ready. `failover` is `ephpm_kv.two_host_failover`.
-pub(super) fn is_outvoted(gossip_state: &GossipState, view: &View, node_id: &str, failover: bool) -> bool {
-    let is_present = |voter: &str| view.member(voter).is_some();
-    let is_unknown = |voter: &String| !is_present(voter) && !view.voters.any(|known| known == voter);
-    let vote = peer_of(gossip_state, view, node_id).and_then(|peer| peer.vote.as_ref());
-    vote.filter(|vote| vote.number == 0 && vote.voters.iter().any(is_unknown)).is_some_and(|vote| {
-        let voters: Voters = vote.voters.iter().cloned().chain([node_id.to_owned()]).collect();
-        !(if failover { voters.with_failover(is_present) } else { voters }).is_quorum(is_present)
-    })
 }

@@ -213,7 +213,7 @@ pub(super) async fn rejoin(
 /// Makes this node a joining node again, which owns no slots and refuses pulls.
 pub(super) async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle) {
     let table = node.segment.table();
-    table.lease_until_ms.store(0, Ordering::Release);
+    table.revoke_lease();
     let view = {
         let mut membership = node.membership.lock();
         membership.set_phase(Phase::Joining);
@@ -223,11 +223,10 @@ pub(super) async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle
         NodeState::Joining,
         "reconnected after a long isolation: asking whether the other members stayed connected",
     );
-    let before = node.peers.view();
     node.replicator.close();
     // Reads must go to the owners until all copies have been pulled again.
     table.dropped_copy();
-    node.ownership.set_view(&before, &view);
+    node.ownership.set_view(&view);
     for slot in 0..SLOTS as u16 {
         table.set_owner(slot, Owner::Nobody, table.term(slot));
     }
@@ -292,11 +291,11 @@ mod tests {
         let address = ([127, 0, 0, 1], origin as u16).into();
         let (node_id, numbers) = (node_id.to_string(), Default::default());
         GossipPeer {
-            info: NodeInfo { node_id, generation: 1, address, client: false, origin, protocol: 1 },
+            info: NodeInfo { node_id, generation: 1, address, client: false, origin, voter_id: 1, protocol: 1 },
             phase,
             live: true,
             numbers,
-            vote: None,
+            vote: Some(Arc::default()),
         }
     }
 

@@ -4,14 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipHandle, Phase};
-use kv_store::segment::table::NodeState;
+use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, has_name};
+use kv_store::config::SnapshotPath;
+use kv_store::segment::position::WakeState;
+use kv_store::segment::table::{NodeState, Owner, SLOTS};
 use tokio::time::Instant;
 
-use super::Node;
+use super::joining::members;
+use super::position::Report;
+use super::{Node, kept_vote};
 
 /// How long a node that has handed everything over waits for the last answers.
 const LAST_ACKS_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long a node stays for a member that is taking its keys. Kubernetes kills a pod after 30 s.
+const HANDOVER_MAX: Duration = Duration::from_secs(25);
+
+/// How long the last member waits for a pod that may have just started, if its keys would be lost otherwise.
+const NEW_POD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until this host's shares reach their owners, at most until `until`. A script can count and exit before its
 /// node has found the cluster.
@@ -69,17 +79,75 @@ fn has_successor(node: &Node) -> bool {
 fn no_successor_expected(node: &Node, lost_quorum: bool) -> bool {
     let view = node.peers.view();
     let is_away = |node_id: &str| view.member(node_id).is_none();
-    !(has_successor(node) || lost_quorum && view.voters.any(is_away))
+    !(has_successor(node) || node.expects_joiner.load(Ordering::Relaxed) || lost_quorum && view.voters.any(is_away))
+}
+
+impl Node {
+    /// Notes whether a new member is joining, or has sent its first gossip. One that has a snapshot waits for this
+    /// node's end, and needs no keys.
+    pub(super) fn note_joiners(&self, gossip_state: &GossipState, others: &[Report<'_>]) {
+        let needs_keys = |node_id: &str| {
+            let report = others.iter().find(|other| other.node_id == node_id);
+            let is_new = || self.membership.lock().last_phase(node_id).is_none();
+            report.map_or_else(is_new, |it| it.wake != WakeState::Waiting && !self.peers.has_released(node_id))
+        };
+        let mut joiners = gossip_state.peers.iter().filter(|peer| peer.phase == Phase::Joining && !peer.info.client);
+        let view = self.peers.view();
+        let has_keys = self.ownership.holds_any() || view.voters.any(|voter| view.is_me(voter));
+        self.expects_joiner.store(has_keys && joiners.any(|peer| needs_keys(&peer.info.node_id)), Ordering::Relaxed);
+    }
+}
+
+/// The deadline of a leave. The time in which a member that stays is taking this node's place does not count.
+struct Patience {
+    deadline: Instant,
+    timeout: Duration,
+    latest: Instant,
+}
+
+impl Patience {
+    fn until(deadline: Instant) -> Self {
+        let now = Instant::now();
+        Self { deadline, timeout: deadline.saturating_duration_since(now), latest: now + HANDOVER_MAX }
+    }
+
+    /// Waits a moment. `false`: the time is up.
+    async fn wait(&mut self, node: &Node) -> bool {
+        let view = node.peers.view();
+        let is_successor = |member: &Member| {
+            let is_expected = member.phase == Phase::Ready || node.expects_joiner.load(Ordering::Relaxed);
+            is_expected && !member.phase.leaves() && node.peers.is_up(&member.info.node_id)
+        };
+        if view.quorum && !view.me().info.client && members(&view).any(is_successor) {
+            node.segment.annex().is_handing_over.store(1, Ordering::Release);
+            self.deadline = self.deadline.max(self.latest.min(Instant::now() + self.timeout));
+        }
+        let has_time = Instant::now() < self.deadline;
+        if has_time {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        has_time
+    }
+}
+
+/// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.
+fn others_own_all(node: &Node) -> bool {
+    let (view, table) = (node.peers.view(), node.segment.table());
+    let staying = members(&view).filter(|member| !member.is_me && !member.phase.leaves());
+    let staying: Vec<Owner> =
+        staying.filter_map(|it| node.peers.index_of(&it.info.node_id)).map(Owner::Member).collect();
+    view.me().info.client || (0..SLOTS as u16).all(|slot| staying.contains(&table.owner(slot)))
 }
 
 /// Hands over slots and shares, then stays while the other members need this node's vote. Publishes [`Phase::Gone`]
 /// only if they know every request that this node applied. Then a request that they do not know was not applied.
 pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
     let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
-    hand_over(node, gossip, deadline).await;
-    while vote_is_needed(node) && Instant::now() < deadline {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let mut patience = Patience::until(deadline);
+    let lost_quorum = hand_over(node, gossip, &mut patience).await;
+    close(node, gossip, patience.deadline, lost_quorum).await;
+    while vote_is_needed(node) && patience.wait(node).await {}
+    node.segment.annex().is_handing_over.store(0, Ordering::Release);
 }
 
 /// Whether the remaining members lack a quorum until the leaving ones are removed from the voters.
@@ -89,31 +157,46 @@ fn vote_is_needed(node: &Node) -> bool {
     view.quorum && view.voters.any(|voter| view.is_me(voter)) && has_successor(node) && !view.voters.is_quorum(stays)
 }
 
-async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant) {
-    let table = node.segment.table();
+/// Waits until other members have this node's slots and shares. Returns whether the node has been without a quorum.
+async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, patience: &mut Patience) -> bool {
     tracing::info!("leaving the cluster");
-    let mut lost_quorum = false;
-    table.set_state(NodeState::Leaving, "");
+    let (was_member, mut lost_quorum) = (node.peers.view().me().phase == Phase::Ready, false);
+    node.segment.table().set_state(NodeState::Leaving, "");
     node.leaving.send_replace(true);
     node.end_rest();
     node.store.close_buffer();
     if node.peers.view().quorum {
         // The others remove this voter. The next node may have settings for another cluster.
-        _ = node.segment.annex().vote.set("");
+        node.keeps_vote.store(false, Ordering::Relaxed);
+        kept_vote::erase(&node.segment);
     }
     node.membership.lock().set_phase(Phase::Leaving);
     gossip.set_phase(Phase::Leaving).await;
+    let has_only_copy = node.config.snapshot == SnapshotPath::Off && node.store.stats().entries != 0;
+    let may_be_replaced = has_only_copy && has_name(&node.config.join);
+    let stays_until = Instant::now() + if may_be_replaced { NEW_POD_TIMEOUT } else { Duration::ZERO };
     loop {
-        let is_delivered = send_pending(node);
+        let is_done = send_pending(node) && !node.ownership.holds_any() && (!was_member || others_own_all(node));
         // The node may notice a partition only during the leave.
         lost_quorum |= !node.peers.view().quorum;
-        let nothing_held = !node.ownership.holds_any() && is_delivered;
-        if nothing_held || no_successor_expected(node, lost_quorum) || Instant::now() >= deadline {
+        // The first round of the membership after the change of phase finds the joiners.
+        let has_looked = node.peers.view().me().phase.leaves() && Instant::now() >= stays_until;
+        if is_done || has_looked && no_successor_expected(node, lost_quorum) {
+            return lost_quorum;
+        }
+        if !patience.wait(node).await {
             break;
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    table.lease_until_ms.store(0, Ordering::Release);
+    if has_only_copy && !has_successor(node) && node.expects_joiner.load(Ordering::Relaxed) {
+        tracing::error!("leaving before a new member has this host's keys: it has not joined in time");
+    }
+    lost_quorum
+}
+
+/// Ends the calls, and sends the last changes.
+async fn close(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instant, mut lost_quorum: bool) {
+    node.segment.table().lease_until_ms.store(0, Ordering::Release);
     // Finish the calls in progress. From now on, PHP processes count new calls locally.
     node.closing.store(true, Ordering::Relaxed);
     finish_calls(node, deadline, lost_quorum).await;

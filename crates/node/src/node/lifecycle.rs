@@ -31,7 +31,7 @@ use super::leave::{deliver, find_owners, leave};
 use super::serve::{HostHandler, PeerHandler};
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
-use super::{Job, NodeRole, Start, rest, timers};
+use super::{Job, NodeRole, Start, kept_vote, rest, timers};
 
 /// Time between two attempts to bind a port that is in use.
 const BIND_RETRY: Duration = Duration::from_millis(100);
@@ -108,8 +108,8 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
     if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
-    let origin = segment.origin();
-    let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, protocol: protocol() };
+    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, generation));
+    let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),
         node_id: node_id.clone(),
@@ -277,6 +277,7 @@ async fn start_gossip(
         seeds: node.config.join.clone(),
         interval_ms: node.config.gossip_interval_ms,
         origin: hello.origin,
+        voter_id: node.peers.view().me().info.voter_id,
         client: hello.client,
         protocol: protocol(),
         seals,

@@ -14,7 +14,7 @@ use kv_store::segment::position::WakeState;
 use super::Node;
 use super::isolation::{ASK_TIMEOUT, is_away};
 use super::status::ready_others;
-use crate::ownership::LEASE_MS;
+use crate::lease::LEASE_MS;
 
 /// A host without a quorum for less than this many milliseconds is still in the others' view, and gets their batches.
 const AWAY_MIN_MS: u64 = 1_000;

@@ -1,9 +1,11 @@
 //! The node: composition root of everything that runs in the background of a host. One per host segment.
 
 mod diagnosis;
+mod ejection;
 mod failure;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
+mod follow;
 mod gossip_numbers;
 mod host_socket;
 mod idle;
@@ -11,6 +13,8 @@ mod inspect;
 #[cfg(feature = "testing")]
 pub mod internals;
 mod isolation;
+mod joining;
+mod kept_vote;
 mod leave;
 mod lifecycle;
 mod log;
@@ -34,7 +38,7 @@ use std::time::Duration;
 pub use failure::watch_panics;
 pub use host_socket::{calls_address, host_address};
 pub use inspect::INSPECT_TIMEOUT;
-use kv_net::cluster::{Membership, NodeInfo, View, Vote};
+use kv_net::cluster::{Membership, NodeInfo, View};
 use kv_net::dataplane::link::Dialer;
 use kv_net::wire::codec::decode_unanswered;
 use kv_net::wire::message::{Call, Reply, Request, Response};
@@ -58,6 +62,7 @@ use self::diagnosis::Fault;
 use self::rest::Rest;
 use self::wake::WaitsFor;
 use crate::caller::{apply_degraded, can_be_abandoned};
+use crate::health::Health;
 use crate::hinted_handoff::HintedHandoff;
 use crate::ownership::Ownership;
 use crate::peers::{PeerEvent, Peers};
@@ -94,6 +99,12 @@ pub struct Node {
     pub closing: AtomicBool,
     /// The host has dropped its copies, and has heard no quorum since. So it has none that a delete has missed.
     is_pulling_again: AtomicBool,
+    /// The node is joining again only because it was ejected. Its host goes on as a client meanwhile.
+    was_ejected: AtomicBool,
+    /// The next node of the segment is to be the same voter.
+    keeps_vote: AtomicBool,
+    /// While this node leaves: whether a new member is about to take its keys.
+    expects_joiner: AtomicBool,
     /// Why the node does not join yet, after a stop of the whole cluster.
     waits_for: Mutex<Option<WaitsFor>>,
     /// What is wrong with each seed, while the node has not joined.
@@ -112,13 +123,17 @@ impl Node {
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
         let segment = store.segment().clone();
         segment.set_node_resting(false);
-        let kept = Vote::parse(&segment.annex().vote.get()).filter(|_| !me.client);
+        let kept = kept_vote::load(&segment).filter(|(voter_id, _)| *voter_id == me.voter_id && !me.client);
         let mut membership = Membership::new(me, seeds_others);
-        membership.resume(kept.unwrap_or_default());
+        let is_same_voter = kept.map(|(_, vote)| membership.resume(vote)).is_some();
         membership.set_failover(config.two_host_failover);
         let view = membership.view(store.clock().now_ms());
         let (events, news) = mpsc::unbounded_channel();
-        let peers = Arc::new(Peers::new(segment.clone(), dialer, view.clone(), events));
+        let (clock, health) = (store.clock().clone(), Health::new(config.timeout_ms));
+        let peers = Arc::new(Peers::new(segment.clone(), clock, health, dialer, view.clone(), events));
+        if is_same_voter {
+            peers.resume_vouching();
+        }
         peers.set_view(view);
         let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
         if segment.annex().position.wake() == WakeState::Waiting {
@@ -145,6 +160,9 @@ impl Node {
             rest: Rest::default(),
             closing: AtomicBool::new(false),
             is_pulling_again: AtomicBool::new(false),
+            was_ejected: AtomicBool::new(false),
+            keeps_vote: AtomicBool::new(true),
+            expects_joiner: AtomicBool::new(false),
             waits_for: Mutex::default(),
             seed_faults: Mutex::default(),
             config,
@@ -179,6 +197,11 @@ impl Node {
         matches!(call.op, Op::Incr { .. }).then(|| apply_degraded(&self.store, call))
     }
 
+    /// Stops waiting for these voters, which are dead. An error means no change.
+    fn forget(&self, node_ids: &[String]) -> Result<(), String> {
+        wake::forget(self, node_ids).unwrap_or_else(|| self.membership.lock().forget(node_ids))
+    }
+
     /// The host's position in the history of its cluster.
     fn position(&self) -> &ClusterPosition {
         &self.segment.annex().position
@@ -195,7 +218,7 @@ impl Node {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view: Arc<View> = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
-        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+        for member in self.peers.consulted(&view) {
             let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
             let request = Request::Flush { namespace: namespace.clone().into() };
             asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });

@@ -11,9 +11,9 @@ use kv_store::record::RequestId;
 use tokio::time::Instant;
 
 use super::Node;
+use super::inspect;
 use super::isolation::was_connected;
 use super::missed_deletes::{self, Copies};
-use super::{inspect, wake};
 
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
 const MARGIN: Duration = Duration::from_millis(5);
@@ -181,8 +181,7 @@ impl Handler for HostHandler {
             })),
             Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::pass_on(node, origin, query))),
             Request::Forget(node_ids) => {
-                let forgotten =
-                    wake::forget(&node, &node_ids).unwrap_or_else(|| node.membership.lock().forget(&node_ids));
+                let forgotten = node.forget(&node_ids);
                 if forgotten.is_ok() {
                     tracing::warn!(?node_ids, "ephpm_kv_forget() has removed voters");
                 }

@@ -176,8 +176,7 @@ pub fn run(start: Start) {
         tracing::error!(reason = %reason, "node ended");
     }
 
-    table.lease_until_ms.store(0, Ordering::Release);
-    table.set_lease_status_held(false);
+    table.revoke_lease();
     table.members_live.store(0, Ordering::Release);
     if in_cluster || !reason.is_empty() {
         table.set_state(NodeState::Alone, &reason);
@@ -217,10 +216,10 @@ pub fn forget_predecessor(segment: &Segment) {
     for slot in 0..kv_store::segment::table::SLOTS as u16 {
         table.set_owner(slot, kv_store::segment::table::Owner::Nobody, table.term(slot));
     }
-    table.lease_until_ms.store(0, Ordering::Release);
-    table.set_lease_status_held(false);
+    table.revoke_lease();
     table.set_complete(false, table.copies_dropped());
     segment.annex().snapshot.writing.store(0, Ordering::Release);
+    segment.annex().is_handing_over.store(0, Ordering::Release);
     segment.annex().is_idle.store(0, Ordering::Release);
     // A node that was killed took the answers to these with it.
     let unresolved = table.unresolved.swap(0, Ordering::Relaxed);

@@ -14,8 +14,8 @@ use kv_store::segment::table::{NodeState, Owner, SLOTS};
 use kv_store::store::Op;
 
 use super::Node;
-use super::diagnosis::Diagnosis;
-use crate::ownership::LEASE_MS;
+use super::diagnosis::{Diagnosis, Fault};
+use super::joining::members;
 use crate::replicator::Synced;
 
 /// How long a new member waits for slots and owners before it calls itself ready, in milliseconds.
@@ -38,13 +38,20 @@ fn behind(node: &Node, view: &View) -> String {
     if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
 }
 
-/// The ready members whose entries this node does not have yet, or that it cannot call.
+/// The sources whose entries this node does not have yet, or that it cannot call.
 pub(super) fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
     let lacks = |member: &&Member| {
         node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
             || !node.peers.is_reachable(&member.info.node_id)
     };
-    ready_others(view).filter(lacks)
+    sources(view).filter(lacks)
+}
+
+/// The members that have the cluster's keys: the ready ones, or the leaving ones if no other is ready.
+pub(super) fn sources(view: &View) -> impl Iterator<Item = &Member> {
+    let is_joining = view.me().phase == Phase::Joining;
+    let phase = if is_joining && ready_others(view).next().is_none() { Phase::Leaving } else { Phase::Ready };
+    members(view).filter(move |member| !member.is_me && member.phase == phase)
 }
 
 /// The other members that may own slots and do not leave.
@@ -66,6 +73,9 @@ pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
 /// The reason to report if a live member has an incompatible protocol. Answers are then degraded, because that member
 /// may own the same keys.
 fn incompatible(view: &View) -> Option<String> {
+    if let Some((node_id, true)) = &view.too_old {
+        return Some(format!("{node_id} runs release 0.1.0: upgrade all hosts to 0.2.0 first; answers are degraded"));
+    }
     let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
     let mut incompatible = others.filter(|member| !is_compatible(member.info.protocol));
     incompatible.next().map(|member| {
@@ -74,113 +84,137 @@ fn incompatible(view: &View) -> Option<String> {
     })
 }
 
-/// The end of the lease: [`LEASE_MS`] after a quorum last vouched for this node. Successors wait longer than that. So
-/// if the members cannot hear this node, it loses the lease before a takeover, even if it still hears them.
-pub(super) fn may_lease_until(node: &Node, now: u64) -> u64 {
-    node.peers.quorum_answered_ago().map_or(0, |ago| now.saturating_sub(ago.as_millis() as u64) + LEASE_MS)
+/// How far this node has come, as the input of [`publish`].
+#[derive(Clone, Copy)]
+pub(super) struct Standing {
+    /// See [`super::joining::is_let_in`].
+    pub let_in: bool,
+    /// Milliseconds since the node's phase became ready.
+    pub ready_for_ms: u64,
 }
 
-/// Whether a quorum of the members is in the view and has answered lately.
-pub(super) fn hears_quorum(node: &Node, view: &View, now: u64) -> bool {
-    view.quorum && may_lease_until(node, now) > now
-}
-
-/// Publishes the state and renews the lease. Returns whether this node has joined, is ready and hears a quorum.
-pub(super) fn publish(
-    node: &Arc<Node>,
-    diagnosis: &mut Diagnosis,
-    view: &View,
+/// What the state and its reason follow from.
+struct Facts {
+    is_ready: bool,
     let_in: bool,
-    now: u64,
-    member_for_ms: u64,
-) -> bool {
-    let table = node.segment.table();
-    let held = table.holds_lease(now);
-    let was_ready = table.state() == NodeState::Ready;
-    // A new member takes the lease before it takes slots, so that it answers their first calls under it.
+    hears_quorum: bool,
+    holds_lease: bool,
+    is_ejected: bool,
+    incompatible: Option<String>,
+    faults: Vec<Fault>,
+}
+
+/// Renews the lease and publishes the state. Returns whether this node has joined, is ready and hears a quorum.
+pub(super) fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, standing: Standing) -> bool {
+    let (table, annex, now) = (node.segment.table(), node.segment.annex(), node.now_ms());
+    let (was_ready, is_ejected) = (table.state() == NodeState::Ready, node.was_ejected.load(Ordering::Relaxed));
     let owned = || (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Nobody);
-    let settled = view.me().phase == Phase::Ready && (was_ready || owned());
-    let lease_until = may_lease_until(node, now);
-    let heard = hears_quorum(node, view, now);
-    let able = view.refused.is_none() && settled && view.joined && heard;
-    let holds_lease = node.ownership.may_hold_lease(able, held);
-    // Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs
-    // does not hold this up for long.
-    let votes = || view.me().info.client || node.membership.lock().has_its_vote() || member_for_ms >= VOTE_TIMEOUT_MS;
-    let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
-    let may_begin = || (in_place() || member_for_ms >= MOVES_TIMEOUT_MS) && (holds_lease && votes() || !view.quorum);
-    let ready = settled && (was_ready || may_begin());
-    let incompatible = incompatible(view);
-    let waits_for = node.waits_for.lock().as_ref().map(ToString::to_string);
-    let faults = diagnosis.faults(node, view, now);
-    let alive = faults.iter().find(|fault| fault.is_alive());
-    let (state, mut reason) = match (&view.refused, ready) {
-        (Some(why), _) => (NodeState::Alone, why.clone()),
-        // Hosts with another secret are alive, so the reason must not advise to forget them.
-        (None, false) if waits_for.is_some() && (view.joined || alive.is_none()) => {
-            (NodeState::Joining, waits_for.unwrap_or_default())
-        }
-        (None, false) if view.members.len() > 1 && view.members.iter().all(|member| member.info.client) => {
-            let advice = "start a server, or set ephpm_kv.role=member on some hosts";
-            (NodeState::Joining, format!("only clients have answered: {advice}; counting alone (degraded)"))
-        }
-        (None, false) if !view.joined => {
-            (NodeState::Joining, "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string())
-        }
-        (None, false) if incompatible.is_some() => (NodeState::Joining, incompatible.clone().unwrap_or_default()),
-        (None, false) if !let_in => (
-            NodeState::Joining,
-            format!("less than half of the members can be seen: joining when more are back{}", missing(node)),
-        ),
-        (None, false) => (NodeState::Joining, format!("catching up with the cluster{}", behind(node, view))),
-        (None, true) if !heard => (
-            NodeState::Ready,
-            format!("less than half of the members can be seen; answers are degraded{}", missing(node)),
-        ),
-        (None, true) if incompatible.is_some() => (NodeState::Ready, incompatible.clone().unwrap_or_default()),
-        (None, true) if !holds_lease => (
-            NodeState::Ready,
-            "confirming slot ownership with the members; answers are degraded until then".to_string(),
-        ),
-        (None, true) if !faults.is_empty() => (NodeState::Ready, "some answers are degraded".to_string()),
-        (None, true) => (NodeState::Ready, String::new()),
-    };
-    for fault in faults.iter().filter(|_| incompatible.is_none() && view.refused.is_none()) {
-        let longer = format!("{reason}; {}", fault.text);
-        if table.reason.fitted(&longer) == longer {
-            reason = longer;
-        }
+    // A new member takes the lease before it takes slots, so that it answers their first calls under it.
+    let settled = is_ejected || view.me().phase == Phase::Ready && (was_ready || owned());
+    let (hears_quorum, incompatible) = (node.peers.lease_left_ms() != 0, incompatible(view));
+    let able = settled && hears_quorum;
+    if !table.holds_lease(now) || awaited(node, view).next().is_some() {
+        annex.reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
     }
-    node.segment.annex().host_reason.set(Some(match state {
-        NodeState::Alone => Reason::Settings,
-        _ if incompatible.is_some() => Reason::OtherProtocol,
-        NodeState::Joining => alive.map_or(Reason::NotJoined, |fault| fault.reason),
-        _ if !heard => Reason::NoQuorum,
-        _ => faults.first().map_or(Reason::Moving, |fault| fault.reason),
-    }));
-    let lease = if holds_lease && incompatible.is_none() { lease_until } else { 0 };
-    if !held || awaited(node, view).next().is_some() {
-        node.segment.annex().reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
-    }
-    table.lease_until_ms.store(lease, Ordering::Release);
+    let holds_lease = node.ownership.renew_lease(able && incompatible.is_none());
+    let is_ready = settled && (was_ready || may_begin(node, view, holds_lease, standing.ready_for_ms));
+    let (faults, let_in) = (diagnosis.faults(node, view, now), standing.let_in);
+    let facts = Facts { is_ready, let_in, hears_quorum, holds_lease, is_ejected, incompatible, faults };
+
+    let (state, reason) = explain(node, view, &facts);
+    annex.host_reason.set(Some(label(state, &facts)));
     // The table truncates a long reason. Compare the truncated text, or it would differ every time.
     let reason = table.reason.fitted(&reason);
     let has_changed = table.state() != state || table.reason.get() != reason;
-    let is_brief = state == NodeState::Ready && able && faults.is_empty() && incompatible.is_none();
+    let is_brief = is_ready && able && facts.faults.is_empty() && facts.incompatible.is_none();
     diagnosis.log(state, reason, has_changed, is_brief, view.joined, now);
     if has_changed {
         table.set_state(state, reason);
     }
-    node.replicator.publish_complete();
-    if state != NodeState::Joining {
-        node.segment.annex().end_join_wait();
+    if is_ejected {
+        // Batches reach this host late or not at all, so its reads go to the owners.
+        table.set_complete(false, table.copies_dropped());
+    } else {
+        node.replicator.publish_complete();
     }
-    table.set_lease_status_held(lease != 0);
-    if lease != 0 && !held {
-        // With the lease back, diverged writes can be adopted or replayed.
-        node.store.rescan_dirty();
+    if state != NodeState::Joining {
+        annex.end_join_wait();
     }
     able
+}
+
+/// Ready means that calls get through, and that the cluster survives the death of a host. A member that hangs does not
+/// hold this up for long.
+fn may_begin(node: &Arc<Node>, view: &View, holds_lease: bool, ready_for_ms: u64) -> bool {
+    let votes = || view.me().info.client || node.membership.lock().has_its_vote() || ready_for_ms >= VOTE_TIMEOUT_MS;
+    let in_place = || (!view.quorum || owners_answer(node, view)) && node.ownership.is_settled();
+    let is_stranded =
+        || !view.quorum && (ready_for_ms >= MOVES_TIMEOUT_MS || node.membership.lock().vote().number != 0);
+    (in_place() || ready_for_ms >= MOVES_TIMEOUT_MS) && (holds_lease && votes() || is_stranded())
+}
+
+/// The state, and the reason for it.
+fn explain(node: &Node, view: &View, facts: &Facts) -> (NodeState, String) {
+    if let Some(why) = &view.refused {
+        return (NodeState::Alone, why.clone());
+    }
+    let (state, mut reason) = match facts.is_ready {
+        true => (NodeState::Ready, why_degraded(node, facts)),
+        false => (NodeState::Joining, why_joining(node, view, facts)),
+    };
+    for fault in facts.faults.iter().filter(|_| facts.incompatible.is_none()) {
+        let longer = format!("{reason}; {}", fault.text);
+        if node.segment.table().reason.fitted(&longer) == longer {
+            reason = longer;
+        }
+    }
+    (state, reason)
+}
+
+fn why_joining(node: &Node, view: &View, facts: &Facts) -> String {
+    let waits_for = node.waits_for.lock().as_ref().map(ToString::to_string);
+    // Hosts with another secret are alive, so the reason must not advise to forget them.
+    if let Some(waits_for) = waits_for.filter(|_| view.joined || !facts.faults.iter().any(Fault::is_alive)) {
+        waits_for
+    } else if let Some(incompatible) = &facts.incompatible {
+        incompatible.clone()
+    } else if view.members.len() > 1 && view.members.iter().all(|member| member.info.client) {
+        let advice = "start a server, or set ephpm_kv.role=member on some hosts";
+        format!("only clients have answered: {advice}; counting alone (degraded)")
+    } else if !view.joined {
+        "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string()
+    } else if !facts.let_in {
+        format!("less than half of the members can be seen: joining when more are back{}", missing(node))
+    } else {
+        format!("catching up with the cluster{}", behind(node, view))
+    }
+}
+
+fn why_degraded(node: &Node, facts: &Facts) -> String {
+    if !facts.hears_quorum {
+        format!("less than half of the members can be seen; answers are degraded{}", missing(node))
+    } else if let Some(incompatible) = &facts.incompatible {
+        incompatible.clone()
+    } else if facts.is_ejected {
+        "ejected, because this host misses deadlines or cannot be dialled: it works as a client".to_string()
+    } else if !facts.holds_lease {
+        "confirming slot ownership with the members; answers are degraded until then".to_string()
+    } else if !facts.faults.is_empty() {
+        "some answers are degraded".to_string()
+    } else {
+        String::new()
+    }
+}
+
+/// The reason in the metrics for an answer without the lease.
+fn label(state: NodeState, facts: &Facts) -> Reason {
+    match state {
+        NodeState::Alone => Reason::Settings,
+        _ if facts.incompatible.is_some() => Reason::OtherProtocol,
+        NodeState::Joining => facts.faults.iter().find(|it| it.is_alive()).map_or(Reason::NotJoined, |it| it.reason),
+        _ if !facts.hears_quorum => Reason::NoQuorum,
+        _ => facts.faults.first().map_or(Reason::Moving, |fault| fault.reason),
+    }
 }
 
 /// Whether every slot has an owner in the view.

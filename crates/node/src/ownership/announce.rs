@@ -15,7 +15,7 @@ use super::{IDLE_SCAN_EVERY, Ownership};
 use crate::replicator::{ranges_of, slots_of};
 
 /// Timeout of an announcement.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time between two reminders to a node that should claim slots from this one.
 const REMIND_EVERY: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ impl Ownership {
         self.link_up(node_id);
     }
 
-    fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<u64, Vec<u16>> {
+    pub(super) fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<u64, Vec<u16>> {
         let table = self.peers.table();
         let mut by_term: BTreeMap<u64, Vec<u16>> = BTreeMap::new();
         slots.for_each(|slot| by_term.entry(table.term(slot)).or_default().push(slot));
@@ -87,94 +87,13 @@ impl Ownership {
     }
 
     /// Records that a peer contests slots of this node. If this node should own them, it claims them again.
-    fn contest(&self, ranges: &[SlotRange]) {
+    pub(super) fn contest(&self, ranges: &[SlotRange]) {
         if ranges.is_empty() {
             return;
         }
         let mut inner = self.inner.lock();
         inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.peers.table().holds(*slot)));
         inner.stale = true;
-    }
-
-    /// Whether this node may hold the lease. `able`: it has joined and a quorum replies. `held`: its lease has not run
-    /// out. After a gap, every member must first confirm its slots. Another node may have taken them over, and a key
-    /// must not have two authoritative owners.
-    pub fn may_hold_lease(self: &Arc<Self>, able: bool, held: bool) -> bool {
-        let mut inner = self.inner.lock();
-        let lease = &mut inner.lease;
-        if !able || lease.held && !held {
-            lease.lose();
-        }
-        // A node without slots needs no confirmation.
-        lease.confirmed = lease.confirmed || able && !lease.asking && !self.holds_any();
-        if able && lease.confirmed {
-            lease.held = true;
-        } else if able && !lease.asking {
-            lease.asking = true;
-            let (ownership, round) = (self.clone(), lease.round);
-            tokio::spawn(async move {
-                let agreed = ownership.ask_for_confirmation().await;
-                let lease = &mut ownership.inner.lock().lease;
-                lease.asking = false;
-                lease.confirmed = agreed && lease.round == round;
-            });
-        }
-        lease.held
-    }
-
-    /// Announces all slots of this node to every member. Returns whether all agreed, and none sees a member that this
-    /// node does not see. That one may hold the lease for a slot that this node took over without a quorum.
-    async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
-        let view = self.peers.view();
-        let mut asked = tokio::task::JoinSet::new();
-        // A frozen slot counts too: it stays with this node if its handover fails.
-        let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
-        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
-            let announcements =
-                held.iter().map(|(term, slots)| Request::Announce { slots: ranges_of(slots), term: *term });
-            for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
-                let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-                asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
-            }
-        }
-        let mut confirmed = true;
-        while let Some(answer) = asked.join_next().await {
-            match answer {
-                Ok(Ok(Response::Announced { contested })) => {
-                    confirmed &= contested.is_empty();
-                    self.contest(&contested);
-                }
-                Ok(Ok(Response::Claimed { owners, .. })) => {
-                    confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
-                }
-                _ => confirmed = false,
-            }
-        }
-        // If the view has changed, a new member may not have been asked.
-        confirmed && self.sync_provisional(&view).await && self.peers.view().epoch == view.epoch
-    }
-
-    /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
-    /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
-    async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
-        let is_provisional = |slot: &u16| self.provisional().contains(*slot) && self.peers.table().holds(*slot);
-        let by_term = self.by_term((0..SLOTS as u16).filter(is_provisional));
-        if !view.quorum && !by_term.is_empty() {
-            return false;
-        }
-        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
-        let others: Vec<String> = others.map(|member| member.info.node_id.clone()).collect();
-        for (term, slots) in by_term {
-            let asked = self.collect_copies(&others, &ranges_of(&slots)).await;
-            if asked.is_none_or(|asked| asked.len() < others.len()) {
-                return false;
-            }
-            // In this order every key gets the term, also one that a thread begins during the walk.
-            slots.iter().for_each(|slot| self.provisional().set(*slot, false));
-            self.adopt_keys(&slots, term, true).await;
-            self.fetch_missing_values();
-        }
-        true
     }
 
     /// Announces all slots to the connected nodes that missed an announcement.
@@ -262,29 +181,36 @@ impl Ownership {
             }
         }
         if takes_over {
-            self.peers.has_taken_over(&peer.node_id);
+            self.peers.lease().lift_fences(&peer.node_id, self.peers.since_boot_ms());
         }
         if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
             // The peer may not know that this node owns them.
             self.announce_throttled(&peer.node_id);
         }
         if !superseded.is_empty() {
-            // This node did not know that it was replaced. Hinted handoff delivers its shares to the new owner.
+            // This node did not know that it was replaced.
             tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
-            let ownership = self.clone();
-            tokio::spawn(async move {
-                let origin = ownership.store.segment().origin();
-                let mark = |copy: &KeyState| {
-                    if has_share_of(copy, origin) {
-                        let _ = ownership.store.mark_pending(copy.key.as_key());
-                    }
-                };
-                ownership.visit(&superseded, mark).await;
-            });
+            self.hand_off_shares(superseded);
         }
         self.inner.lock().stale = true;
         self.peers.changed.notify_waiters();
         Response::Announced { contested: ranges_of(&contested) }
+    }
+
+    /// Has hinted handoff deliver this host's shares in `slots`, which it has lost without a handover.
+    pub(super) fn hand_off_shares(self: &Arc<Self>, slots: Vec<u16>) {
+        if slots.is_empty() {
+            return;
+        }
+        let (ownership, origin) = (self.clone(), self.store.segment().origin());
+        tokio::spawn(async move {
+            let mark = |copy: &KeyState| {
+                if has_share_of(copy, origin) {
+                    let _ = ownership.store.mark_pending(copy.key.as_key());
+                }
+            };
+            ownership.visit(&slots, mark).await;
+        });
     }
 }
 

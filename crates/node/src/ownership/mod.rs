@@ -6,13 +6,14 @@
 
 mod announce;
 mod large_values;
+mod renewal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_net::cluster::membership::{Member, View};
+use kv_net::cluster::View;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
@@ -25,15 +26,9 @@ use tokio::time::Instant;
 
 use crate::busy::until_free;
 use crate::hinted_handoff::HintedHandoff;
-use crate::peers::{Peers, TAKEOVER_MAX};
+use crate::lease::FENCE_MS;
+use crate::peers::Peers;
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
-
-/// Length of the lease, in milliseconds. PHP threads can give authoritative answers this long after their node is gone.
-pub const LEASE_MS: u64 = 1_000;
-
-/// A node that left the view this long ago no longer holds the lease. The margin is needed because that node may notice
-/// the partition a little later than its peers do.
-const LEASE_OVER_MS: u64 = LEASE_MS + 250;
 
 /// A takeover skips this many terms. Partitioned owners may have handed slots over while their leases ran out. Their
 /// writes in those terms must not outrank writes that a quorum confirms.
@@ -72,8 +67,9 @@ struct OwnershipState {
     eligible: Vec<String>,
     /// This node's index in `eligible`.
     self_index: Option<u16>,
-    /// When members left the view, in coarse monotonic milliseconds.
-    gone: BTreeMap<String, u64>,
+    /// The highest term that this node has claimed, and that term when it last released its slots.
+    highest_term: u64,
+    released_term: u64,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
     /// Whether something has changed since the last scan of the slots, and the time of that scan.
@@ -90,26 +86,6 @@ struct OwnershipState {
     misplaced_since: Option<Instant>,
     /// By node id: when [`Ownership::announce_throttled`] last announced to that node.
     announced_at: BTreeMap<String, Instant>,
-    lease: LeaseState,
-}
-
-/// Tracks whether this node may hold the lease.
-#[derive(Default)]
-struct LeaseState {
-    /// The node held the lease at the last check.
-    held: bool,
-    /// Every member has confirmed this node's slots.
-    confirmed: bool,
-    /// A round of confirmation is in progress.
-    asking: bool,
-    /// Grows when the lease is lost, so that replies from an earlier round are ignored.
-    round: u64,
-}
-
-impl LeaseState {
-    fn lose(&mut self) {
-        (self.held, self.confirmed, self.round) = (false, false, self.round + 1);
-    }
 }
 
 /// The members' combined replies to a claim.
@@ -138,7 +114,8 @@ impl Ownership {
             placement: None,
             eligible: Vec::new(),
             self_index: None,
-            gone: BTreeMap::new(),
+            highest_term: 0,
+            released_term: 0,
             contested: BTreeSet::new(),
             stale: true,
             scanned_at: Instant::now(),
@@ -148,7 +125,6 @@ impl Ownership {
             in_place: false,
             misplaced_since: None,
             announced_at: BTreeMap::new(),
-            lease: LeaseState::default(),
         };
         Self {
             store,
@@ -163,15 +139,8 @@ impl Ownership {
     }
 
     /// Applies a new view. Recomputes the placement if the eligible members have changed.
-    pub fn set_view(&self, before: &View, view: &View) {
-        let now_ms = self.store.clock().now_ms();
+    pub fn set_view(&self, view: &View) {
         let mut inner = self.inner.lock();
-        let has_left = |member: &&Member| !member.info.client && view.member(&member.info.node_id).is_none();
-        for member in before.members.iter().filter(has_left) {
-            inner.gone.insert(member.info.node_id.clone(), now_ms);
-        }
-        // Drop the nodes whose lease has run out, so that their slots can be claimed.
-        inner.gone.retain(|node_id, gone_ms| view.member(node_id).is_none() && now_ms < *gone_ms + LEASE_OVER_MS);
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
@@ -247,11 +216,9 @@ impl Ownership {
         let view = self.peers.view();
         let slots = self.to_claim();
         if slots.is_empty() {
-            let now_ms = self.store.clock().now_ms();
-            let mut inner = self.inner.lock();
-            inner.silent_since = None;
-            inner.gone.retain(|_, gone_ms| now_ms < *gone_ms + LEASE_OVER_MS);
-            return inner.gone.is_empty();
+            self.inner.lock().silent_since = None;
+            let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
+            return lease.just_gone(now_ms).next().is_none() && lease.knows_all_holders(now_ms);
         }
         let ranges = ranges_of(&slots);
         // Fetch large values before a handover, while the old owner can still serve them.
@@ -259,7 +226,7 @@ impl Ownership {
         self.prefetch_bytes(&handovers).await;
         let owners: BTreeMap<u16, (Owner, u64)> =
             slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
-        let asked_at = Instant::now();
+        let asked_ms = self.peers.since_boot_ms();
         let claims = self.claim_from_all(&view, &ranges).await;
         let slots = self.granted(slots, &claims);
         if slots.is_empty() {
@@ -277,8 +244,8 @@ impl Ownership {
             let agrees =
                 |node_id: &str| asked.contains(node_id) && claims.answered.iter().any(|other| other == node_id);
             sure = view.voters.is_quorum(|node_id| view.is_me(node_id) || agrees(node_id));
-            // The members keep that promise only for `TAKEOVER_MAX`.
-            sure &= asked_at.elapsed() < TAKEOVER_MAX / 2;
+            // The members keep that promise only while their fences last.
+            sure &= self.peers.since_boot_ms() - asked_ms < FENCE_MS / 2;
         }
         let table = self.peers.table();
         let Some(index) = table.self_index() else { return false };
@@ -299,7 +266,7 @@ impl Ownership {
         let known = claims.term.max(self.peers.highest_term(&slots));
         let is_takeover = orphans && sure;
         let unseen = if is_takeover && known != 0 { TERMS_UNSEEN << 32 } else { 0 };
-        let term = term_after(known + unseen, self.store.segment().origin());
+        let term = self.next_term(known + unseen);
         if is_takeover && !slots.is_empty() && !self.announce_to_quorum(&view, &ranges_of(&slots), term).await {
             return false;
         }
@@ -311,8 +278,7 @@ impl Ownership {
         // Include members that joined meanwhile: when they connected, these slots were not announced yet.
         let view = self.peers.view();
         // If this node was paused during the claim, another node may have taken the slots long ago.
-        let answered = self.peers.quorum_answered_ago().is_some_and(|ago| ago < Duration::from_millis(LEASE_MS));
-        sure &= view.quorum && answered;
+        sure &= self.peers.lease_left_ms() != 0;
         self.note_taken(&slots, sure);
         for slot in &slots {
             table.set_owner(*slot, Owner::Member(index), term);
@@ -328,6 +294,35 @@ impl Ownership {
         false
     }
 
+    /// The term of a claim: above `known`, and above the terms that this node has released.
+    fn next_term(&self, known: u64) -> u64 {
+        let mut inner = self.inner.lock();
+        let term = term_after(known.max(inner.released_term), self.store.segment().origin());
+        inner.highest_term = inner.highest_term.max(term);
+        term
+    }
+
+    /// Gives up all slots without a handover, because this member is ejected. Returns a term that none of them exceeds.
+    /// Announcements may not reach this host, so its calls go to the intended owners.
+    pub fn release_all(self: &Arc<Self>) -> u64 {
+        let (table, mut inner, mut released) = (self.peers.table(), self.inner.lock(), Vec::new());
+        let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
+        for slot in 0..SLOTS as u16 {
+            let (owner, term) = table.ownership(slot);
+            if table.holds(slot) {
+                inner.highest_term = inner.highest_term.max(term);
+                released.push(slot);
+            } else if owner != Owner::Nobody {
+                continue;
+            }
+            let wanted = inner.placement.as_ref().and_then(|placement| indexes[usize::from(placement.owner(slot)?)]);
+            table.set_owner(slot, wanted.map_or(Owner::Nobody, Owner::Member), term);
+        }
+        inner.released_term = inner.highest_term;
+        self.hand_off_shares(released);
+        inner.released_term
+    }
+
     /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
     /// and the node gives up the lease.
     fn note_taken(&self, slots: &[u16], sure: bool) {
@@ -338,10 +333,9 @@ impl Ownership {
             self.provisional().set(*slot, !sure);
         }
         if !sure {
-            inner.lease.lose();
             // PHP threads must see this now, not at the next renewal.
-            self.peers.table().lease_until_ms.store(0, Ordering::Release);
-            self.peers.table().set_lease_status_held(false);
+            self.peers.lease().lose();
+            self.peers.table().revoke_lease();
         }
     }
 
@@ -373,12 +367,14 @@ impl Ownership {
     /// The slots to claim. Those whose owner is gone, but whose lease may still run, are left out.
     fn to_claim(&self) -> Vec<u16> {
         let table = self.peers.table();
-        let now_ms = self.store.clock().now_ms();
+        let (may_hold_lease, knows_all): (Vec<u16>, bool) = {
+            let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
+            let just_gone = lease.just_gone(now_ms).filter_map(|node_id| table.index_of(node_id));
+            (just_gone.collect(), lease.knows_all_holders(now_ms))
+        };
         let mut inner = self.inner.lock();
         inner.contested.extend(self.peers.outranked_slots());
         inner.contested.retain(|slot| self.peers.table().holds(*slot));
-        let may_hold_lease = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_OVER_MS);
-        let may_hold_lease: Vec<u16> = may_hold_lease.filter_map(|(node_id, _)| table.index_of(node_id)).collect();
         let mut slots = Vec::new();
         for slot in 0..SLOTS as u16 {
             if !Self::should_own(&inner, slot) {
@@ -391,6 +387,7 @@ impl Ownership {
                     }
                 }
                 Owner::Member(index) if may_hold_lease.contains(&index) => {}
+                Owner::Nobody if !knows_all => {}
                 Owner::Frozen => {}
                 Owner::Member(_) | Owner::Nobody => slots.push(slot),
             }
@@ -403,7 +400,8 @@ impl Ownership {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
         // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
-        for member in view.members.iter().filter(|member| !member.is_me && (contested || !member.info.client)) {
+        let clients = view.members.iter().filter(|member| contested && member.info.client && !member.is_me);
+        for member in self.peers.consulted(view).into_iter().chain(clients) {
             let synced_to = || self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
             let Some(synced_to) = member.info.client.then_some(0).or_else(synced_to) else {
                 claims.silent.push(member.info.node_id.clone());
@@ -513,12 +511,9 @@ impl Ownership {
         node_ids.filter(|node_id| node_id != claimant).partition(|node_id| possible.contains(node_id))
     }
 
-    /// The nodes that may hold the lease by this node's vouching: those in the view, and those that have just left it.
     fn possible_lease_holders(&self) -> BTreeSet<String> {
-        let (view, now_ms) = (self.peers.view(), self.store.clock().now_ms());
-        let inner = self.inner.lock();
-        let lately = inner.gone.iter().filter(|(_, gone_ms)| now_ms < *gone_ms + LEASE_MS).map(|(node_id, _)| node_id);
-        view.members.iter().map(|member| &member.info.node_id).chain(lately).cloned().collect()
+        let view = self.peers.view();
+        self.peers.lease().possible_holders(&view, self.peers.since_boot_ms())
     }
 
     /// Serves a claim. If `peer` should own the slots, freezes this node's part of them, flushes it and releases it.
@@ -534,7 +529,10 @@ impl Ownership {
         let me = self.peers.view().me().info.node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
         let term = self.peers.highest_term(&slots);
-        if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen) {
+        let now_ms = self.peers.since_boot_ms();
+        let knows_all = self.peers.lease().knows_all_holders(now_ms);
+        let is_unclear = |owner| owner == Owner::Frozen || owner == Owner::Nobody && !knows_all;
+        if slots.iter().any(|slot| is_unclear(table.owner(*slot))) {
             return Response::NotOwner { owner: None, term };
         }
         let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
@@ -550,7 +548,9 @@ impl Ownership {
         }
         let (owners, gone) = self.other_owners(&peer.node_id, &slots);
         // If one of these owners returns during the takeover, this node must not vouch for it.
-        gone.iter().for_each(|node_id| self.peers.fence(node_id, &peer.node_id));
+        for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
+            self.peers.lease().fence(node_id, cell.generation.load(Ordering::Acquire), &peer.node_id, now_ms);
+        }
         if mine.is_empty() {
             return Response::Claimed { term, released: Vec::new(), owners };
         }

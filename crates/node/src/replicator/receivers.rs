@@ -202,7 +202,7 @@ impl Replicator {
     }
 
     pub(super) fn post(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
-        let (position, sent) = (batch.position, Instant::now());
+        let (position, sent, sent_ms) = (batch.position, Instant::now(), self.peers.since_boot_ms());
         let large = (0..).zip(&batch.copies).filter(|(_, copy)| is_large(scope, copy));
         let large: BTreeMap<u32, KeyBuf> = large.map(|(place, copy)| (place, copy.key.clone())).collect();
         let Ok(in_flight) = self.peers.send(node_id, Request::Replicate(batch)) else {
@@ -217,7 +217,7 @@ impl Replicator {
             let (mut acked, mut vouched) = (false, false);
             if let Ok(Ok(Response::Acked { full, vouches, shortage, .. })) = answer {
                 if vouches {
-                    replicator.peers.note_answer(&node_id, sent);
+                    replicator.peers.note_vouch(&node_id, sent_ms);
                 }
                 replicator.owe(shortage);
                 replicator.refused(&node_id, &full, &large);

@@ -451,7 +451,7 @@ fn a_provisional_owner_takes_no_lease_while_a_member_sees_the_previous_owner() {
     assert!(run.holds(far[0], run.workload.keys[0].slot), "no provisional takeover");
     // Only TCP keeps the owner in the view of the bridge. So the smaller side does not hear of it.
     run.play(Fault::Cut { lines: between(bridge, owner), data: false, gossip: true });
-    run.pass(500);
+    run.pass(1_200);
     run.play(Fault::Mend { lines: between(bridge, far) });
     let mut majority = order[..3].to_vec();
     majority.sort_unstable();

@@ -27,7 +27,8 @@ impl Samples {
         let holders: Vec<_> = holders
             .map(|(host, machine, process)| {
                 let vote = process.node.membership.lock().vote().clone();
-                let voters: Vec<String> = vote.voters.into_iter().filter(|_| vote.number != 0).collect();
+                let voters: Vec<String> =
+                    vote.voters.into_iter().filter(|_| vote.number != 0).map(|it| it.node_id).collect();
                 (host, machine.segment.table(), Order::new(&voters))
             })
             .collect();

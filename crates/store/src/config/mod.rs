@@ -148,6 +148,8 @@ pub struct Config {
     pub join_wait_ms: u64,
     /// `ephpm_kv.two_host_failover`
     pub two_host_failover: bool,
+    /// `ephpm_kv.failover_after`, in seconds; 0: never.
+    pub failover_after_s: u64,
     /// `ephpm_kv.namespace`
     pub namespace: String,
     /// `ephpm_kv.session_lock_ttl`, in seconds; 0: sessions are not locked.
@@ -214,6 +216,7 @@ impl Default for Config {
             leave_timeout_ms: 2000,
             join_wait_ms: 2000,
             two_host_failover: false,
+            failover_after_s: 0,
             namespace: String::new(),
             session_lock_ttl_s: 30,
             session_lock_wait_s: 10,

@@ -145,7 +145,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 }
 
 /// All settings except the log level and the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
+static PLAIN: [Setting; 29] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory", "64M", "size of the host segment", "4M to 64G",
@@ -160,6 +160,8 @@ static PLAIN: [Setting; 28] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.join_wait_ms, parse::integer(value, 0..=60_000));
     "two_host_failover", "0", "whether each of two hosts takes over when the other is silent, also over a cut link", "1 or 0",
         |draft, value| put(&mut draft.config.two_host_failover, parse::switch(value));
+    "failover_after", "0", "seconds after which the survivors go on without a majority, also over a cut link; 0: never", "0, or 5 to 86400",
+        |draft, value| put(&mut draft.config.failover_after_s, parse::integer(value, 0..=86_400).filter(|s| !(1..5).contains(s)));
     "node_id", "", "stable identity of this host; empty for host name and port",
         "1 to 64 printable ASCII characters without spaces, or empty",
         |draft, value| {

@@ -73,6 +73,12 @@ pub struct Annex {
     pub successor_hash: AtomicU64,
     /// The origin of another segment that is kept open for as long as a process has this one.
     pub kept_origin: AtomicU64,
+    /// 1 while the node leaves, and stays beyond its timeout because another member is taking its slots.
+    pub is_handing_over: AtomicU64,
+    /// `ephpm_kv_ejections_total`
+    pub ejections: AtomicU64,
+    /// Keys whose last copy has gone before this host had it.
+    pub lost_keys: AtomicU64,
     /// The vote of the segment's member, for the next node. Layout 7 has a part of its store here.
     pub vote: KeptText<28_000>,
 }

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use super::published::{Bytes, Text};
+use crate::clock::{Clock, Moment};
 pub use crate::config::host_id::NODE_ID_LEN_MAX;
 use crate::config::secret::{KEY_LEN, Keyring, SECRETS_MAX, SecretKey};
 
@@ -26,6 +27,9 @@ const RETIRED: u64 = u64::MAX;
 
 /// A running node takes back an ended lease within this time, in milliseconds. It checks at least every 100 ms.
 const TAKE_BACK_MS: u64 = 150;
+
+/// No lease is longer, in milliseconds. If it seems to be, the wall clock was set back.
+const LEASE_MAX_MS: u32 = 2_000;
 
 /// This host holds the lease.
 const LEASE_HELD: u32 = 0;
@@ -129,6 +133,8 @@ pub struct Table {
     pub lease_until_ms: AtomicU64,
     /// [`LEASE_HELD`], [`LEASE_LOST`] or [`ISOLATED`].
     lease_status: AtomicU32,
+    /// The lower half of the lease's end on the wall clock; 0: the clock is manual.
+    lease_until_wall_ms: AtomicU32,
     /// Number of the view that the slots were computed from.
     pub epoch: AtomicU64,
     /// This node's generation (boot time in nanoseconds); 0 before the first start.
@@ -138,6 +144,8 @@ pub struct Table {
     state: AtomicU32,
     /// Index of this node in `members`, plus one; 0 while unknown.
     self_index: AtomicU32,
+    /// The lower half of the lease's end in milliseconds since boot.
+    lease_until_boot_ms: AtomicU32,
     /// The config hash of the latest process family. A node with another hash exits, so that a new one can start.
     pub wanted_config_hash: AtomicU64,
     /// Coarse monotonic milliseconds before which no process starts a node again.
@@ -177,6 +185,11 @@ impl MemberCell {
     /// In the view.
     pub fn is_present(&self) -> bool {
         self.presence.load(Ordering::Acquire) == 1
+    }
+
+    /// In the view, or out of it without an orderly leave.
+    pub fn may_be_running(&self) -> bool {
+        matches!(self.presence.load(Ordering::Acquire), 1 | 2)
     }
 
     /// Whether calls to it are sent: it is in the view and its breaker is closed.
@@ -349,7 +362,41 @@ impl Table {
     /// Whether an inline operation at `now_ms` holds the lease.
     #[inline]
     pub fn holds_lease(&self, now_ms: u64) -> bool {
-        now_ms < self.lease_until_ms.load(Ordering::Acquire)
+        now_ms < self.lease_until_ms.load(Ordering::Acquire) && !self.has_slept_past_lease()
+    }
+
+    /// The monotonic clock stands still during a suspend. The clock since boot does not, but takes longer to read. So it
+    /// is read only if the coarse wall clock is past the lease's end, which may also mean that it was set.
+    #[inline]
+    fn has_slept_past_lease(&self) -> bool {
+        let is_past = |now_ms: u64, until_ms: u32| (now_ms as u32).wrapping_sub(until_ms) < 1 << 31;
+        let until_wall_ms = self.lease_until_wall_ms.load(Ordering::Relaxed);
+        until_wall_ms != 0
+            && !(1..=LEASE_MAX_MS).contains(&until_wall_ms.wrapping_sub(Clock::System.wall_ms() as u32))
+            && is_past(Clock::System.since_boot_ms(), self.lease_until_boot_ms.load(Ordering::Relaxed))
+    }
+
+    /// Lets this host hold the lease for `length_ms` from `begin`.
+    pub fn grant_lease(&self, begin: Moment, length_ms: u64) {
+        if let Some((wall_ms, since_boot_ms)) = begin.system_ms {
+            self.lease_until_boot_ms.store((since_boot_ms + length_ms) as u32, Ordering::Relaxed);
+            self.lease_until_wall_ms.store(((wall_ms + length_ms) as u32).max(1), Ordering::Relaxed);
+        }
+        self.lease_until_ms.store(begin.now_ms + length_ms, Ordering::Release);
+        self.set_lease_status_held(true);
+    }
+
+    /// Ends the lease now.
+    pub fn revoke_lease(&self) {
+        self.lease_until_ms.store(0, Ordering::Release);
+        self.set_lease_status_held(false);
+    }
+
+    /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
+    /// were any.
+    pub fn disown(&self, index: u16, term: u64) -> bool {
+        let is_owned = |slot: &u16| self.owner(*slot) == Owner::Member(index) && self.term(*slot) <= term;
+        (0..SLOTS as u16).filter(is_owned).map(|slot| self.set_owner(slot, Owner::Nobody, self.term(slot))).count() != 0
     }
 
     /// Whether the node has stopped renewing its lease without taking it back: it is stuck, or dead.

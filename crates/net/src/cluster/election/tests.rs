@@ -16,7 +16,8 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
             count += 1;
             xxhash_rust::xxh3::xxh3_64_with_seed(&count.to_le_bytes(), seed) as usize % limit
         };
-        let first = Vote::new(1, NAMES[..3].iter().map(|name| name.to_string()).collect());
+        let voters = NAMES.map(|name| Voter { node_id: name.into(), id: 1 });
+        let first = Vote::new(1, voters[..3].iter().cloned().collect());
         let mut nodes = NAMES.map(|_| Election { vote: first.clone(), ..Election::default() });
         let mut heard = NAMES.map(|_| NAMES.map(|_| first.clone()));
         let (mut sees, mut chosen) = ([[true; 6]; 6], BTreeMap::new());
@@ -30,7 +31,7 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
                 heard[me][from] = Vote::parse(&nodes[from].vote.to_string()).expect("its own text");
             }
             let elector = |at: usize| Elector {
-                node_id: NAMES[at],
+                voter: &voters[at],
                 phase: Phase::Ready,
                 present: sees[me][at],
                 vote: &heard[me][at],
@@ -38,7 +39,7 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
             let others: Vec<Elector<'_>> = (0..6).filter(|at| *at != me).map(elector).collect();
             let (now_ms, before) = (step * 100, nodes[me].vote.clone());
             let facts = Facts {
-                node_id: NAMES[me],
+                voter: &voters[me],
                 phase: Phase::Ready,
                 in_sync_ms: Some(now_ms),
                 has_lease: true,
@@ -46,7 +47,7 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
                 knows_the_dead: false,
                 now_ms,
             };
-            nodes[me].follow(Some(NAMES[me]), &others, BTreeSet::new());
+            nodes[me].follow(Some(&voters[me]), &others, BTreeSet::new());
             nodes[me].take_part(facts, &others);
             let Vote { number, voters, .. } = &nodes[me].vote;
             assert_eq!(chosen.entry(*number).or_insert_with(|| voters.clone()), voters, "seed {seed}, set {number}");
@@ -66,5 +67,7 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
 /// Whether node `at` has a quorum among the nodes of `side` (a bit mask) that vouch for it.
 fn is_quorum_for(nodes: &[Election], at: usize, side: u8) -> bool {
     let vouches = |other: usize| side & 1 << other != 0 && (other == at || !nodes[other].is_outdated(&nodes[at].vote));
-    nodes[at].voters(|_| true).is_quorum(|node_id| NAMES.iter().position(|name| *name == node_id).is_some_and(vouches))
+    nodes[at]
+        .voters(|_| Some(1))
+        .is_quorum(|node_id| NAMES.iter().position(|name| *name == node_id).is_some_and(vouches))
 }

@@ -11,7 +11,9 @@ use tokio::sync::{Notify, watch};
 
 use super::{GossipConfig, PublishedState};
 use crate::cluster::gossip_peer::{GossipPeer, GossipState, Phase};
-use crate::cluster::schema::{CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, parse_peer};
+use crate::cluster::schema::{
+    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, VOTE_BY_NAME, VOTER_ID, parse_peer,
+};
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
 
@@ -73,11 +75,13 @@ impl GossipTask {
         };
         let role = if cfg.client { CLIENT } else { MEMBER };
         let mut state = vec![
+            (VOTER_ID.to_owned(), format!("{:x}", cfg.voter_id)),
             (ROLE.to_owned(), role.to_owned()),
             (ORIGIN.to_owned(), format!("{:x}", cfg.origin)),
             (PROTOCOL.to_owned(), cfg.protocol.to_string()),
             (GENERATION.to_owned(), cfg.generation.to_string()),
             (VOTE.to_owned(), published.vote.to_string()),
+            (VOTE_BY_NAME.to_owned(), published.vote.by_name()),
         ];
         state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Keys travel in this order. The phase is last, so a peer that has the phase has all keys.
@@ -108,7 +112,7 @@ impl GossipTask {
         let votes = Arc::new(Notify::new());
         let subscribe = |chitchat: &mut chitchat::Chitchat| {
             let votes = votes.clone();
-            chitchat.subscribe_event(VOTE, move |_| votes.notify_one()).forever();
+            chitchat.subscribe_event(VOTE_BY_NAME, move |_| votes.notify_one()).forever();
         };
         self.handle.with_chitchat(subscribe).await;
         votes
@@ -124,7 +128,11 @@ impl GossipTask {
     }
 
     pub async fn publish_vote(&self, vote: &Vote) {
-        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(VOTE, vote)).await;
+        let publish = |chitchat: &mut chitchat::Chitchat| {
+            chitchat.self_node_state().set(VOTE, vote);
+            chitchat.self_node_state().set(VOTE_BY_NAME, vote.by_name());
+        };
+        self.handle.with_chitchat(publish).await;
     }
 
     pub async fn publish_number(&self, name: &str, value: u64) {
@@ -162,7 +170,7 @@ fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
     Some(Seen { peer, task_generation: id.generation_id })
 }
 
-/// Builds a gossip state from `seen`. The caller sets `seeds_silent`.
+/// Builds a gossip state from `seen`. The caller adds which seeds are heard.
 pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> GossipState {
     // Prefer a live generation to a newer dead one: a clock that was set back makes a restart look older.
     let better = |a: &Seen, b: &Seen| (a.peer.live, a.task_generation) > (b.peer.live, b.task_generation);
@@ -183,7 +191,7 @@ pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool
         peers: others.into_iter().map(|seen| seen.peer.clone()).collect(),
         namesakes: own.into_iter().map(|seen| &seen.peer).filter(|peer| peer.live && !is_me(peer)).cloned().collect(),
         seeds_are_me,
-        seeds_silent: false,
+        ..GossipState::default()
     }
 }
 
@@ -200,6 +208,7 @@ mod tests {
                 address: ([127, 0, 0, 1], port).into(),
                 client: false,
                 origin: 1,
+                voter_id: 1,
                 protocol: 1,
             },
             phase: Phase::Ready,
@@ -220,6 +229,7 @@ mod tests {
             seeds: vec![],
             interval_ms: 100,
             origin: 1,
+            voter_id: 1,
             client: false,
             protocol: 1,
             seals: None,

@@ -32,6 +32,7 @@ fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConf
         seeds: seeds.iter().map(|seed| HostPort { host: seed.ip().to_string(), port: seed.port() }).collect(),
         interval_ms: INTERVAL_MS,
         origin: u64::from(address.port()),
+        voter_id: 1,
         client: false,
         protocol: 1,
         seals: Some(Arc::new(Seals::new(&keys("hush").unwrap()))),
@@ -222,6 +223,7 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
             address: gossip.advertise(),
             client: false,
             origin: u64::from(gossip.advertise().port()),
+            voter_id: 1,
             protocol: 1,
         };
         let mut membership = Membership::new(me, true);

@@ -1,6 +1,7 @@
 //! Tests the view: joining, liveness, quorum and duplicate node ids.
 
 use super::*;
+use crate::cluster::{Vote, Voter};
 
 const GENERATION: u64 = 100;
 
@@ -15,6 +16,7 @@ fn me(node_id: &str) -> NodeInfo {
         address: address(1),
         client: false,
         origin: 1,
+        voter_id: 1,
         protocol: 1,
     }
 }
@@ -28,13 +30,37 @@ fn node(node_id: &str, port: u16) -> GossipPeer {
             address: address(port),
             client: false,
             origin: port.into(),
+            voter_id: 1,
             protocol: 1,
         },
         phase: Phase::Ready,
         live: true,
         numbers: Arc::default(),
-        vote: None,
+        vote: Some(Arc::default()),
     }
+}
+
+/// The voter set with this number. Each character is a node id.
+fn set(number: u64, node_ids: &str) -> Vote {
+    Vote::new(number, node_ids.chars().map(|node_id| Voter { node_id: node_id.into(), id: 1 }).collect())
+}
+
+fn with_vote(vote: Vote, peer: GossipPeer) -> GossipPeer {
+    GossipPeer { vote: Some(vote.into()), ..peer }
+}
+
+/// A host that has come back without its segment.
+fn replaced(mut peer: GossipPeer) -> GossipPeer {
+    (peer.info.generation, peer.info.voter_id, peer.phase) = (200, 200, Phase::Joining);
+    peer
+}
+
+/// Node `b`, ready, with this voter set.
+fn member_of(node_ids: &str) -> Membership {
+    let mut membership = Membership::new(me("b"), true);
+    membership.set_phase(Phase::Ready);
+    membership.resume(set(1, node_ids));
+    membership
 }
 
 fn as_client(mut peer: GossipPeer) -> GossipPeer {
@@ -58,13 +84,7 @@ fn dead(peer: GossipPeer) -> GossipPeer {
 
 fn seen(peers: impl Into<Vec<GossipPeer>>) -> GossipState {
     let peers = peers.into();
-    GossipState {
-        heard_anyone: peers.iter().any(|s| s.live),
-        peers,
-        namesakes: vec![],
-        seeds_are_me: false,
-        seeds_silent: false,
-    }
+    GossipState { heard_anyone: peers.iter().any(|s| s.live), peers, ..GossipState::default() }
 }
 
 fn namesakes(peers: impl Into<Vec<GossipPeer>>) -> GossipState {
@@ -81,8 +101,7 @@ fn owners(view: &View) -> Vec<&str> {
 
 /// Node `b`, ready, in a cluster with `a` and `c`, all alive at time 0.
 fn three() -> Membership {
-    let mut membership = Membership::new(me("b"), true);
-    membership.set_phase(Phase::Ready);
+    let mut membership = member_of("abc");
     membership.observe(&seen([node("a", 2), node("c", 3)]), 0);
     assert_eq!(ids(&membership.view(0)), ["a", "b", "c"]);
     assert!(membership.view(0).quorum);
@@ -99,16 +118,17 @@ fn declare_dead(membership: &mut Membership, gossip_state: &GossipState, node_id
 fn a_cluster_of_one_is_joined_at_once() {
     let mut membership = Membership::new(me("b"), false);
     assert!(membership.view(0).joined);
+    membership.elect(false, &|| false, 0);
     assert!(!membership.view(0).quorum, "not ready yet");
     membership.set_phase(Phase::Ready);
+    membership.elect(false, &|| false, 0);
     assert!(membership.view(0).quorum);
     assert_eq!(owners(&membership.view(0)), ["b"]);
 }
 
 #[test]
 fn a_node_with_seeds_has_no_quorum_until_a_peer_is_live() {
-    let mut membership = Membership::new(me("b"), true);
-    membership.set_phase(Phase::Ready);
+    let mut membership = member_of("b");
     membership.observe(&seen([dead(node("a", 2))]), 0);
     let view = membership.view(0);
     assert!(!view.joined && !view.quorum);
@@ -141,10 +161,7 @@ fn a_member_has_joined_once_it_sees_a_ready_client() {
 
 #[test]
 fn a_member_founds_no_cluster_with_a_client_that_has_known_several_voters() {
-    let client = |voters: &str| {
-        let vote = crate::cluster::Vote::new(0, voters.chars().map(String::from).collect());
-        seen([as_client(GossipPeer { vote: Some(vote.into()), ..node("x", 3) })])
-    };
+    let client = |voters: &str| seen([as_client(with_vote(set(0, voters), node("x", 3)))]);
     for (voters, joined) in [("", true), ("a", true), ("b", true), ("bc", false), ("acd", false)] {
         let mut membership = Membership::new(me("b"), true);
         membership.observe(&client(voters), 0);
@@ -293,8 +310,7 @@ fn the_minority_of_a_partition_has_no_quorum() {
 #[test]
 fn at_exactly_half_the_lowest_node_id_decides() {
     for (other, expected) in [("a", false), ("c", true)] {
-        let mut membership = Membership::new(me("b"), true);
-        membership.set_phase(Phase::Ready);
+        let mut membership = member_of(&format!("b{other}"));
         membership.observe(&seen([node(other, 2)]), 0);
         declare_dead(&mut membership, &seen([]), &[other], 1);
         assert_eq!(membership.view(1).quorum, expected, "{other} is gone");
@@ -307,12 +323,13 @@ fn exactly_one_side_of_a_partition_has_the_quorum() {
         for mask in 0..1_u16 << size {
             let others = |of: u16, alive: &dyn Fn(u16) -> bool| -> Vec<GossipPeer> {
                 let ids = (0..size).filter(|other| *other != of);
-                ids.map(|id| GossipPeer { live: alive(id), ..node(&format!("n{id}"), id + 10) }).collect()
+                ids.map(|id| GossipPeer { live: alive(id), ..node(&id.to_string(), id + 10) }).collect()
             };
             let side = |id: u16| mask >> id & 1;
             let mut quorate = [0, 0];
             for id in 0..size {
-                let mut membership = Membership::new(me(&format!("n{id}")), size > 1);
+                let mut membership = Membership::new(me(&id.to_string()), size > 1);
+                membership.resume(set(1, &"0123456"[..size.into()]));
                 membership.set_phase(Phase::Ready);
                 membership.observe(&seen(others(id, &|_| true)), 0);
                 membership.observe(&seen(others(id, &|other| side(other) == side(id))), 1);
@@ -327,61 +344,6 @@ fn exactly_one_side_of_a_partition_has_the_quorum() {
             assert_ne!(quorate, [0, 0]);
         }
     }
-}
-
-#[test]
-fn a_graceful_leave_keeps_the_quorum() {
-    let mut membership = three();
-    let leaving = |id, port| GossipPeer { phase: Phase::Leaving, ..node(id, port) };
-    membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 1);
-    membership.set_in_sync(Some(1 + PROPAGATION_MS));
-    declare_dead(
-        &mut membership,
-        &seen([dead(leaving("a", 2)), dead(leaving("c", 3))]),
-        &["a", "c"],
-        2 + PROPAGATION_MS,
-    );
-    let view = membership.view(2 + PROPAGATION_MS);
-    assert_eq!(ids(&view), ["b"]);
-    assert!(view.quorum);
-}
-
-/// Node a leaves. It has confirmed writes with c that b may lack.
-#[test]
-fn a_leaving_member_votes_until_all_others_have_replied() {
-    let leaving = || GossipPeer { phase: Phase::Leaving, ..node("a", 2) };
-    let voters = |membership: &mut Membership, now_ms| membership.view(now_ms).voters.clone();
-    let all = ["a", "b", "c"].map(String::from).into_iter().collect();
-    let rest = ["b", "c"].map(String::from).into_iter().collect();
-    let mut membership = three();
-    for (as_of_ms, now_ms) in [(None, 1_000), (Some(900), 1_100), (Some(1_000 + PROPAGATION_MS - 1), 1_300)] {
-        membership.set_in_sync(as_of_ms);
-        membership.observe(&seen([leaving(), node("c", 3)]), now_ms);
-        assert_eq!(voters(&mut membership, now_ms), all, "{as_of_ms:?}");
-    }
-    membership.set_in_sync(Some(1_000 + PROPAGATION_MS));
-    membership.observe(&seen([leaving(), node("c", 3)]), 1_400);
-    assert_eq!(voters(&mut membership, 1_400), rest);
-    // A missing member has not replied either.
-    let mut membership = three();
-    membership.set_in_sync(Some(5_000));
-    declare_dead(&mut membership, &seen([node("a", 2), dead(node("c", 3))]), &["c"], 1_000);
-    membership.observe(&seen([leaving(), dead(node("c", 3))]), 5_000);
-    membership.set_in_sync(Some(9_000));
-    membership.observe(&seen([leaving(), dead(node("c", 3))]), 9_000);
-    assert_eq!(voters(&mut membership, 9_000), all);
-}
-
-#[test]
-fn that_a_node_was_leaving_may_be_learnt_after_its_death() {
-    let mut membership = three();
-    let leaving = |id, port| dead(GossipPeer { phase: Phase::Leaving, ..node(id, port) });
-    declare_dead(&mut membership, &seen([dead(node("a", 2)), dead(node("c", 3))]), &["a", "c"], 1);
-    assert!(!membership.view(1).quorum);
-    membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 2);
-    membership.set_in_sync(Some(2 + PROPAGATION_MS));
-    membership.observe(&seen([leaving("a", 2), leaving("c", 3)]), 2 + PROPAGATION_MS);
-    assert!(membership.view(2 + PROPAGATION_MS).quorum);
 }
 
 #[test]
@@ -406,8 +368,8 @@ fn a_leave_across_a_partition_gives_the_minority_no_quorum() {
 fn the_missing_are_remembered_for_ten_minutes() {
     let mut membership = three();
     declare_dead(&mut membership, &seen([]), &["a", "c"], 1_000);
-    assert!(!membership.view(REMEMBER_MS - 1).quorum, "last alive at 0");
-    assert!(membership.view(REMEMBER_MS).quorum);
+    assert!(membership.view(REMEMBER_MS - 1).misses_anyone(), "last alive at 0");
+    assert!(!membership.view(REMEMBER_MS).misses_anyone());
     membership.observe(&seen([]), REMEMBER_MS);
     assert!(membership.lost().is_empty());
 }
@@ -423,7 +385,7 @@ fn clients_and_the_joining_count_neither_way() {
 }
 
 #[test]
-fn a_default_voter_still_counts_after_a_restart() {
+fn a_voter_still_counts_after_a_restart_of_its_node() {
     let mut membership = three();
     let restarted = with_generation(200, GossipPeer { phase: Phase::Joining, ..node("a", 2) });
     membership.observe(&seen([restarted.clone(), node("c", 3)]), 1);
@@ -434,12 +396,57 @@ fn a_default_voter_still_counts_after_a_restart() {
 }
 
 #[test]
+fn a_host_that_comes_back_empty_gives_no_quorum() {
+    let mut membership = three();
+    declare_dead(&mut membership, &seen([replaced(node("a", 2))]), &["c"], 1);
+    assert_eq!(ids(&membership.view(1)), ["a", "b"]);
+    assert!(!membership.view(1).quorum, "c may have writes that the old a has confirmed");
+    membership.forget(&["c".to_owned()]).unwrap();
+    assert_eq!(*membership.vote(), set(3, "b"));
+}
+
+#[test]
+fn founders_have_no_quorum_until_all_agree() {
+    let mut membership = Membership::new(me("b"), true);
+    membership.set_phase(Phase::Ready);
+    let mut elect = |a: Vote, c_is_live: bool, now_ms| {
+        let c = GossipPeer { live: c_is_live, ..node("c", 3) };
+        declare_dead(&mut membership, &seen([with_vote(a, node("a", 2)), c]), &["c"], now_ms);
+        membership.elect(false, &|| false, now_ms);
+        (membership.vote().clone(), membership.view(now_ms).quorum)
+    };
+    assert_eq!(elect(set(0, "abc"), true, 0), (set(0, "abc"), false));
+    assert_eq!(elect(set(0, "ab"), false, 9_999), (set(0, "abc"), false), "c may have agreed with others");
+    assert_eq!(elect(set(0, "ab"), false, 10_000), (set(1, "ab"), true));
+}
+
+#[test]
+fn a_vote_of_release_0_2_names_the_voters_that_this_node_knows() {
+    let mut old = with_vote(Vote::parse_by_name(&set(2, "abc").by_name()).unwrap(), node("a", 2));
+    old.info.voter_id = 0;
+    let mut membership = member_of("b");
+    membership.observe(&seen([old, replaced(node("c", 3))]), 0);
+    membership.elect(false, &|| false, 0);
+    assert_eq!(membership.vote().voters.iter().map(|voter| voter.id).collect::<Vec<_>>(), [0, 1, 200]);
+    assert_eq!(membership.vote().by_name(), "2\n\n\na\nb\nc\n");
+}
+
+#[test]
+fn a_node_of_release_0_1_is_in_no_view() {
+    let mut membership = three();
+    membership.observe(&seen([node("a", 2), node("c", 3), GossipPeer { vote: None, ..node("d", 4) }]), 1);
+    let view = membership.view(1);
+    assert_eq!((ids(&view), &view.too_old), (vec!["a", "b", "c"], &Some(("d".to_owned(), true))));
+}
+
+#[test]
 fn a_client_judges_by_the_members_it_sees() {
     let mut membership = Membership::new(NodeInfo { client: true, ..me("b") }, true);
     membership.set_phase(Phase::Ready);
     membership.observe(&seen([GossipPeer { phase: Phase::Joining, ..node("a", 2) }]), 0);
-    assert!(!membership.view(0).quorum, "there is no default voter");
-    membership.observe(&seen([node("a", 2), node("c", 3), node("d", 4)]), 1);
+    assert!(!membership.view(0).quorum, "there is no voter set");
+    membership.observe(&seen([with_vote(set(1, "acd"), node("a", 2)), node("c", 3), node("d", 4)]), 1);
+    membership.elect(false, &|| true, 1);
     assert!(membership.view(1).quorum);
     assert_eq!(owners(&membership.view(1)), ["a", "c", "d"]);
     declare_dead(&mut membership, &seen([node("c", 3)]), &["a", "d"], 2);
@@ -536,7 +543,7 @@ fn the_reply_time_of_a_quorum_is_that_of_its_oldest_reply() {
     assert_eq!(answered_by_quorum(&mut membership, 900, answered(Some(500), None)), Some(500));
     assert_eq!(answered_by_quorum(&mut membership, 900, answered(None, None)), None);
     // A member that is gone still counts: of four, half is enough only with the lowest node id.
-    membership.observe(&seen([node("a", 2), node("c", 3), node("d", 4)]), 1_000);
+    membership.resume(set(2, "abcd"));
     let both = |node_id: &str| if node_id == "a" { Some(500) } else { None };
     assert_eq!(answered_by_quorum(&mut membership, 1_100, both), Some(500));
     let other = |node_id: &str| if node_id == "c" { Some(500) } else { None };
@@ -544,7 +551,6 @@ fn the_reply_time_of_a_quorum_is_that_of_its_oldest_reply() {
     let three = |node_id: &str| if node_id == "a" { Some(100) } else { Some(500) };
     assert_eq!(answered_by_quorum(&mut membership, 1_100, three), Some(500));
     // Alone in its cluster.
-    let mut alone = Membership::new(me("b"), false);
-    alone.set_phase(Phase::Ready);
+    let mut alone = member_of("b");
     assert_eq!(answered_by_quorum(&mut alone, 700, |_| None), Some(700));
 }

@@ -1,10 +1,14 @@
-//! Computes the voters of a view: the agreed set, or the default voters while no set is agreed.
+//! Connects the election to the known nodes, and computes the voters of a view.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::{KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
-use crate::cluster::{Phase, Vote, Voters};
+use crate::cluster::{Vote, Voter, Voters};
+
+/// A founder that falls silent may have agreed to the first voter set. The others wait this many milliseconds for it.
+const FOUNDER_KEPT_MS: u64 = 10_000;
 
 impl Membership {
     /// Sets `ephpm_kv.two_host_failover`.
@@ -12,10 +16,9 @@ impl Membership {
         self.election.failover = failover;
     }
 
-    /// Goes on from the vote of this segment's previous node. Without it, this node could give a quorum to an earlier
-    /// voter set or to a new cluster, while the other voters have one behind a partition.
+    /// Goes on from the vote of the previous node with this node's voter id.
     pub fn resume(&mut self, vote: Vote) {
-        self.election.resume(vote);
+        self.election.vote = vote;
     }
 
     /// Lets this node found a cluster although no seed has answered.
@@ -25,38 +28,36 @@ impl Membership {
 
     /// The vote that this node publishes.
     pub fn vote(&self) -> &Vote {
-        self.election.vote()
+        &self.election.vote
     }
 
     /// Takes part in the agreement on the voter set. `slots_are_owned`: whether every slot has an owner in the view.
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
-        let default_voters = self.default_voters(now_ms);
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
-        let hosts = self.known.values().filter(|known| !known.peer.info.client);
-        // A host of a release without voter sets counts the default voters, and all hosts must count alike.
-        if hosts.clone().any(|known| known.peer.vote.is_none() && (known.default_voter || known.in_view())) {
-            return self.election.install(0, default_voters);
-        }
-        let others: Vec<Elector<'_>> = hosts.filter_map(elector).collect();
+        let members: Vec<_> =
+            self.members().map(|known| (known, known.peer.info.voter(), self.vote_of(known))).collect();
+        let others: Vec<Elector<'_>> = members
+            .iter()
+            .map(|(known, voter, vote)| Elector { voter, phase: known.peer.phase, present: known.in_view(), vote })
+            .collect();
         // A node that is refused as a duplicate must not vote.
-        let me = (!self.me.client && self.refused(now_ms).is_none()).then_some(self.me.node_id.as_str());
-        self.election.follow(me, &others, default_voters);
-        if let Some(node_id) = me {
+        let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
+        let founds = |known: &&KnownNode| {
+            !known.peer.phase.leaves() && (known.in_view() || now_ms < known.last_heard_ms + FOUNDER_KEPT_MS)
+        };
+        let founders = self.members().filter(founds).map(|known| known.peer.info.voter());
+        let mut election = self.election.clone();
+        election.follow(me.as_ref(), &others, founders.chain(me.clone()).collect());
+        if let Some(voter) = &me {
             // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
-            let in_force =
-                self.view.iter().flat_map(|view| &view.members).all(|member| self.is_present(&member.info.node_id));
+            let mut last = self.view.iter().flat_map(|view| &view.members);
+            let in_force = last.all(|member| self.is_present(&member.info.voter()));
             let slots_are_owned = &|| in_force && slots_are_owned();
-            let facts = Facts {
-                node_id,
-                phase: self.phase,
-                in_sync_ms: self.in_sync_ms,
-                has_lease,
-                slots_are_owned,
-                knows_the_dead,
-                now_ms,
-            };
-            self.election.take_part(facts, &others);
+            let (phase, in_sync_ms) = (self.phase, self.in_sync_ms);
+            let facts = Facts { voter, phase, in_sync_ms, has_lease, slots_are_owned, knows_the_dead, now_ms };
+            election.take_part(facts, &others);
         }
+        self.election = election;
     }
 
     /// Removes voters without a quorum, because an operator knows that they are dead. An error means no change.
@@ -66,65 +67,71 @@ impl Membership {
             return Err("this node is a client: call it on a member, as root or as the user of PHP".to_owned());
         }
         if number == 0 {
-            return Err("the hosts have agreed on no voter set: a dead host counts for 10 minutes".to_owned());
+            return Err("the hosts have agreed on no voter set yet".to_owned());
         }
         for node_id in node_ids {
-            if self.is_present(node_id) {
+            if self.id_in_view(node_id).is_some() {
                 return Err(format!("{node_id:?} is alive"));
             }
             if !self.missing().contains(node_id) {
                 return Err(format!("{node_id:?} is not a voter; the missing voters are {:?}", self.missing()));
             }
         }
-        voters.retain(|voter| !node_ids.contains(voter));
-        voters.insert(self.me.node_id.clone());
+        let is_replaced = |voter: &Voter| self.id_in_view(&voter.node_id).is_some_and(|id| id != voter.id);
+        voters.retain(|voter| !node_ids.contains(&voter.node_id) && !is_replaced(voter));
+        if voters.is_empty() {
+            let present = self.members().filter(|known| known.in_view() && !known.peer.phase.leaves());
+            voters.extend(present.map(|known| known.peer.info.voter()).chain([self.me.voter()]));
+        }
         // The next number may belong to a ballot that the dead hosts have decided.
-        self.election.install(number.saturating_add(2), voters);
+        self.election.vote = Vote::new(number.saturating_add(2), voters);
         Ok(())
     }
 
     /// Whether this node is a voter and no dead voter awaits removal. Then the set is prepared for the next death.
     pub fn has_its_vote(&self) -> bool {
-        self.vote().voters.contains(&self.me.node_id) && (!self.election.can_shrink() || self.missing().is_empty())
+        let is_voter = self.vote().number != 0 && self.vote().voters.contains(&self.me.voter());
+        is_voter && (!self.election.can_shrink() || self.missing().is_empty())
     }
 
-    /// The voters that are not in the view.
+    /// The node ids of the voters whose hosts are not in the view.
     pub fn missing(&self) -> Vec<String> {
-        self.election.names().filter(|voter| !self.is_present(voter)).cloned().collect()
+        let node_ids = self.election.candidates().map(|voter| &voter.node_id);
+        node_ids.filter(|node_id| self.id_in_view(node_id).is_none()).cloned().collect()
     }
 
-    pub(super) fn voters(&mut self, now_ms: u64) -> Voters {
-        if self.vote().number == 0 {
-            self.election.install(0, self.default_voters(now_ms));
-        }
-        self.election.voters(|node_id| self.is_present(node_id))
+    pub(super) fn voters(&self) -> Voters {
+        self.election.voters(|node_id| self.id_in_view(node_id))
     }
 
     pub(super) fn outdated(&self) -> BTreeSet<String> {
-        let members = self.known.values().filter(|known| known.in_view() && !known.peer.info.client);
-        let outdated = members.filter_map(elector).filter(|member| self.election.is_outdated(member.vote));
-        outdated.map(|member| member.node_id.to_owned()).collect()
+        let is_outdated = |known: &&KnownNode| known.in_view() && self.election.is_outdated(&self.vote_of(known));
+        self.members().filter(is_outdated).map(|known| known.peer.info.node_id.clone()).collect()
     }
 
-    fn is_present(&self, node_id: &str) -> bool {
-        node_id == self.me.node_id || self.known.get(node_id).is_some_and(KnownNode::in_view)
+    fn members(&self) -> impl Iterator<Item = &KnownNode> {
+        self.known.values().filter(|known| !known.peer.info.client)
     }
 
-    fn default_voters(&self, now_ms: u64) -> BTreeSet<String> {
-        let mine = (self.phase == Phase::Ready && !self.me.client).then_some(&self.me.node_id);
-        let remembered =
-            |known: &&KnownNode| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
-        let others = self.known.values().filter(|known| known.default_voter).filter(remembered);
-        others.map(|known| &known.peer.info.node_id).chain(mine).cloned().collect()
+    /// The vote of a member. That of release 0.2.0 has only node ids: they stand for the voters that this node knows.
+    fn vote_of(&self, known: &KnownNode) -> Arc<Vote> {
+        let vote = known.peer.vote.clone().unwrap_or_default();
+        if known.peer.info.voter_id != 0 {
+            return vote;
+        }
+        let in_set = |node_id: &str| self.election.candidates().find(|voter| voter.node_id == node_id);
+        let of_node =
+            |node_id: &str| self.id_in_view(node_id).or(self.known.get(node_id).map(|it| it.peer.info.voter_id));
+        Arc::new(vote.with_ids(|node_id| in_set(node_id).map(|voter| voter.id).or(of_node(node_id)).unwrap_or(0)))
     }
-}
 
-fn elector(known: &KnownNode) -> Option<Elector<'_>> {
-    let peer = &known.peer;
-    Some(Elector {
-        node_id: &peer.info.node_id,
-        phase: peer.phase,
-        present: known.in_view(),
-        vote: peer.vote.as_ref()?,
-    })
+    /// The voter id of the node with this name in the view.
+    fn id_in_view(&self, node_id: &str) -> Option<u64> {
+        let other = || self.known.get(node_id).filter(|known| known.in_view()).map(|known| &known.peer.info);
+        Some(&self.me).filter(|me| me.node_id == node_id).or_else(other).map(|info| info.voter_id)
+    }
+
+    fn is_present(&self, voter: &Voter) -> bool {
+        self.id_in_view(&voter.node_id) == Some(voter.id)
+    }
 }

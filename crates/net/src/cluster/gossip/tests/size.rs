@@ -95,6 +95,10 @@ async fn unsealed(number: usize, seeds: &[SocketAddr]) -> Gossip {
     Gossip::start(GossipConfig { seals: None, ..config(&name(number), &socket, seeds) }, Some(socket)).await.unwrap()
 }
 
+fn voter(number: usize) -> crate::cluster::Voter {
+    crate::cluster::Voter { node_id: name(number), id: u64::MAX }
+}
+
 #[tokio::test(start_paused = true)]
 async fn hosts_join_while_hundreds_come_and_go() {
     limit_latency();
@@ -132,7 +136,7 @@ async fn two_large_clusters_merge_and_exchange_long_votes() {
     nodes.push(Gossip::start(config(&name(40), &late, &[others[0].advertise()]), Some(late)).await.unwrap());
     nodes.extend(others);
     all_meet(&nodes).await;
-    let vote = Vote::new(7, (0..=40).map(name).collect());
+    let vote = Vote::new(7, (0..=40).map(voter).collect());
     nodes.iter().for_each(|node| node.set_vote(vote.clone()));
     for node in &nodes {
         let has_it = |peer: &crate::cluster::GossipPeer| peer.live && peer.vote.as_deref() == Some(&vote);
@@ -171,7 +175,7 @@ async fn a_released_host_that_lists_many_departed_nodes_stays_in_the_cluster() {
         let mut pods = Vec::new();
         for number in 1 + batch * 10..=(batch + 1) * 10 {
             pods.push(unsealed(number, &seed).await);
-            pods.last().unwrap().set_vote(Vote::new(1, (0..20).map(|voter| name(number * 1_000 + voter)).collect()));
+            pods.last().unwrap().set_vote(Vote::new(1, (0..20).map(|at| voter(number * 1_000 + at)).collect()));
         }
         wait(&first, "ten pods", |gossip_state| (1..=10).all(|at| sees(gossip_state, &name(batch * 10 + at)))).await;
     }

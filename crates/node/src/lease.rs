@@ -1,0 +1,165 @@
+//! The rules of the lease: how long this node may hold it, whom it vouches for, and when a takeover may begin. See
+//! `docs/design/claims.md`.
+//!
+//! This module does no I/O and reads no clock. Times are milliseconds since boot, which also pass during a suspend.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_net::cluster::View;
+
+/// Length of the lease. PHP threads can give authoritative answers this long after their node is gone.
+pub const LEASE_MS: u64 = 1_000;
+
+/// A node that left the view this long ago no longer holds the lease. The margin is needed because that node may notice
+/// the partition a little later than its peers do.
+const LEASE_OVER_MS: u64 = LEASE_MS + 250;
+
+/// How long an owner stays fenced if the claimant does not announce its takeover.
+pub const FENCE_MS: u64 = 3_000;
+
+/// What a node knows about its own lease and those of the others.
+#[derive(Debug, Default)]
+pub struct Lease {
+    /// By node id: the send time of the latest request whose reply vouched for this node.
+    vouched: BTreeMap<String, u64>,
+    /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.
+    fenced: BTreeMap<(String, u64, String), u64>,
+    /// By node id: when a member left the view.
+    gone: BTreeMap<String, u64>,
+    /// By node id and origin: since when a segment may hold the lease for slots that the table does not name.
+    untraced: BTreeMap<(String, u64), u64>,
+    own: Own,
+    /// Grows when the lease is lost, so that replies from an earlier round of confirmation are ignored.
+    round: u64,
+    is_asking: bool,
+}
+
+/// The state of this node's own lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Own {
+    #[default]
+    Lost,
+    /// Every member has confirmed this node's slots.
+    Confirmed,
+    Held,
+}
+
+/// What a node does about its own lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It takes or renews the lease.
+    Hold,
+    /// It asks the members to confirm its slots, and reports to [`Lease::confirm`] with this round.
+    Ask(u64),
+    /// It stays without the lease.
+    Wait,
+}
+
+impl Lease {
+    /// Applies a change of the view.
+    pub fn set_view(&mut self, before: &View, view: &View, now_ms: u64) {
+        let members = before.members.iter().filter(|member| !member.info.client);
+        self.gone.extend(members.map(|member| (member.info.node_id.clone(), now_ms)));
+        self.gone.retain(|node_id, at_ms| view.member(node_id).is_none() && now_ms < *at_ms + LEASE_OVER_MS);
+        let is_here = |node_id: &str, origin| view.member(node_id).is_some_and(|member| member.info.origin == origin);
+        self.untraced.retain(|(node_id, origin), at_ms| !is_here(node_id, *origin) && now_ms < *at_ms + LEASE_OVER_MS);
+        let generation = |view: &View, node_id: &str| view.member(node_id).map(|member| member.info.generation);
+        self.vouched
+            .retain(|node_id, _| generation(view, node_id).is_some_and(|it| Some(it) == generation(before, node_id)));
+    }
+
+    /// Records that `node_id` vouched for this node in its reply to a request sent at `sent_ms`.
+    pub fn note_vouch(&mut self, node_id: &str, sent_ms: u64) {
+        let latest_ms = self.vouched.entry(node_id.to_owned()).or_default();
+        *latest_ms = sent_ms.max(*latest_ms);
+    }
+
+    /// The send time of the latest request in whose reply `node_id` vouched for this node.
+    pub fn vouched_ms(&self, node_id: &str) -> Option<u64> {
+        self.vouched.get(node_id).copied()
+    }
+
+    /// For how much longer this node may hold the lease: until [`LEASE_MS`] after a quorum last vouched for it.
+    /// Successors wait longer. So a node that the others cannot hear loses the lease before a takeover.
+    pub fn left_ms(&self, view: &View, now_ms: u64) -> u64 {
+        let vouched_ms = |node_id: &str| if view.is_me(node_id) { Some(now_ms) } else { self.vouched_ms(node_id) };
+        let since_ms = view.voters.reached(vouched_ms).filter(|_| view.quorum);
+        since_ms.map_or(0, |since_ms| (since_ms.min(now_ms) + LEASE_MS).saturating_sub(now_ms))
+    }
+
+    /// Decides on this node's lease. `able`: it has joined and a quorum vouches. `held`: the lease has not run out.
+    /// After a gap, the members must first confirm its slots, because another node may have taken them over.
+    pub fn step(&mut self, able: bool, held: bool, has_slots: impl FnOnce() -> bool) -> Step {
+        if !able || self.own == Own::Held && !held {
+            self.lose();
+        }
+        if !able || self.own == Own::Lost && self.is_asking {
+            Step::Wait
+        } else if self.own == Own::Lost && has_slots() {
+            self.is_asking = true;
+            Step::Ask(self.round)
+        } else {
+            self.own = Own::Held;
+            Step::Hold
+        }
+    }
+
+    /// Ends a round of confirmation.
+    pub fn confirm(&mut self, round: u64, all_agreed: bool) {
+        self.is_asking = false;
+        if all_agreed && round == self.round {
+            self.own = Own::Confirmed;
+        }
+    }
+
+    /// Makes the next lease wait for a confirmation.
+    pub fn lose(&mut self) {
+        (self.own, self.round) = (Own::Lost, self.round + 1);
+    }
+
+    /// Whether this node's replies may count towards the quorum of a node. They do if this generation of it is in the
+    /// view, knows the voters, and is not fenced.
+    pub fn vouches_for(&self, view: &View, node_id: &str, generation: u64, now_ms: u64) -> bool {
+        let is_fence = |((owner, of, _), at_ms): (&(String, u64, String), &u64)| {
+            (owner.as_str(), *of) == (node_id, generation) && now_ms < at_ms + FENCE_MS
+        };
+        view.member(node_id).is_some_and(|member| member.info.generation == generation)
+            && !view.outdated.contains(node_id)
+            && !self.fenced.iter().any(is_fence)
+    }
+
+    /// Stops vouching for this generation of `owner`, because this node tells `claimant` that it is gone.
+    pub fn fence(&mut self, owner: &str, generation: u64, claimant: &str, now_ms: u64) {
+        self.fenced.insert((owner.to_owned(), generation, claimant.to_owned()), now_ms);
+    }
+
+    /// Lifts the fences that were set for `claimant`, which has announced its takeover.
+    pub fn lift_fences(&mut self, claimant: &str, now_ms: u64) {
+        self.fenced.retain(|(_, _, by), at_ms| by != claimant && now_ms < *at_ms + FENCE_MS);
+    }
+
+    /// The members that have left the view so lately that this node must not claim their slots.
+    pub fn just_gone(&self, now_ms: u64) -> impl Iterator<Item = &str> {
+        self.gone.iter().filter(move |(_, at_ms)| now_ms < *at_ms + LEASE_OVER_MS).map(|(node_id, _)| node_id.as_str())
+    }
+
+    /// The nodes that may hold the lease by this node's vouching: those in the view, and those that have just left it.
+    pub fn possible_holders(&self, view: &View, now_ms: u64) -> BTreeSet<String> {
+        let lately = self.gone.iter().filter(|(_, at_ms)| now_ms < *at_ms + LEASE_MS).map(|(node_id, _)| node_id);
+        view.members.iter().map(|member| &member.info.node_id).chain(lately).cloned().collect()
+    }
+
+    /// Records that a segment may hold the lease, although the table gives it no slot. Either this host's previous node
+    /// may have vouched for it, or its host has come back with another segment.
+    pub fn lose_track_of(&mut self, node_id: String, origin: u64, now_ms: u64) {
+        self.untraced.insert((node_id, origin), now_ms);
+    }
+
+    /// Whether a slot without an owner in the table may be taken. Otherwise its owner may still hold the lease.
+    pub fn knows_all_holders(&self, now_ms: u64) -> bool {
+        self.untraced.values().all(|at_ms| now_ms >= at_ms + LEASE_OVER_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,107 @@
+//! Carries out the rules of [`crate::lease`] for this node: has its slots confirmed, and writes the lease to the table.
+
+use std::sync::Arc;
+
+use kv_net::cluster::View;
+use kv_net::wire::message::{Request, Response};
+use kv_store::segment::table::SLOTS;
+
+use super::Ownership;
+use super::announce::ANNOUNCE_TIMEOUT;
+use crate::lease::{LEASE_MS, Step};
+use crate::replicator::ranges_of;
+
+impl Ownership {
+    /// Takes, renews or revokes the lease. `able`: this node has joined and a quorum vouches for it. Returns whether it
+    /// holds the lease.
+    pub fn renew_lease(self: &Arc<Self>, able: bool) -> bool {
+        let table = self.peers.table();
+        let held = table.holds_lease(self.store.clock().now_ms());
+        let step = self.peers.lease().step(able, held, || self.holds_any());
+        match step {
+            Step::Hold => self.extend_lease(),
+            Step::Wait => table.revoke_lease(),
+            Step::Ask(round) => {
+                table.revoke_lease();
+                let ownership = self.clone();
+                tokio::spawn(async move {
+                    let all_agreed = ownership.ask_for_confirmation().await;
+                    ownership.peers.lease().confirm(round, all_agreed);
+                });
+            }
+        }
+        if step == Step::Hold && !held {
+            // With the lease back, diverged writes can be adopted or replayed.
+            self.store.rescan_dirty();
+        }
+        step == Step::Hold
+    }
+
+    /// Renews the lease of a leaving node. That one takes no new lease, and revokes none that has ended.
+    pub fn keep_lease(&self) {
+        if self.peers.view().quorum && self.peers.table().holds_lease(self.store.clock().now_ms()) {
+            self.extend_lease();
+        }
+    }
+
+    fn extend_lease(&self) {
+        // The clocks are read first, so that a pause or a suspend can only shorten the lease.
+        let (begin, left_ms) = (self.store.clock().moment(), self.peers.lease_left_ms());
+        assert!(left_ms <= LEASE_MS, "a lease of {left_ms} ms");
+        self.peers.table().grant_lease(begin, left_ms);
+    }
+
+    /// Announces all slots of this node to every member. Returns whether all agreed, and none sees a member that this
+    /// node does not see. That one may hold the lease for a slot that this node took over without a quorum.
+    async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
+        let view = self.peers.view();
+        let mut asked = tokio::task::JoinSet::new();
+        // A frozen slot counts too: it stays with this node if its handover fails.
+        let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
+        for member in self.peers.consulted(&view) {
+            let announcements =
+                held.iter().map(|(term, slots)| Request::Announce { slots: ranges_of(slots), term: *term });
+            for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
+                let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+                asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
+            }
+        }
+        let mut confirmed = true;
+        while let Some(answer) = asked.join_next().await {
+            match answer {
+                Ok(Ok(Response::Announced { contested })) => {
+                    confirmed &= contested.is_empty();
+                    self.contest(&contested);
+                }
+                Ok(Ok(Response::Claimed { owners, .. })) => {
+                    confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
+                }
+                _ => confirmed = false,
+            }
+        }
+        // If the view has changed, a new member may not have been asked.
+        confirmed && self.sync_provisional(&view).await && self.peers.view().epoch == view.epoch
+    }
+
+    /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
+    /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
+    async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
+        let is_provisional = |slot: &u16| self.provisional().contains(*slot) && self.peers.table().holds(*slot);
+        let by_term = self.by_term((0..SLOTS as u16).filter(is_provisional));
+        if !view.quorum && !by_term.is_empty() {
+            return false;
+        }
+        let others: Vec<String> = self.peers.consulted(view).iter().map(|member| member.info.node_id.clone()).collect();
+        for (term, slots) in by_term {
+            let asked = self.collect_copies(&others, &ranges_of(&slots)).await;
+            if asked.is_none_or(|asked| asked.len() < others.len()) {
+                return false;
+            }
+            // In this order every key gets the term, also one that a thread begins during the walk.
+            slots.iter().for_each(|slot| self.provisional().set(*slot, false));
+            self.adopt_keys(&slots, term, true).await;
+            self.fetch_missing_values();
+        }
+        true
+    }
+}

@@ -1,0 +1,160 @@
+//! Restarts and deploys at the worst moment. Each scene fails without one rule about voters, leases or leaving.
+
+use bytes::Bytes;
+use kv_store::kind::Kind;
+use kv_store::placement;
+use kv_store::store::WriteRole;
+
+use super::super::history::Ret;
+use super::*;
+
+/// Three hosts, and places for three more. The run has one key, and no calls but those of the scene.
+struct Deploy {
+    run: Run,
+    /// The key's owner, and its successors.
+    order: Vec<HostIndex>,
+}
+
+impl Deploy {
+    fn before_founding(seed: u64) -> Self {
+        let plan = |random: &mut Random| Plan { places: 6, ..Plan::of_hosts(3, random) };
+        let mut run = Run::with(seed, plan, Injection::Nothing, false);
+        (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
+        run.gossips = Gossips::new(6, 3, 100, 0, run.random.fork());
+        run.workload.keys = vec![key_of(seed as usize, Use::Once)];
+        let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2"]);
+        Self { run, order }
+    }
+
+    fn new(seed: u64) -> Self {
+        let mut deploy = Self::before_founding(seed);
+        deploy.run.pass(2_500);
+        deploy
+    }
+
+    /// Cuts the lines between two hosts: the connections, and with `gossip` the datagrams too.
+    fn cut(&mut self, one: HostIndex, other: HostIndex, gossip: bool) {
+        self.run.play(Fault::Cut { lines: vec![(one, other), (other, one)], data: true, gossip });
+    }
+
+    /// Whether a script on this host gets the lock.
+    fn lock(&mut self, place: HostIndex) -> bool {
+        self.run.call(
+            place,
+            0,
+            Op::SetNx { value: Bytes::from(format!("n{place}")), ttl_ms: None, kind: Some(Kind::Lock) },
+        );
+        while self.run.threads.iter().any(Thread::is_busy) {
+            self.run.step();
+        }
+        self.run.workload.records.last().expect("the call").ret == Ret::Done(true)
+    }
+
+    fn machine(&self, place: HostIndex) -> &Machine {
+        self.run.hosts[place].machine.as_ref().expect("a running machine")
+    }
+
+    /// Gives the cluster 200 counters.
+    fn fill(&mut self) {
+        for name in (0..200).map(|at| format!("u{at}")) {
+            let key = Key { namespace: b"", name: name.as_bytes() };
+            self.machine(0).store.incr(key, 1, None, WriteRole::Degraded).expect("an increment");
+        }
+        self.run.pass(2_500);
+    }
+
+    fn assert_heals(&mut self) {
+        self.run.heal();
+        self.run.pass(AGREE_WITHIN_MS);
+        assert_eq!(self.run.all_ready(), Ok(()), "seed {}", self.run.seed);
+        self.run.assert_invariants_held();
+    }
+}
+
+/// Needs the voter id.
+#[test]
+fn a_lock_stays_if_the_host_that_confirmed_it_comes_back_empty() {
+    for mut deploy in (1..=3).map(Deploy::new) {
+        let [owner, witness, third] = deploy.order[..] else { panic!("three hosts") };
+        deploy.cut(owner, third, true);
+        assert!(deploy.lock(owner));
+        deploy.cut(owner, witness, true);
+        deploy.run.play(Fault::KillHost(witness));
+        deploy.run.play(Fault::Start(witness));
+        deploy.run.pass(6_000);
+        assert!(!deploy.lock(third) && !deploy.machine(third).holds_lease_at(deploy.run.now));
+        deploy.assert_heals();
+        assert!(!deploy.lock(third));
+    }
+}
+
+/// Needs the wait of a node that has just started.
+#[test]
+fn a_restarted_node_grants_no_takeover_while_a_lease_that_it_vouched_for_runs() {
+    for mut deploy in (1..=4).map(Deploy::new) {
+        let [owner, successor, witness] = deploy.order[..] else { panic!("three hosts") };
+        // Only TCP keeps the owner in the view of the witness, so the successor does not hear of it.
+        deploy.cut(owner, successor, true);
+        deploy.run.play(Fault::Cut { lines: vec![(owner, witness), (witness, owner)], data: false, gossip: true });
+        deploy.run.pass(4_000);
+        assert!(deploy.machine(owner).holds_lease_at(deploy.run.now));
+        deploy.cut(owner, witness, true);
+        deploy.run.play(Fault::KillNode(witness));
+        deploy.run.play(Fault::Start(witness));
+        deploy.run.pass(3_000);
+        assert!(deploy.run.holds(successor, deploy.run.workload.keys[0].slot));
+        deploy.assert_heals();
+    }
+}
+
+/// Needs the wait for a quorum of the seeds, and a first voter set that all founders agree on.
+#[test]
+fn a_cut_at_any_moment_of_the_founding_leaves_one_cluster() {
+    for at_ms in (0..1_200).step_by(150) {
+        let plan = |random: &mut Random| Plan::of_five_hosts(random);
+        let mut run = Run::with(at_ms, plan, Injection::Nothing, false);
+        run.pass(at_ms);
+        let sides = [0, 2].into_iter().flat_map(|a| [1, 3, 4].map(|b| [(a, b), (b, a)])).flatten();
+        run.play(Fault::Cut { lines: sides.collect(), data: true, gossip: true });
+        run.pass(4_000);
+        let has_lease = |places: &[HostIndex]| {
+            run.running().any(|(host, machine, _)| places.contains(&host.place) && machine.holds_lease_at(run.now))
+        };
+        assert!(!has_lease(&[0, 2]) || !has_lease(&[1, 3, 4]), "a cut at {at_ms} ms");
+        run.assert_invariants_held();
+    }
+}
+
+/// Needs leaving hosts that wait for new ones, and new hosts that pull from leaving ones.
+#[test]
+fn all_hosts_may_leave_as_soon_as_new_ones_have_started() {
+    for (seed, gap_ms) in [(1, 150), (2, 300), (3, 500), (4, 800)] {
+        let mut deploy = Deploy::new(seed);
+        deploy.fill();
+        assert!(deploy.lock(0));
+        (3..6).for_each(|place| deploy.run.play(Fault::Start(place)));
+        deploy.run.pass(gap_ms);
+        (0..3).for_each(|place| deploy.run.play(Fault::Leave(place)));
+        deploy.assert_heals();
+        let keys: Vec<_> = deploy.run.running().map(|(_, machine, _)| machine.store.stats().entries).collect();
+        assert_eq!(keys, [201; 3], "after {gap_ms} ms");
+        assert!(!deploy.lock(3));
+    }
+}
+
+/// Needs the rule that lets no node in while all voters are missing.
+#[test]
+fn a_new_host_whose_sources_die_waits_and_then_reports_the_loss() {
+    let mut deploy = Deploy::new(1);
+    deploy.fill();
+    deploy.run.world.config.failover_after_s = 5;
+    (0..3).for_each(|source| deploy.cut(source, 3, false));
+    deploy.run.play(Fault::Start(3));
+    deploy.run.pass(1_000);
+    (0..3).for_each(|place| deploy.run.play(Fault::KillHost(place)));
+    deploy.run.pass(5_000);
+    assert_eq!(deploy.machine(3).segment.table().state(), NodeState::Joining);
+    deploy.run.pass(5_000);
+    assert!(deploy.lock(3));
+    assert_eq!(deploy.machine(3).segment.annex().lost_keys.load(std::sync::atomic::Ordering::Relaxed), 200);
+}
