@@ -156,3 +156,27 @@ fn handovers_on_join_and_graceful_leave_lose_nothing_and_move_few_keys() {
     figures.show(rounds, cluster.hosts.len() + 1);
     cluster.quit();
 }
+
+#[test]
+fn hosts_that_all_stop_at_once_wait_until_new_ones_have_their_keys() {
+    let mut old = Cluster::new(3);
+    let each = |call: &str| format!("$n = 0; for ($i = 0; $i < 5000; $i++) $n += {call}(\"u$i\"); echo $n;");
+    assert_eq!(old.hosts[0].run(&each("ephpm_kv_incr")), "5000");
+    let start = |mut spec: Spec| {
+        spec.name = spec.name.replace("host", "new");
+        spec.ini
+            .extend([("node_id".into(), spec.name.clone()), ("join".into(), old.hosts[0].spec.ini["join"].clone())]);
+        spec.ini.insert("join_wait_ms".into(), "0".into());
+        Host::start(&spec)
+    };
+    let mut new: Vec<Host> = specs(3, old.path()).into_iter().map(start).collect();
+    poll("a new host has met the old ones", Duration::from_secs(10), || {
+        if new[0].info().members > 3 { Ok(()) } else { Err(new[0].info().reason) }
+    });
+    std::thread::scope(|scope| old.hosts.drain(..).for_each(|host| _ = scope.spawn(|| host.quit())));
+    for host in &mut new {
+        host.wait_ready(3);
+        assert_eq!(host.run(&each("(int)ephpm_kv_get")), "5000");
+    }
+    assert_eq!(new[0].incr("u1", 1), (2, false));
+}

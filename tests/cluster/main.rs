@@ -4,6 +4,7 @@
 //! `EPHPM_KV_TEST_CALLS` and `EPHPM_KV_TEST_SECONDS` make them larger, `EPHPM_KV_SEED` repeats a run.
 
 mod anti_entropy;
+mod bad_host;
 mod bad_network_input;
 mod bad_peer;
 mod buffered_increments;

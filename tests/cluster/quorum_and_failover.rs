@@ -65,6 +65,51 @@ fn a_minority_regains_a_quorum_only_when_an_operator_forgets_dead_voters() {
 }
 
 #[test]
+fn with_failover_after_the_survivor_of_a_dead_majority_goes_on() {
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("failover_after".into(), "5".into()));
+    assert_eq!(cluster.hosts[0].incr("orders", 7), (7, false));
+    cluster.wait_value("orders", 7, Duration::from_secs(5));
+    let (dead, killed) = (Host::kill_all(cluster.hosts.drain(..2).collect()), Instant::now());
+    // A pod with a new name replaces one of them.
+    let mut pod = dead[0].clone();
+    pod.ini.insert("node_id".into(), "pod".into());
+    cluster.hosts.push(Host::start(&pod));
+    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(20));
+    assert!(killed.elapsed() >= Duration::from_secs(5), "{:?}", killed.elapsed());
+    assert_eq!(cluster.hosts[1].incr("orders", 1), (8, false));
+    assert!(cluster.hosts[0].spec.stderr().contains("a lock can have two winners"));
+    cluster.quit();
+}
+
+#[test]
+fn a_host_that_comes_back_empty_gives_no_quorum_while_another_voter_is_away() {
+    let mut cluster = Cluster::new(3);
+    cluster.hosts[2].stop();
+    let spec = cluster.hosts.remove(1).kill();
+    cluster.hosts.push(Host::start(&spec));
+    poll("the new host waits for the paused one", Duration::from_secs(10), || {
+        let reason = cluster.hosts[2].info().reason;
+        if reason.contains("missing: host2") { Ok(()) } else { Err(reason) }
+    });
+    assert_eq!(locks(&mut cluster.hosts[0]), "0");
+    cluster.hosts[1].signal(libc::SIGCONT);
+    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
+    cluster.quit();
+}
+
+#[test]
+fn the_survivor_goes_on_when_a_majority_comes_back_empty() {
+    let mut cluster = Cluster::new(3);
+    assert_eq!(cluster.hosts[0].incr("orders", 7), (7, false));
+    cluster.wait_value("orders", 7, Duration::from_secs(5));
+    let dead = Host::kill_all(cluster.hosts.drain(..2).collect());
+    cluster.hosts.extend(dead.iter().map(Host::start));
+    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(15));
+    assert_eq!(cluster.hosts[1].incr("orders", 1), (8, false));
+    cluster.quit();
+}
+
+#[test]
 fn two_host_failover_survives_the_kill_of_either_host() {
     let mut cluster = Cluster::with(2, |spec| _ = spec.ini.insert("two_host_failover".into(), "1".into()));
     for round in 0..2 {
