@@ -26,7 +26,7 @@ MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
-	test-arm64 test-musl test-gvisor orders \
+	test-arm64 test-musl test-gvisor orders election \
 	fuzz sanitize bench bench-growth bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
@@ -90,6 +90,10 @@ test-arm64 test-musl test-gvisor: $(MODULE)
 # Checks the store's lock-free code with Loom, for processors that reorder more than x86 does.
 orders:
 	@CARGO_TARGET_DIR=$(CURDIR)/target/orders cargo test --locked --manifest-path tests/orders/Cargo.toml
+
+# Checks the election of voters, with partitions and restarts, in a model checker.
+election:
+	@CARGO_TARGET_DIR=$(CURDIR)/target/election cargo run --locked --manifest-path tests/election/Cargo.toml
 
 # Runs hosts in network namespaces under mixed load and seeded faults (needs root; reports go to target/chaos/).
 # Checks that the checker finds injected faults. Then runs the fault tests for longer, with a new seed each round.

@@ -1,0 +1,200 @@
+//! Tries every order of steps, partitions and restarts of a few hosts on the real election, up to a number of changes.
+
+#![allow(dead_code, reason = "the product's files have more than the model needs")]
+
+#[path = "../../crates/net/src/cluster/election.rs"]
+mod election;
+#[path = "../../crates/net/src/cluster/gossip_peer.rs"]
+mod gossip_peer;
+#[path = "../../crates/net/src/cluster/quorum.rs"]
+mod quorum;
+#[path = "../../crates/net/src/cluster/vote.rs"]
+mod vote;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use election::{Election, Elector, Facts};
+use gossip_peer::Phase;
+use quorum::Voters;
+use stateright::{Checker, Model, Property};
+use vote::{Vote, Voter};
+
+const ONE_SET: &str = "a number has one voter set";
+const ONE_SIDE: &str = "at most one side of a partition has a quorum";
+
+#[derive(Clone, Debug, Hash, PartialEq)]
+struct Host {
+    voter: Voter,
+    election: Election,
+    /// What it has last heard from each other host. That may be the vote of a host that has since restarted.
+    heard: BTreeMap<usize, Arc<(Voter, Vote)>>,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq)]
+struct State {
+    hosts: Vec<Arc<Host>>,
+    /// Every set that any host has had, with its number.
+    chosen: BTreeSet<(u64, BTreeSet<Voter>)>,
+    /// The voters that have lost their memory.
+    lost: BTreeSet<Voter>,
+    restarts: u8,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Action {
+    /// A host has the hosts of a bit mask in its view, reads the votes of those in a second mask, and votes.
+    Step { host: usize, view: u8, reads: u8 },
+    /// A new node goes on from the text in the segment.
+    RestartNode(usize),
+    /// The host comes back without its segment.
+    RestartEmpty(usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Cluster {
+    hosts: usize,
+    first_voters: usize,
+    restarts: u8,
+    last_number: u64,
+    /// The planted fault: a host that comes back empty votes as its predecessor.
+    keeps_voter_id: bool,
+}
+
+fn has(mask: u8, host: usize) -> bool {
+    mask & 1 << host != 0
+}
+
+impl State {
+    fn step(&mut self, me: usize, view: u8, reads: u8) {
+        let mut host = Host::clone(&self.hosts[me]);
+        for (at, other) in self.hosts.iter().enumerate().filter(|(at, _)| has(reads, *at)) {
+            host.heard.insert(at, Arc::new((other.voter.clone(), other.election.vote.clone())));
+        }
+        let others: Vec<Elector<'_>> = host
+            .heard
+            .iter()
+            .map(|(at, said)| Elector { voter: &said.0, phase: Phase::Ready, present: has(view, *at), vote: &said.1 })
+            .collect();
+        // The data never holds a ballot up, and a dead voter may always go.
+        let facts = Facts {
+            voter: &host.voter,
+            phase: Phase::Ready,
+            in_sync_ms: Some(u64::MAX),
+            has_lease: true,
+            slots_are_owned: &|| true,
+            knows_the_dead: true,
+            now_ms: 0,
+        };
+        host.election.follow(Some(&host.voter), &others, BTreeSet::new());
+        host.election.take_part(facts, &others);
+        let Vote { number, voters, .. } = &host.election.vote;
+        self.chosen.extend((*number != 0).then(|| (*number, voters.clone())));
+        self.hosts[me] = Arc::new(host);
+    }
+
+    /// Whether a quorum of some set would have lost its memory with this host. Then no invariant is promised.
+    fn would_lose_a_quorum(&self, host: usize) -> bool {
+        let is_lost = |voter: &Voter| *voter == self.hosts[host].voter || self.lost.contains(voter);
+        let votes = self.hosts.iter().map(|host| &host.election.vote);
+        let mut sets = votes.flat_map(|vote| vote.changes.iter().map(|it| vote.after(it)).chain([vote.voters.clone()]));
+        sets.any(|set| {
+            let voters: Voters = set.iter().map(|voter| voter.node_id.clone()).collect();
+            voters.is_quorum(|node_id| set.iter().any(|voter| voter.node_id == node_id && is_lost(voter)))
+        })
+    }
+
+    /// Whether a host of `side` gets a quorum from the hosts of that side that vouch for it.
+    fn has_quorum(&self, side: u8) -> bool {
+        let members = || self.hosts.iter().enumerate().filter(|(at, _)| has(side, *at)).map(|(_, host)| host);
+        let named = |node_id: &str| members().find(|host| host.voter.node_id == node_id);
+        members().any(|me| {
+            let vouches = |other: &Arc<Host>| other == me || !other.election.is_outdated(&me.election.vote);
+            let voters = me.election.voters(|node_id| named(node_id).map(|host| host.voter.id));
+            voters.is_quorum(|node_id| named(node_id).is_some_and(vouches))
+        })
+    }
+}
+
+impl Model for Cluster {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let voter = |at: usize| Voter { node_id: char::from(b'a' + at as u8).into(), id: 1 };
+        let first = Vote::new(1, (0..self.first_voters).map(voter).collect());
+        let host = |at| {
+            let mut election = Election::default();
+            election.vote = first.clone();
+            Arc::new(Host { voter: voter(at), election, heard: BTreeMap::new() })
+        };
+        let (hosts, chosen) = ((0..self.hosts).map(host).collect(), [(1, first.voters.clone())].into());
+        vec![State { hosts, chosen, lost: BTreeSet::new(), restarts: 0 }]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for host in 0..self.hosts {
+            for view in (0..1 << self.hosts).filter(|view| !has(*view, host)) {
+                actions.extend([view, 0].map(|reads| Action::Step { host, view, reads }));
+            }
+            if state.restarts < self.restarts {
+                actions.push(Action::RestartNode(host));
+                actions.extend((!state.would_lose_a_quorum(host)).then_some(Action::RestartEmpty(host)));
+            }
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut state = state.clone();
+        let (at, is_empty) = match action {
+            Action::Step { host, view, reads } => {
+                state.step(host, view, reads);
+                return Some(state);
+            }
+            Action::RestartNode(at) => (at, false),
+            Action::RestartEmpty(at) => (at, true),
+        };
+        let (mut voter, mut election) = (state.hosts[at].voter.clone(), Election::default());
+        if is_empty {
+            state.lost.insert(voter.clone());
+            voter.id += u64::from(!self.keeps_voter_id);
+        } else {
+            election.vote = Vote::parse(&state.hosts[at].election.vote.to_string())?;
+        }
+        state.hosts[at] = Arc::new(Host { voter, election, heard: BTreeMap::new() });
+        state.restarts += 1;
+        Some(state)
+    }
+
+    fn within_boundary(&self, state: &State) -> bool {
+        let mut ballots = state.hosts.iter().filter_map(|host| host.election.vote.promised.as_ref());
+        state.chosen.iter().all(|(number, _)| *number <= self.last_number) && ballots.all(|ballot| ballot.round <= 2)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(ONE_SET, |_, state: &State| {
+                state.chosen.iter().zip(state.chosen.iter().skip(1)).all(|(one, next)| one.0 != next.0)
+            }),
+            Property::always(ONE_SIDE, |cluster: &Self, state: &State| {
+                !(1..1 << (cluster.hosts - 1)).any(|side| state.has_quorum(side) && state.has_quorum(!side))
+            }),
+            Property::sometimes("the last set is chosen", |cluster: &Self, state: &State| {
+                state.chosen.iter().any(|(number, _)| *number == cluster.last_number)
+            }),
+        ]
+    }
+}
+
+fn main() {
+    let three = Cluster { hosts: 3, first_voters: 3, restarts: 1, last_number: 2, keeps_voter_id: false };
+    let faulty = Cluster { keeps_voter_id: true, last_number: 3, ..three };
+    let found = faulty.checker().finish_when(stateright::HasDiscoveries::AnyFailures).spawn_bfs().join();
+    let path = found.discovery(ONE_SET).or(found.discovery(ONE_SIDE)).expect("the planted fault is found");
+    println!("the planted fault is found: {:?}", path.into_actions());
+    for cluster in [three, Cluster { first_voters: 2, ..three }] {
+        let checked = cluster.checker().finish_when(stateright::HasDiscoveries::AnyFailures).spawn_bfs().join();
+        println!("{cluster:?}: {} states", checked.unique_state_count());
+        checked.assert_properties();
+    }
+}
