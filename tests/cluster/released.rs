@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::host::{Host, MODULE_VARIABLE, released_module};
+use support::host::{Host, MODULE_VARIABLE, Spec, released_module};
 use support::{now_ns, poll};
 
 const LIMIT: Duration = Duration::from_secs(15);
@@ -103,17 +103,40 @@ fn prepare(host: &mut Host, released: bool) {
 }
 
 #[test]
-fn sessions_locks_and_counts_work_with_a_released_host() {
-    work_with("0.2.0");
+fn a_host_of_the_first_release_and_one_of_today_refuse_to_be_a_cluster() {
+    let first = |spec: &mut Spec| {
+        spec.env.insert(MODULE_VARIABLE.into(), released_module("0.1.0").display().to_string());
+    };
+    let mut cluster = Cluster::with(2, first);
+    let mut spec = cluster.hosts.remove(1).kill();
+    spec.env.remove(MODULE_VARIABLE);
+    let mut today = Host::start(&spec);
+    poll("the new host says why it does not join", LIMIT, || {
+        let info = today.info();
+        if info.state == "joining" && info.reason.starts_with("host0 runs release 0.1.0") {
+            Ok(())
+        } else {
+            Err(info.reason)
+        }
+    });
+    assert!(today.incr("n", 1).1, "degraded");
+
+    let mut cluster = Cluster::new(3);
+    let mut spec = cluster.hosts.remove(2).kill();
+    first(&mut spec);
+    let mut old = Host::start(&spec);
+    assert!(old.incr("n", 1).1, "degraded");
+    poll("the others say why, and go on", LIMIT, || {
+        let is_logged = cluster.hosts[0].spec.stderr().contains("a host of release 0.1.0 is refused");
+        let info = cluster.hosts[0].info();
+        if is_logged && info.members == 2 && info.reason.is_empty() { Ok(()) } else { Err(format!("{info:?}")) }
+    });
+    assert_eq!(old.info().state, "joining");
 }
 
 #[test]
-fn sessions_locks_and_counts_work_with_a_host_of_the_first_release() {
-    work_with("0.1.0");
-}
-
-fn work_with(version: &str) {
-    let module = released_module(version);
+fn sessions_locks_and_counts_work_with_a_released_host() {
+    let module = released_module("0.2.0");
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
             spec.env.insert(MODULE_VARIABLE.into(), module.display().to_string());

@@ -136,13 +136,13 @@ fn keys_are_found_where_each_host_has_a_part_also_over_a_leave() {
 #[test]
 fn keys_and_versions_are_found_beside_the_released_module() {
     let mut plans = plans(3);
-    plans[2].module = support::host::released_module("0.1.0");
+    plans[2].module = support::host::released_module("0.2.0");
     // That release takes the quotes as part of the secret.
     let hosts = start_all(&plans.into_iter().map(|plan| plan.set("secret", "'hush'")).collect::<Vec<_>>());
     finds_counts_and_deletes(&hosts, 2);
     let members = kv(&hosts[0], "members");
     let versions: Vec<_> = members.lines().filter_map(|line| line.split_whitespace().nth(2)).collect();
-    assert_eq!(versions, ["VERSION", env!("CARGO_PKG_VERSION"), env!("CARGO_PKG_VERSION"), "0.1.0"]);
+    assert_eq!(versions, ["VERSION", env!("CARGO_PKG_VERSION"), env!("CARGO_PKG_VERSION"), "0.2.0"]);
 }
 
 #[test]

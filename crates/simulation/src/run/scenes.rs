@@ -539,7 +539,7 @@ fn step_until_all_meet(run: &mut Run, hosts: usize) {
     }
 }
 
-/// Needs the default voters of a member that is still joining.
+/// Needs a first voter set that all founders agree on.
 #[test]
 fn a_host_that_starts_empty_founds_no_cluster_with_a_founder_of_another() {
     // After these times, in milliseconds, both hosts end their wait for other founders together.
@@ -557,7 +557,7 @@ fn a_host_that_starts_empty_founds_no_cluster_with_a_founder_of_another() {
     }
 }
 
-/// Needs `ephpm_kv.two_host_failover` in the check of those default voters.
+/// Needs founders that give a silent one up.
 #[test]
 fn a_new_host_joins_the_survivor_of_two_founders_with_failover() {
     let plan = |random: &mut Random| Plan { places: 3, ..Plan::of_hosts(2, random) };
