@@ -10,7 +10,7 @@ x-host: &host
   # Your application's image, built from php-ephpm_kv.
   image: php-ephpm_kv
   restart: unless-stopped
-  # process_control_timeout, ephpm_kv.leave_timeout_ms, and time for the snapshot.
+  # process_control_timeout, and time for handing the keys over and for the snapshot.
   stop_grace_period: 30s
   secrets:
     - ephpm_kv

@@ -26,6 +26,9 @@ data:
     ephpm_kv.advertise="${POD_IP}:7400"
     ephpm_kv.join=web-peers:7400
     ephpm_kv.secret_file=/etc/ephpm_kv/secret
+    ; Set this if most pods can be killed at once, as on spot machines: the rest then go on without a person.
+    ; But if pods are only cut off from each other for that long, a lock can have two winners.
+    ;ephpm_kv.failover_after=60
   php-fpm.conf: |
     [global]
     ; At a stop, running requests get this long to finish.
@@ -62,7 +65,7 @@ metadata:
   name: web
 spec:
   replicas: 3
-  # The keys live in the pods. So an old pod stops only after a new one has its copies.
+  # The keys live in the pods. So a new pod must run before the last old one stops.
   strategy:
     type: RollingUpdate
     rollingUpdate:
@@ -78,8 +81,8 @@ spec:
       labels:
         app: web
     spec:
-      # preStop, process_control_timeout, ephpm_kv.leave_timeout_ms, and time for the snapshot.
-      terminationGracePeriodSeconds: 30
+      # preStop, process_control_timeout, up to 25 s for handing the keys over, and time for the snapshot.
+      terminationGracePeriodSeconds: 45
       securityContext:
         # www-data in the Debian images. The group may read the secret.
         runAsNonRoot: true
@@ -118,7 +121,7 @@ spec:
             preStop:
               exec:
                 command: [sleep, "3"]
-          # No CPU limit: a throttled pod degrades answers on all pods.
+          # No CPU limit: a throttled pod is ejected, and the others do its work.
           resources:
             requests: { cpu: 250m, memory: 512Mi }
             limits: { memory: 512Mi }

@@ -113,6 +113,7 @@ final class StatusTest extends TestCase
             'a closed port' => [$web2('ready', 'some answers are degraded; web1 has refused'), 'trouble: Calls to another host fail on web2'],
             'a paused node' => [['info' => ['reason' => "this host's node is paused or dead"]], 'trouble: The node is paused or dead on web1'],
             'protocols' => [$web2('ready', 'web3 is live and speaks protocol 4, 2 here'), 'trouble: Releases do not match on web2'],
+            'ejected' => [$web2('ready', 'ejected, because this host misses deadlines'), 'warning: The other hosts have ejected the node on web2'],
             'no room' => [$web2('joining', 'catching up: no memory for the keys of web1'), "trouble: The cluster's keys do not fit on web2"],
             'no seed' => [$web2('joining', 'no node of ephpm_kv.join has answered'), 'trouble: No other host is found on web2'],
             'an ended node' => [['info' => ['state' => 'alone']], 'trouble: The node does not run on web1'],
@@ -130,6 +131,7 @@ final class StatusTest extends TestCase
             'lag' => [$metric('replication_lag_seconds', 4.2), 'warning: Copies are 4 seconds behind this host'],
             'unresolved' => [$metric('unresolved', 3), 'warning: No confirmation for 3 increments'],
             'lost by a kill' => [$metric('lost_total{reason="unresolved"}', 3), 'earlier: 3 increments lost with a killed host'],
+            'lost in a deploy' => [$metric('lost_total{reason="last_copy"}', 3), 'earlier: 3 keys lost with the old hosts'],
             'lost with the window' => [$metric('lost_total{reason="window_ended"}', 3)],
             'past evictions come last' => [
                 ['info' => ['memory' => ['sessions' => ['evictions' => 5, 'refusals' => 0]], 'snapshot_error' => 'disk full']],

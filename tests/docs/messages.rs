@@ -115,10 +115,11 @@ fn messages() -> Vec<Message> {
             }
         }
         // Why the node is in the state it is in: logged as it is.
-        let publish = text.split_once(" fn publish(").filter(|_| name == "crates/node/src/node/status.rs");
-        if let Some((_, body)) = publish.and_then(|(_, function)| function.split_once(" {\n")) {
-            for (_, reason) in literals(body).into_iter().filter(|(_, reason)| reason.len() >= TELLING) {
-                messages.push(Message { place: format!("{name}: publish"), constants: constants(&reason) });
+        for function in [" fn why_joining(", " fn why_degraded("] {
+            let found = text.split_once(function).and_then(|(_, function)| function.split_once(" {\n"));
+            let reasons = found.into_iter().flat_map(|(_, body)| literals(body));
+            for (_, reason) in reasons.filter(|(_, reason)| reason.len() >= TELLING) {
+                messages.push(Message { place: format!("{name}:{function}"), constants: constants(&reason) });
             }
         }
     }

@@ -34,6 +34,7 @@ const CLUSTER: &[Row] = &[
     ("join", &["a:1,b:2", "a:1 b:2", "A : 1;b:2", "a:1,,\r\n b:2,", "'a:1' “b:2”"], &["a:1,b:", "*:1", "a:99999"]),
     ("join_wait_ms", &["500", "0500"], NO_MILLISECONDS),
     ("two_host_failover", ON, NO_SWITCH),
+    ("failover_after", &["60"], &["", "4", "1m", "never", "86401"]),
     ("node_id", &["Web1"], &["web 1", "hüte", TOO_LONG]),
     ("cluster_id", &["Shop"], &["", "my shop", "“shop”", TOO_LONG]),
     ("insecure", ON, NO_SWITCH),
