@@ -164,8 +164,8 @@ fn hosts_that_all_stop_at_once_wait_until_new_ones_have_their_keys() {
     assert_eq!(old.hosts[0].run(&each("ephpm_kv_incr")), "5000");
     let start = |mut spec: Spec| {
         spec.name = spec.name.replace("host", "new");
-        spec.ini
-            .extend([("node_id".into(), spec.name.clone()), ("join".into(), old.hosts[0].spec.ini["join"].clone())]);
+        let join = format!("{},{}", old.hosts[0].spec.ini["join"], spec.ini["join"]);
+        spec.ini.extend([("node_id".into(), spec.name.clone()), ("join".into(), join)]);
         spec.ini.insert("join_wait_ms".into(), "0".into());
         Host::start(&spec)
     };

@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "the product's files have more than the model needs")]
 
+#[rustfmt::skip]
 #[path = "../../crates/net/src/cluster/election.rs"]
 mod election;
 #[path = "../../crates/net/src/cluster/gossip_peer.rs"]
@@ -17,11 +18,14 @@ use std::sync::Arc;
 use election::{Election, Elector, Facts};
 use gossip_peer::Phase;
 use quorum::Voters;
-use stateright::{Checker, Model, Property};
+use stateright::{Checker, HasDiscoveries, Model, Property};
 use vote::{Vote, Voter};
 
 const ONE_SET: &str = "a number has one voter set";
 const ONE_SIDE: &str = "at most one side of a partition has a quorum";
+
+/// The depth that stateright takes for no limit.
+const ALL_STEPS: usize = 0;
 
 #[derive(Clone, Debug, Hash, PartialEq)]
 struct Host {
@@ -57,6 +61,8 @@ struct Cluster {
     first_voters: usize,
     restarts: u8,
     last_number: u64,
+    /// A host may act on an old vote of one host and a new vote of another. That makes too many states to try them all.
+    has_old_votes: bool,
     /// The planted fault: a host that comes back empty votes as its predecessor.
     keeps_voter_id: bool,
 }
@@ -135,7 +141,8 @@ impl Model for Cluster {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for host in 0..self.hosts {
             for view in (0..1 << self.hosts).filter(|view| !has(*view, host)) {
-                actions.extend([view, 0].map(|reads| Action::Step { host, view, reads }));
+                let reads = (0..=view).filter(|reads| *reads == view || self.has_old_votes && reads & !view == 0);
+                actions.extend(reads.map(|reads| Action::Step { host, view, reads }));
             }
             if state.restarts < self.restarts {
                 actions.push(Action::RestartNode(host));
@@ -149,6 +156,10 @@ impl Model for Cluster {
         let (at, is_empty) = match action {
             Action::Step { host, view, reads } => {
                 state.step(host, view, reads);
+                if !self.has_old_votes {
+                    let heard = Arc::make_mut(&mut state.hosts[host]).heard.values_mut();
+                    heard.for_each(|said| Arc::make_mut(said).1 = Vote::default());
+                }
                 return Some(state);
             }
             Action::RestartNode(at) => (at, false),
@@ -187,14 +198,21 @@ impl Model for Cluster {
 }
 
 fn main() {
-    let three = Cluster { hosts: 3, first_voters: 3, restarts: 1, last_number: 2, keeps_voter_id: false };
-    let faulty = Cluster { keeps_voter_id: true, last_number: 3, ..three };
-    let found = faulty.checker().finish_when(stateright::HasDiscoveries::AnyFailures).spawn_bfs().join();
+    let check = |cluster: Cluster, steps: usize| {
+        cluster.checker().target_max_depth(steps).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join()
+    };
+    let three =
+        Cluster { hosts: 3, first_voters: 3, restarts: 1, last_number: 3, has_old_votes: false, keeps_voter_id: false };
+    let found = check(Cluster { keeps_voter_id: true, ..three }, ALL_STEPS);
     let path = found.discovery(ONE_SET).or(found.discovery(ONE_SIDE)).expect("the planted fault is found");
     println!("the planted fault is found: {:?}", path.into_actions());
-    for cluster in [three, Cluster { first_voters: 2, ..three }] {
-        let checked = cluster.checker().finish_when(stateright::HasDiscoveries::AnyFailures).spawn_bfs().join();
-        println!("{cluster:?}: {} states", checked.unique_state_count());
+    for (cluster, steps) in [
+        (three, ALL_STEPS),
+        (Cluster { first_voters: 2, ..three }, ALL_STEPS),
+        (Cluster { last_number: 2, has_old_votes: true, ..three }, 6),
+    ] {
+        let checked = check(cluster, steps);
+        println!("{cluster:?}: {} states, up to {} steps", checked.unique_state_count(), checked.max_depth());
         checked.assert_properties();
     }
 }

@@ -100,16 +100,20 @@ impl Election {
             Some(me) => me != voter,
             None => named(others, voter).is_some_and(|it| it.voter != voter || !it.present && it.phase.leaves()),
         };
-        // Any other set belongs to a cluster that has ended. New hosts must not pass it on.
-        let is_valid = |vote: &&Vote| {
-            vote.number != 0 && vote.voters.iter().any(is_known) && !vote.voters.union(&vote.changes).all(is_over)
-        };
+        let has_ended = |vote: &Vote| vote.number == 0 || vote.voters.union(&vote.changes).all(is_over);
+        // A set without any known node belongs to a cluster that has ended. New hosts must not pass it on.
+        let is_valid = |vote: &&Vote| !has_ended(vote) && vote.voters.iter().any(is_known);
+        // But a member may only have forgotten these nodes. It must not vote in an earlier set, nor found a cluster.
+        let is_bound = me.is_some() && !has_ended(&self.vote);
+        let goes_back = |vote: &Vote| vote.rank() < self.vote.rank() && me.is_some_and(|me| vote.voters.contains(me));
         let present = || others.iter().filter(|other| other.present).map(|other| other.vote);
         // A client can outlive its cluster and meet a new one.
         let own = (me.is_some() || present().next().is_none()).then_some(&self.vote);
-        match present().chain(own).filter(is_valid).max_by_key(|vote| vote.rank()) {
+        let sets = present().filter(|vote| !(is_bound && goes_back(vote))).chain(own);
+        match sets.filter(is_valid).max_by_key(|vote| vote.rank()) {
             Some(best) if best.rank() == self.vote.rank() => {}
             Some(best) => self.vote = Vote::new(best.number, best.voters.clone()),
+            None if is_bound => {}
             None => self.vote = Vote::new(0, founders),
         }
     }
