@@ -301,7 +301,8 @@ function ephpm_kv_owner(string $key): string {}
  *     origin: string,
  *     snapshot: string,
  *     snapshot_time: int,
- *     snapshot_error: string
+ *     snapshot_error: string,
+ *     cluster: string
  * } `state` is disabled, alone, joining, ready or leaving, and `reason` says why in words. `node_pid` is the process
  *     that runs the node, 0 if none does. `clustered` says whether a cluster is configured. `epoch` counts changes of
  *     the view. `owner_slots` is how many of the 16,384 slots a member owns, and `left` says that it
@@ -310,7 +311,7 @@ function ephpm_kv_owner(string $key): string {}
  *     `version` is "polyfill", and nothing is shared: each PHP process counts alone. `snapshot` is the path of the snapshot
  *     file, `snapshot_time` the Unix time at which it was last current, and `snapshot_error` why its last write failed.
  *     `memory` has this host's kinds, in this order: cache, integers, counters, locks, limits, new_sessions (opened once),
- *     sessions (in use) and tombstones.
+ *     sessions (in use) and tombstones. `cluster` is the identity of the cluster, the same on all its hosts; empty without one.
  */
 function ephpm_kv_info(): array {}
 

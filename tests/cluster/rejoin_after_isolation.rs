@@ -61,7 +61,13 @@ fn none_left(cluster: &mut Cluster, keys: &[String]) -> Result<(), String> {
 
 #[test]
 fn a_host_isolated_past_tombstone_expiry_drops_its_copies() {
-    let mut cluster = Cluster::with(3, |spec| set_retention(spec, 4_000, 500));
+    let mut cluster = Cluster::with(3, |spec| {
+        set_retention(spec, 4_000, 500);
+        spec.ini.insert("snapshot".into(), spec.dir.join(format!("{}.snapshot", spec.name)).display().to_string());
+    });
+    // Earlier rejected files. Only the oldest and the newest stay.
+    let rejected = |time: &str| format!("host2.snapshot.rejected-{time}");
+    ["5", "40", "300"].iter().for_each(|time| std::fs::write(cluster.path().join(rejected(time)), "").expect("a file"));
     // The keys cover all owners, including the host that will be paused.
     let gone: Vec<String> = (0..60).map(|number| format!("gone:{number}")).collect();
     let kept: Vec<String> = (0..60).map(|number| format!("kept:{number}")).collect();
@@ -99,6 +105,11 @@ fn a_host_isolated_past_tombstone_expiry_drops_its_copies() {
     none_left(&mut cluster, &gone).unwrap_or_else(|reason| panic!("{reason}"));
     let log = cluster.hosts[2].spec.stderr();
     assert!(log.contains("dropping all copies"), "{log}");
+    let files = std::fs::read_dir(cluster.path()).expect("a directory").flatten().map(|file| file.path());
+    let mut kept: Vec<_> = files.filter(|path| path.to_string_lossy().contains(&rejected(""))).collect();
+    kept.sort();
+    assert_eq!(kept[1..], ["300", "5"].map(|time| cluster.path().join(rejected(time))));
+    assert!(std::fs::read(&kept[0]).expect("a file").windows(7).any(|key| key == b"gone:59"));
     cluster.quit();
 }
 

@@ -146,6 +146,9 @@ fn sessions_locks_and_counts_work_with_a_released_host() {
     let logins = [(0, "host0"), (1, "host0"), (0, "host1"), (1, "host2")];
     let mut visitors = logins.map(|(host, owner)| Visitor::new(&mut cluster.hosts[host], owner));
     visit("one released host and two of today", &mut cluster, &mut visitors);
+    let identity = |host: &mut Host| host.run("echo ephpm_kv_info()['cluster'];");
+    let founded = identity(&mut cluster.hosts[1]);
+    assert_eq!(founded.len(), 16);
 
     let killed = cluster.hosts.remove(2).kill();
     visit("after a kill, the quorum needs both versions", &mut cluster, &mut visitors);
@@ -161,6 +164,10 @@ fn sessions_locks_and_counts_work_with_a_released_host() {
     cluster.hosts.insert(0, Host::start(&upgraded));
     prepare(&mut cluster.hosts[0], false);
     visit("the released host is upgraded", &mut cluster, &mut visitors);
+    for host in &mut cluster.hosts {
+        assert_eq!(identity(host), founded);
+        assert!(!host.spec.stderr().contains("two clusters"), "{}", host.spec.stderr());
+    }
     cluster.quit();
 }
 

@@ -173,3 +173,82 @@ fn a_host_keeps_its_snapshot_if_empty_hosts_have_founded_a_new_cluster() {
     let others = std::fs::read_dir(files[2].parent().expect("a directory")).expect("a directory").flatten();
     assert!(others.filter_map(|file| std::fs::read(file.path()).ok()).any(|bytes| bytes == whole));
 }
+
+/// The files beside the host's snapshot whose names have `word`.
+fn kept_files(host: &Fpm, word: &str) -> usize {
+    let files = std::fs::read_dir(snapshot_path(host).parent().expect("a directory")).expect("a directory");
+    files.flatten().filter(|file| file.file_name().to_string_lossy().contains(word)).count()
+}
+
+fn identity(host: &Fpm) -> String {
+    host.client(0).eval("ephpm_kv_info()['cluster']")
+}
+
+#[test]
+fn a_host_that_is_restored_from_a_backup_and_starts_first_loses_no_write() {
+    let hosts = cluster(|plan| plan);
+    let (founded, file) = (identity(&hosts[0]), snapshot_path(&hosts[2]));
+    assert_eq!(founded.len(), 18, "{founded}");
+    let stop_in_turn = |hosts: Vec<Fpm>| hosts.into_iter().map(Fpm::terminate).collect::<Vec<_>>();
+    let start_last_first = |mut stopped: Vec<Stopped>| {
+        let last = stopped.remove(2).start();
+        ready(&[last.client(0)], 1);
+        count(&last);
+        stopped.into_iter().map(start_and_count).chain([last]).collect::<Vec<_>>()
+    };
+    let stopped = stop_in_turn(hosts);
+    let backup = std::fs::read(&file).expect("a snapshot");
+    let hosts = start_last_first(stopped);
+    ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), 3);
+    for host in &hosts[..2] {
+        assert_eq!([kept_files(host, "dropped"), kept_files(host, "rejected")], [1, 0]);
+        assert!(!host.log().contains("resumed from older") && !host.log().contains("two clusters"), "{}", host.log());
+    }
+    delete(&hosts[0]);
+    have_everything(&hosts, 6);
+    // The snapshots must differ by more than those of hosts that stop together.
+    becomes(&hosts[0].client(0), &format!("time() > {}", support::fpm::unix_time() + 3), "true");
+    let stopped = stop_in_turn(hosts);
+    std::fs::write(&file, backup).expect("a snapshot");
+    let hosts = start_last_first(stopped);
+    have_everything(&hosts, 9);
+    assert!(hosts.iter().all(|host| identity(host) == founded));
+    for host in &hosts[..2] {
+        assert!(host.log().contains("WARN the cluster has resumed from older snapshots"), "{}", host.log());
+        assert_eq!(kept_files(host, "rejected"), 1);
+    }
+}
+
+#[test]
+fn two_clusters_that_meet_say_so_and_keep_every_count() {
+    let mut plans = plans(5);
+    let seeds = [0, 2].map(|at| format!("127.0.0.1:{}", plans[at].port));
+    for (at, plan) in plans.iter_mut().enumerate() {
+        plan.ini.insert("join".into(), seeds.get(at / 2).cloned().unwrap_or_else(|| seeds.join(",")));
+    }
+    let sides = [start_all(&plans[..2]), start_all(&plans[2..4])];
+    for (side, hosts) in sides.iter().enumerate() {
+        hosts.iter().for_each(count);
+        for_each_key(&hosts[0], &format!("ephpm_kv_set(\"side{side}:$i\", str_repeat('x', 900))"));
+        assert_eq!(hosts[0].client(0).eval("ephpm_kv_setnx('lock', 'mine', 60)"), "true");
+        becomes(&hosts[1].client(0), "ephpm_kv_info()['cluster']", &identity(&hosts[0]));
+        assert!(hosts.iter().all(|host| !host.log().contains("two clusters")));
+    }
+    assert_ne!(identity(&sides[0][0]), identity(&sides[1][0]));
+    let mut hosts: Vec<Fpm> = sides.into_iter().flatten().collect();
+    hosts.push(Fpm::start(&plans[4]));
+    count(&hosts[4]);
+    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
+    ready(&clients, 5);
+    let state =
+        "[ephpm_kv_get(\"n$i\"), strlen(ephpm_kv_get(\"side0:$i\") . ephpm_kv_get(\"side1:$i\")), ephpm_kv_degraded()]";
+    let states = format!("array_unique(array_map(fn($i) => {state}, range(1, 50)), SORT_REGULAR)");
+    clients.iter().for_each(|client| becomes(client, &states, "[[\"5\",1800,false]]"));
+    poll("one identity", Duration::from_secs(20), || {
+        let identities: Vec<String> = hosts.iter().map(identity).collect();
+        identities.iter().all(|it| *it == identities[0]).then_some(()).ok_or(format!("{identities:?}"))
+    });
+    for host in &hosts[..4] {
+        assert_eq!(host.log().matches("WARN two clusters have met").count(), 1, "{}", host.log());
+    }
+}

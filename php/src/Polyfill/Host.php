@@ -80,6 +80,7 @@ final class Host
             'snapshot' => '',
             'snapshot_time' => 0,
             'snapshot_error' => '',
+            'cluster' => '',
         ];
     }
 

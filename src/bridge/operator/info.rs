@@ -41,6 +41,8 @@ pub struct Info {
     pub members: Vec<MemberInfo>,
     /// Whether a cluster is configured.
     pub clustered: bool,
+    /// The identity of the cluster, hexadecimal; empty: this host has been in none.
+    pub cluster: String,
     /// Number of the view.
     pub epoch: u64,
     /// Bytes of the segment in use.
@@ -137,6 +139,8 @@ impl Host {
             NodeState::Ready if is_replaced => NodeState::Leaving,
             state => state,
         };
+        let identity = access.segment.annex().lineage.get().identity;
+        let has_cluster = access.clustered && (identity.is_agreed() || identity.0 != 0 && state == NodeState::Ready);
         Info {
             state: state.name(),
             reason: table.current_reason(access.store.clock().now_ms()),
@@ -144,6 +148,7 @@ impl Host {
             node_pid: table.node_pid.load(Ordering::Acquire),
             members,
             clustered: access.clustered,
+            cluster: if has_cluster { identity.to_string() } else { String::new() },
             epoch: table.epoch.load(Ordering::Acquire),
             memory_used: stats.bytes_used,
             memory_total: stats.bytes_total,
@@ -196,6 +201,7 @@ impl Info {
             node_pid: 0,
             members: Vec::new(),
             clustered: false,
+            cluster: String::new(),
             epoch: 0,
             memory_used: 0,
             memory_total: 0,

@@ -20,11 +20,13 @@ use kv_net::cluster::{GossipHandle, Member, Phase, View};
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::{Config, SnapshotPath, testing_number};
 use kv_store::segment::table::{NodeState, Owner, SLOTS, Table};
+use kv_store::snapshot::Keep;
 use kv_store::store::{Inherited, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS};
 
 use super::Node;
 use super::gossip_numbers::ISOLATED;
-use crate::busy::until_free;
+use super::snapshots::keep_copies;
+use crate::busy::each_page;
 
 /// How long a member may take to say whether it was away.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_millis(250);
@@ -239,7 +241,7 @@ pub(super) async fn enter_quarantine(node: &Arc<Node>, gossip: &dyn GossipHandle
 async fn drop_copies(node: &Arc<Node>, gossip: &dyn GossipHandle, isolation: &mut Isolation) {
     let table = node.segment.table();
     tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
-
+    keep_copies(node, Keep::Rejected).await;
     forget_copies(node, &Inherited::default()).await;
     isolation.companions.clear();
     (isolation.quarantined, isolation.confirming) = (false, true);
@@ -258,22 +260,14 @@ pub(super) async fn confirm(node: &Arc<Node>, isolation: &mut Isolation) {
 
 /// Drops all copies, and pulls from every member again.
 pub(super) async fn forget_copies(node: &Node, inherited: &Inherited) {
-    let mut page = Some(0);
-    while let Some(from) = page {
-        page = until_free(|| node.store.forget_copies(from, inherited)).await;
-        tokio::task::yield_now().await;
-    }
+    each_page(|from| node.store.forget_copies(from, inherited)).await;
     node.replicator.start_over();
     node.replicator.open();
 }
 
 /// Ends the kept shares of keys that no owner has sent since [`forget_copies`].
 pub(super) async fn end_unconfirmed(node: &Node) {
-    let mut page = Some(0);
-    while let Some(from) = page {
-        page = until_free(|| node.store.end_unconfirmed(from)).await;
-        tokio::task::yield_now().await;
-    }
+    each_page(|from| node.store.end_unconfirmed(from)).await;
 }
 
 #[cfg(test)]

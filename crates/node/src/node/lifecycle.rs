@@ -132,6 +132,7 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
         segment.annex().end_join_wait();
     }
     let (node, news) = Node::over(config, store, me, dialer.clone(), others);
+    start.snapshots.into_iter().for_each(|snapshots| _ = node.snapshots.set(snapshots));
     let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
         Ok(gossip) => Arc::new(gossip),
         Err(error) => {

@@ -6,6 +6,7 @@ mod failure;
 #[cfg(feature = "testing")]
 pub mod fault_injection;
 mod follow;
+mod fork;
 mod gossip_numbers;
 mod host_socket;
 mod idle;
@@ -17,6 +18,7 @@ mod joining;
 mod kept_vote;
 mod leave;
 mod lifecycle;
+mod lineage;
 mod log;
 mod missed_deletes;
 mod position;
@@ -31,8 +33,8 @@ mod timers;
 mod wake;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub use failure::watch_panics;
@@ -46,8 +48,10 @@ use kv_net::wire::{decode_frame, decode_request};
 use kv_store::config::Config;
 use kv_store::record::RequestId;
 use kv_store::segment::Segment;
+use kv_store::segment::lineage::LineageCell;
 use kv_store::segment::position::{ClusterPosition, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::snapshot::Snapshots;
 use kv_store::store::{Op, Store};
 pub use lifecycle::{seals_of, settings_of};
 pub use log::LogSink;
@@ -109,6 +113,8 @@ pub struct Node {
     waits_for: Mutex<Option<WaitsFor>>,
     /// What is wrong with each seed, while the node has not joined.
     seed_faults: Mutex<Vec<Fault>>,
+    /// Unset: the host writes none.
+    snapshots: OnceLock<Snapshots>,
 }
 
 impl Node {
@@ -165,6 +171,7 @@ impl Node {
             expects_joiner: AtomicBool::new(false),
             waits_for: Mutex::default(),
             seed_faults: Mutex::default(),
+            snapshots: OnceLock::new(),
             config,
         };
         (Arc::new(node), news)
@@ -205,6 +212,15 @@ impl Node {
     /// The host's position in the history of its cluster.
     fn position(&self) -> &ClusterPosition {
         &self.segment.annex().position
+    }
+
+    fn lineage(&self) -> &LineageCell {
+        &self.segment.annex().lineage
+    }
+
+    /// A new stamp.
+    fn stamp(&self) -> u64 {
+        self.segment.hlc(self.store.clock())
     }
 
     /// Coarse monotonic milliseconds.

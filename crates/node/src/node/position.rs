@@ -4,20 +4,25 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{GossipHandle, GossipState, Phase, View};
+use kv_store::segment::lineage::{Identity, Resumption};
 use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
 use super::Node;
 use super::gossip_numbers::number_of;
 use super::isolation::{grace_margin_ms, grace_short_ms};
+use super::lineage::Follower;
 use super::status::awaited;
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
-const NUMBERS: [&str; 4] = ["wake", "runs", "tombstones", "time"];
+const NUMBERS: [&str; 10] = ["cluster", "from", "leased", "at", "open", "run", "wake", "runs", "tombstones", "time"];
+/// So many of them are the lineage. They are not published until they differ from 0.
+const OF_LINEAGE: usize = 6;
 /// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
 const FOUNDING_SHIFT: u32 = 20;
 
 /// What another member says about its position.
+#[derive(Clone, Copy)]
 pub(super) struct Report<'a> {
     pub node_id: &'a str,
     pub is_ready: bool,
@@ -27,6 +32,32 @@ pub(super) struct Report<'a> {
     pub is_running: bool,
     pub tombstones_ms: u64,
     pub cluster_time: u64,
+    /// 0: its release has none.
+    pub identity: Identity,
+    pub resumption: Resumption,
+}
+
+impl<'a> Report<'a> {
+    /// What this node says while it joins.
+    pub(super) fn own(node: &Node, view: &'a View) -> Self {
+        let (position, lineage) = (node.position(), node.lineage().get());
+        Self {
+            node_id: &view.me().info.node_id,
+            is_ready: false,
+            is_leaving: false,
+            wake: position.wake(),
+            is_running: false,
+            tombstones_ms: position.tombstones_ms.load(Relaxed),
+            cluster_time: position.cluster_time.load(Relaxed),
+            identity: lineage.identity,
+            resumption: lineage.resumption,
+        }
+    }
+
+    /// Whether it may have freed the tombstones of deletes that followed `cluster_time`.
+    pub(super) fn is_ahead_of(&self, cluster_time: u64) -> bool {
+        self.cluster_time.saturating_sub(cluster_time) > self.tombstones_ms
+    }
 }
 
 /// The reports of the other members of the view.
@@ -35,7 +66,8 @@ pub(super) fn reports<'a>(gossip_state: &GossipState, view: &'a View) -> Vec<Rep
     others
         .map(|member| {
             let (node_id, is_ready) = (member.info.node_id.as_str(), member.phase == Phase::Ready);
-            let [wake, runs, tombstones_ms, time] = NUMBERS.map(|name| number_of(gossip_state, view, node_id, name));
+            let [identity, resumption @ .., wake, runs, tombstones_ms, time] =
+                NUMBERS.map(|name| number_of(gossip_state, view, node_id, name));
             Report {
                 node_id,
                 is_ready,
@@ -44,6 +76,8 @@ pub(super) fn reports<'a>(gossip_state: &GossipState, view: &'a View) -> Vec<Rep
                 is_running: is_ready && runs != Some(0),
                 tombstones_ms: tombstones_ms.unwrap_or(0),
                 cluster_time: time.unwrap_or(0),
+                identity: Identity(identity.unwrap_or(0)),
+                resumption: Resumption::of(resumption.map(|word| word.unwrap_or(0))),
             }
         })
         .collect()
@@ -58,7 +92,8 @@ pub(super) struct Recorder {
     frozen_for_ms: u64,
     /// The voters before this node began to leave.
     voters: BTreeSet<String>,
-    published: [Option<u64>; 4],
+    follower: Follower,
+    published: [Option<u64>; NUMBERS.len()],
     published_epoch: u64,
     /// How often the cluster time is published, and the smallest jump that needs a new snapshot.
     precision_ms: u64,
@@ -72,7 +107,8 @@ impl Recorder {
             is_current: false,
             frozen_for_ms: 0,
             voters: BTreeSet::new(),
-            published: [None; 4],
+            follower: Follower::default(),
+            published: std::array::from_fn(|at| (at < OF_LINEAGE).then_some(0)),
             published_epoch: 0,
             precision_ms: grace_margin_ms() / 3,
             grace_ms: grace_short_ms(&node.config),
@@ -81,6 +117,7 @@ impl Recorder {
 
     /// Runs once in each round of the membership.
     pub(super) async fn tick(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) {
+        self.follower.tick(node, view, others);
         if view.me().info.client {
             return;
         }
@@ -181,7 +218,9 @@ impl Recorder {
             // The published time may be a step behind. Whole steps also keep the number from changing in each round.
             tombstones_ms = (tombstones_ms / self.precision_ms.max(1)).saturating_sub(1) * self.precision_ms;
         }
-        let values = [position.wake() as u64, runs.into(), tombstones_ms, time];
+        let lineage = node.lineage().get();
+        let of_lineage = [lineage.identity.0].into_iter().chain(lineage.resumption.words());
+        let values = of_lineage.chain([position.wake() as u64, runs.into(), tombstones_ms, time]);
         for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
             if published.replace(value) != Some(value) {
                 gossip.set_number(name, value).await;

@@ -7,10 +7,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kv_store::segment::annex::{Maker, Usage};
-use kv_store::snapshot::Snapshots;
+use kv_store::snapshot::{Keep, Snapshots, WRITE_TIMEOUT};
 use tokio::sync::oneshot;
 
-use super::LogSink;
+use super::{LogSink, Node};
 
 /// Time between two checks of whether the cluster wants a snapshot early.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -70,6 +70,14 @@ impl Writer {
             self.snapshots.file.unlock();
         }
     }
+}
+
+/// Keeps the host's keys in a file before it drops or merges them, if it writes snapshots.
+pub(super) async fn keep_copies(node: &Node, keep: Keep) {
+    let Some(snapshots) = node.snapshots.get().cloned() else { return };
+    let (is_saved, log) = (node.position().wake().has_snapshot(), tracing::dispatcher::get_default(Clone::clone));
+    let work = move || tracing::dispatcher::with_default(&log, || snapshots.keep(keep, is_saved));
+    let _ = tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(work)).await;
 }
 
 fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Sender<()>>) {

@@ -2,23 +2,25 @@
 //!
 //! If the cluster runs, the host drops its copies. Otherwise the host with the newest snapshot waits for a quorum of
 //! its voters. Then the hosts merge their copies, except those that are older than the newest host's tombstones.
+//! A host whose snapshot is newer than those from which the cluster resumed merges it: see [`super::fork`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use kv_net::cluster::{GossipHandle, Phase, View, Voters};
 use kv_store::config::host_id;
+use kv_store::segment::lineage::Lineage;
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::snapshot::Keep;
 use kv_store::store::{Applied, COMPACTION_KEPT_S, Inherited};
 
-use super::Node;
+use super::fork::{self, CLOCKS_APART_MS};
 use super::isolation::{away_max_ms, end_unconfirmed, enter_quarantine, forget_copies};
 use super::position::Report;
+use super::snapshots::keep_copies;
+use super::{Node, lineage};
 use crate::ownership::TERMS_UNSEEN;
-
-/// If cluster time has grown by this much more than the wall clock, the cluster was founded anew. In milliseconds.
-const CLOCKS_APART_MS: u64 = 86_400_000;
 
 /// Why a host does not join yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,10 +38,26 @@ pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &V
     if position.wake() != WakeState::Awake {
         rename_voters(node, view);
     }
-    let own_time = position.cluster_time.load(Relaxed);
-    let is_ahead = |other: &Report<'_>| other.cluster_time.saturating_sub(own_time) > other.tombstones_ms;
-    let newest = others.iter().max_by_key(|other| (other.cluster_time, other.node_id));
-    let newer = newest.filter(|it| (it.cluster_time, it.node_id) > (own_time, &view.me().info.node_id));
+    let me = Report::own(node, view);
+    let is_waiting = me.wake == WakeState::Waiting && !view.me().info.client;
+    let resumer = is_waiting.then(|| fork::resumer(node, &me, others)).flatten();
+    if let Some(resumer) = resumer.filter(|resumer| fork::can_merge(node, &me, resumer, others)) {
+        let waits = resumer.wake == WakeState::Waiting;
+        *node.waits_for.lock() = waits.then(|| WaitsFor::Newest(resumer.node_id.to_owned()));
+        if !waits {
+            change_terms(node, |_| 0);
+            fork::begin(node, &me, resumer).await;
+        }
+        return false;
+    }
+    let has_more = resumer.is_some_and(|resumer| fork::is_far_ahead(&me, resumer));
+    // Hosts of an earlier run merge their snapshots when this host has resumed.
+    let follows = |it: &Report<'_>| it.wake == WakeState::Merging || !it.is_ready && fork::precedes(node, it, &me);
+    let (followers, rivals): (Vec<Report<'_>>, Vec<Report<'_>>) =
+        others.iter().partition(|other| me.wake.has_snapshot() && follows(other));
+    let is_ahead = |other: &Report<'_>| other.is_ahead_of(me.cluster_time);
+    let newest = rivals.iter().max_by_key(|other| (other.cluster_time, other.node_id));
+    let newer = newest.filter(|it| (it.cluster_time, it.node_id) > (me.cluster_time, me.node_id));
     // Gossip may still report a host that has stopped. Only its batches prove that it runs.
     let sends = |it: &Report<'_>| view.member(it.node_id).is_some_and(|member| node.replicator.hears(&member.info));
     let cluster_runs = others.iter().any(|other| other.is_running && sends(other));
@@ -59,21 +77,26 @@ pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &V
     *node.waits_for.lock() = waits_for;
     match position.wake() {
         WakeState::Waiting if waits => {}
-        WakeState::Waiting if cluster_runs => drop_copies(node, others).await,
-        WakeState::Waiting | WakeState::Kept if others.iter().any(is_ahead) => drop_copies(node, others).await,
+        WakeState::Waiting if cluster_runs || resumer.is_some() => drop_copies(node, others, has_more).await,
+        WakeState::Waiting | WakeState::Kept if rivals.iter().any(is_ahead) => drop_copies(node, others, false).await,
+        WakeState::Merging if !has_source => {
+            position.set_wake(WakeState::Waiting);
+            node.replicator.close();
+        }
         WakeState::Waiting => {
+            lineage::resume(node, &rivals, !followers.is_empty());
             position.set_wake(WakeState::Kept);
             node.replicator.open();
         }
         WakeState::Kept if position.voters().contains(&view.me().info.node_id) => node.membership.lock().start_alone(),
         WakeState::Awake if table.is_isolated() && others.iter().any(|it| it.wake.has_snapshot() && is_ahead(it)) => {
             enter_quarantine(node, gossip).await;
-            drop_copies(node, others).await;
+            drop_copies(node, others, false).await;
             table.connected_ms.store(0, Release);
             table.set_isolated(false);
             return true;
         }
-        WakeState::Awake | WakeState::Kept | WakeState::Dropped => {}
+        WakeState::Awake | WakeState::Kept | WakeState::Dropped | WakeState::Merging => {}
     }
     false
 }
@@ -87,8 +110,19 @@ pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
     if wake == WakeState::Waiting || node.waits_for.lock().is_some() || yields && !has_data {
         return false;
     }
-    if wake == WakeState::Dropped && node.store.stats().pending != 0 {
-        if fetch_unconfirmed(node, others).await.is_none() {
+    if wake == WakeState::Merging {
+        // Of two diverged writes over one copy the first wins, so the newest snapshot goes first.
+        let own_time = node.position().cluster_time.load(Relaxed);
+        let is_newer =
+            |it: &Report<'_>| matches!(it.wake, WakeState::Waiting | WakeState::Merging) && it.cluster_time > own_time;
+        if founds || others.iter().any(is_newer) {
+            return false;
+        }
+        if fetch_unconfirmed(node, others, true).await.is_none() || fork::end(node, others).await.is_none() {
+            return false;
+        }
+    } else if wake == WakeState::Dropped && node.store.stats().pending != 0 {
+        if fetch_unconfirmed(node, others, false).await.is_none() {
             return false;
         }
         end_unconfirmed(node).await;
@@ -102,11 +136,11 @@ pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
 
 /// Asks the members for the keys of kept shares that no pull has brought: their slots may have no owner yet. `None`: a
 /// member has not answered, or the store is busy.
-async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
+async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>], is_merging: bool) -> Option<()> {
     let mut cursor = Some(0);
     while let Some(from) = cursor {
         let unconfirmed;
-        (unconfirmed, cursor) = node.store.unconfirmed_keys(from).ok()?;
+        (unconfirmed, cursor) = node.store.unconfirmed_keys(from, is_merging).ok()?;
         for other in others.iter().filter(|other| other.is_ready || other.wake == WakeState::Kept) {
             let mut keys = unconfirmed.clone();
             while !keys.is_empty() {
@@ -153,22 +187,36 @@ fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<Wai
     (!has_all && !missing.is_empty()).then_some(WaitsFor::Voters(missing))
 }
 
-/// Drops everything but undelivered shares and diverged writes, and pulls as a new host does.
-async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>]) {
+/// Drops everything but undelivered shares and diverged writes, and pulls as a new host does. `has_more`: the snapshot has
+/// writes that the cluster lacks.
+async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>], has_more: bool) {
     let position = node.position();
     let (own_time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.load(Relaxed));
     let stopped_ms = node.store.clock().wall_ms().saturating_sub(leased_at >> 16);
     let newest = others.iter().map(|other| other.cluster_time).filter(|time| *time > NEVER_JOINED).max();
     let missed_ms = newest.map_or(stopped_ms, |time| time.saturating_sub(own_time));
-    if position.wake().has_snapshot() && own_time > NEVER_JOINED && missed_ms > stopped_ms + CLOCKS_APART_MS {
+    let identity = node.lineage().get().identity;
+    let is_anew = own_time > NEVER_JOINED && missed_ms > stopped_ms + CLOCKS_APART_MS
+        || others.iter().any(|other| other.is_ready && other.identity.is_foreign(identity));
+    if !position.wake().has_snapshot() {
+        tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
+    } else if has_more {
+        tracing::warn!(
+            "the cluster has resumed from older snapshots than this host's, which cannot be merged any more"
+        );
+    } else if is_anew {
         tracing::warn!(
             "the cluster has begun anew without this host: pulling its keys, and keeping the snapshot as a rejected file"
         );
-        let status = &node.segment.annex().snapshot;
-        status.keep_file.store(1, Relaxed);
-        status.wanted.store(1, Relaxed);
     } else {
         tracing::info!("other hosts have newer data than the snapshot: pulling their keys");
+    }
+    let is_ordinary = position.wake().has_snapshot() && !has_more && !is_anew;
+    if own_time > NEVER_JOINED {
+        keep_copies(node, if is_ordinary { Keep::Dropped } else { Keep::Rejected }).await;
+    }
+    if !is_ordinary {
+        node.segment.annex().snapshot.wanted.store(1, Relaxed);
     }
     // After a crash, the owners may already have these writes, and only tombstones would show that they were deleted
     // since. After an orderly stop they have only an older amount, which they recognise until its compaction record ends.
@@ -181,6 +229,7 @@ async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>]) {
         leased_at,
     };
     // From here on, a snapshot of this host is no source of data.
+    node.lineage().set(Lineage::default());
     position.cluster_time.store(NEVER_JOINED, Relaxed);
     position.set_voters(&others.iter().map(|other| other.node_id.to_owned()).collect());
     node.replicator.close();

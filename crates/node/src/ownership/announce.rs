@@ -96,6 +96,11 @@ impl Ownership {
         inner.stale = true;
     }
 
+    /// Claims all slots of this node again, which merges every member's copies of them.
+    pub fn claim_again(&self) {
+        self.contest(&[SlotRange { first: 0, count: SLOTS as u16 }]);
+    }
+
     /// Announces all slots to the connected nodes that missed an announcement.
     pub(super) fn retry_announcements(self: &Arc<Self>) {
         let reachable: BTreeSet<String> = {

@@ -154,6 +154,11 @@ impl Replicator {
         if !table.holds_lease(self.store.clock().now_ms()) || !table.is_lease_status_held() {
             return;
         }
+        // A host may still bring a newer snapshot. Its merge tells by the shares what was counted since the resumption.
+        let segment = self.store.segment();
+        if segment.hlc(self.store.clock()) < segment.annex().lineage.get().resumption.open_until {
+            return;
+        }
         let mut compacted = 0;
         for (key, origins) in digests.shared() {
             let (owner, term) = table.ownership(placement::slot(key.as_key().name));

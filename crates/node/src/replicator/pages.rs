@@ -10,6 +10,7 @@ use kv_net::wire::message::{Response, SlotRange, Wants};
 use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
+use kv_store::segment::position::WakeState;
 use kv_store::store::Held;
 use tokio::time::Instant;
 
@@ -54,6 +55,10 @@ impl Replicator {
     ) -> Response {
         if self.closed.load(Ordering::Acquire) {
             return Response::Error("this node was isolated for too long and serves no copies".into());
+        }
+        if !owned && self.store.segment().annex().position.wake() == WakeState::Merging {
+            // Hinted handoff delivers the part of its snapshot that counts.
+            return Response::Page { copies: Vec::new(), next: None };
         }
         let (scope, no_room, whole) = {
             let mut inner = self.inner.lock();

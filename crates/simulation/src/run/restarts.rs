@@ -8,6 +8,8 @@ use kv_store::store::{Store, Value, WriteRole};
 use super::super::{SEEDS, number, run_all};
 use super::*;
 
+mod lineage;
+
 /// A counter that hosts raise at their start, without an owner.
 const STARTS: &str = "starts";
 
@@ -22,6 +24,8 @@ struct Restarts {
     run: Run,
     model: BTreeMap<String, Option<String>>,
     starts: u64,
+    /// The invariants must hold.
+    is_checked: bool,
 }
 
 fn key(name: &str) -> Key<'_> {
@@ -42,12 +46,20 @@ impl Restarts {
     fn new(seed: u64, traced: bool) -> Self {
         let plan = |random: &mut Random| {
             let hosts = random.between(2, 6) as usize;
-            Plan { hosts, places: hosts, client: None, faults: Vec::new(), ..Plan::new(random) }
+            Self::plan(hosts, random)
         };
+        Self::with(seed, plan, traced)
+    }
+
+    fn plan(hosts: usize, random: &mut Random) -> Plan {
+        Plan { hosts, places: hosts, client: None, faults: Vec::new(), ..Plan::new(random) }
+    }
+
+    fn with(seed: u64, plan: fn(&mut Random) -> Plan, traced: bool) -> Self {
         let mut run = Run::with(seed, plan, Injection::Nothing, traced);
         run.gossips = Gossips::new(run.plan.places, run.plan.places, 100, 0, run.random.fork());
         (run.threads, run.visitors, run.snapshot_every_ms) = (Vec::new(), Vec::new(), Some(u64::MAX));
-        Self { run, model: BTreeMap::new(), starts: 0 }
+        Self { run, model: BTreeMap::new(), starts: 0, is_checked: true }
     }
 
     /// The owner that holds the lease.
@@ -62,7 +74,7 @@ impl Restarts {
     fn pass(&mut self, ms: u64) -> Result<(), String> {
         for _ in 0..ms.div_ceil(10 * STEP_MS) {
             self.run.pass(10 * STEP_MS);
-            if let Some(broken) = self.run.watcher.broken.0.values().next() {
+            if let Some(broken) = self.run.watcher.broken.0.values().next().filter(|_| self.is_checked) {
                 return Err(broken.clone());
             }
             for (name, expected) in &self.model {

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use super::lineage::LineageCell;
 use super::position::ClusterPosition;
 use super::published::{KeptText, Text};
 use super::refusals::Refusals;
@@ -81,6 +82,8 @@ pub struct Annex {
     pub lost_keys: AtomicU64,
     /// The vote of the segment's member, for the next node. Layout 7 has a part of its store here.
     pub vote: KeptText<28_000>,
+    /// The identity of the cluster, and its latest start from snapshots.
+    pub lineage: LineageCell,
 }
 
 /// The kind of PHP process that has made a segment.
@@ -152,8 +155,8 @@ pub struct SnapshotStatus {
     pub writing: AtomicU64,
     /// 1 if the next snapshot should not wait for its interval.
     pub wanted: AtomicU64,
-    /// 1 if the next snapshot must not replace the file, because the host has dropped keys that only the file has.
-    pub keep_file: AtomicU64,
+    /// Layout 7 has a flag here.
+    _unused: AtomicU64,
     /// The store's fingerprint before the last snapshot.
     pub fingerprint: AtomicU64,
     /// When the file was last known to be current, in milliseconds since 1970; 0: never.

@@ -7,6 +7,7 @@ pub mod cgroup;
 pub mod damage;
 pub mod descriptors;
 pub mod holder;
+pub mod lineage;
 pub mod mailbox;
 pub mod mutex;
 pub mod position;

@@ -20,12 +20,14 @@ pub enum WakeState {
     Kept,
     /// It has dropped its copies.
     Dropped,
+    /// The cluster has resumed from older snapshots. The host compares its copies with those that it pulls.
+    Merging,
 }
 
 impl WakeState {
     /// The state with this number.
     pub fn of(number: u64) -> Self {
-        [Self::Waiting, Self::Kept, Self::Dropped]
+        [Self::Waiting, Self::Kept, Self::Dropped, Self::Merging]
             .into_iter()
             .find(|state| *state as u64 == number)
             .unwrap_or(Self::Awake)

@@ -8,6 +8,7 @@ use crate::clock::Clock;
 use crate::config::{Config, host_id};
 use crate::error::Refusal;
 use crate::segment::Segment;
+use crate::segment::lineage::Lineage;
 use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
 
@@ -64,6 +65,7 @@ fn write_entries(
 ) -> io::Result<()> {
     let (mut encoder, mut block, mut entries, mut ranks) = (Encoder::new(out)?, Vec::new(), Vec::new(), Vec::new());
     append(&mut block, header);
+    append(&mut block, &header.lineage);
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     while let Some(at) = cursor {
@@ -106,6 +108,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         leased_at: position.leased_at.load(Relaxed),
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
         voters: position.voters(),
+        lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
     }
 }
 
@@ -136,13 +139,13 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
         decoder
             .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))?;
     }
-    restore_position(store, config, &header);
     let keys = store.stats().entries;
+    restore_position(store, config, &header, keys >= live);
     let Header { wall_ms, orderly, clustered, .. } = header;
     Ok(Loaded { wall_ms, orderly, clustered, keys, left_out: live.saturating_sub(keys) })
 }
 
-fn restore_position(store: &Store, config: &Config, header: &Header) {
+fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bool) {
     let position = &store.segment().annex().position;
     position.set_predecessors([header.origin].into_iter().chain(header.predecessors.iter().copied()));
     if !header.clustered && header.cluster_time == 0 {
@@ -157,5 +160,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header) {
     if host_id::was(&config.host_id(), &header.node_id) {
         position.set_voters(&header.voters);
     }
+    let is_complete = header.lineage.is_complete && has_all;
+    store.segment().annex().lineage.set(Lineage { is_complete, ..header.lineage });
     position.set_wake(WakeState::Waiting);
 }

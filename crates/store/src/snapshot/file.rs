@@ -17,6 +17,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The suffix of the file that is being written.
 const UNFINISHED: &str = ".tmp";
+/// The suffixes of a file that is being kept, and of the two kinds of [`Keep`].
+const KEEPING: &str = ".keeping";
+const DROPPED: &str = ".dropped";
+const REJECTED: &str = ".rejected-";
+/// [`SnapshotFile::keep`] leaves the oldest rejected file, and so many of the newest.
+const NEWEST_REJECTED: usize = 2;
 /// The suffixes of names that no file has. A lock on them says that a server waits for the file, or that it is loaded.
 const WANTED: &str = ".wanted";
 const LOADING: &str = ".loading";
@@ -24,6 +30,15 @@ const LOADING: &str = ".loading";
 const KEEP_ATTEMPTS: u32 = 10;
 /// Each file name has this many bytes of the directory's lock range.
 const LOCK_RANGE: i64 = 1 << 32;
+
+/// The file in which a host keeps the keys that it drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// `NAME.dropped`, which the next such file replaces: other hosts seem to have everything.
+    Dropped,
+    /// `NAME.rejected-TIME`: it may have writes that no other host has.
+    Rejected,
+}
 
 /// The place of one server's snapshots.
 #[derive(Debug)]
@@ -133,8 +148,52 @@ impl SnapshotFile {
         Ok(self.path.with_file_name(name))
     }
 
+    /// Gives the snapshot a second name if it `is_saved`, or else has `write` fill a file of that name. Returns its path.
+    pub(super) fn keep(
+        &self,
+        keep: Keep,
+        wall_ms: u64,
+        is_saved: bool,
+        write: impl FnOnce(&File) -> io::Result<()>,
+    ) -> io::Result<PathBuf> {
+        let (directory, unfinished) = (&self.directory, self.name(KEEPING));
+        let name = if keep == Keep::Dropped { self.name(DROPPED) } else { self.rejected_name(wall_ms) };
+        let remove = || _ = rustix::fs::unlinkat(directory, &unfinished, AtFlags::empty());
+        let fill = || -> io::Result<()> {
+            let link = || rustix::fs::linkat(directory, self.name(""), directory, &unfinished, AtFlags::empty());
+            if !is_saved || self.expect_file().is_err() || link().is_err() {
+                let file = self.create(&unfinished)?;
+                write(&file)?;
+                file.sync_all()?;
+            }
+            Ok(rustix::fs::renameat(directory, &unfinished, directory, &name)?)
+        };
+        remove();
+        let filled = fill();
+        remove();
+        filled?;
+        if keep == Keep::Rejected {
+            self.remove_rejected(wall_ms);
+        }
+        Ok(self.path.with_file_name(name))
+    }
+
+    /// Bounds the rejected files. The oldest stays, because a fault that repeats has done its harm the first time.
+    fn remove_rejected(&self, except_ms: u64) {
+        let (Ok(entries), prefix) = (rustix::fs::Dir::read_from(&self.directory), self.name(REJECTED)) else { return };
+        let time_of = |entry: rustix::fs::DirEntry| {
+            let time = entry.file_name().to_bytes().strip_prefix(prefix.as_encoded_bytes())?;
+            std::str::from_utf8(time).ok()?.parse().ok()
+        };
+        let mut times: Vec<u64> = entries.flatten().filter_map(time_of).filter(|time| *time != except_ms).collect();
+        times.sort_unstable();
+        for time in times.iter().skip(1).rev().skip(NEWEST_REJECTED - 1) {
+            let _ = rustix::fs::unlinkat(&self.directory, self.rejected_name(*time), AtFlags::empty());
+        }
+    }
+
     fn rejected_name(&self, wall_ms: u64) -> OsString {
-        self.name(&format!(".rejected-{wall_ms}"))
+        self.name(&format!("{REJECTED}{wall_ms}"))
     }
 
     fn create(&self, name: &OsStr) -> io::Result<File> {

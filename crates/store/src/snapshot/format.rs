@@ -3,7 +3,8 @@
 //! A file has the magic, the format (32 bits) and blocks. A block has its length (32 bits), a checksum (64 bits) and
 //! that many bytes; integers are little endian. The checksum is XXH3, seeded with that of the block before. The first
 //! block is the [`Header`], the last is empty, and the others hold entries. Header and entries use the postcard format.
-//! A block of entries may begin with their ranks for eviction, in an entry that release 0.2.0 skips.
+//! A block of entries may begin with their ranks for eviction, in an entry that release 0.2.0 skips. That release
+//! also ignores the [`Lineage`], which follows the header in its block.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -11,6 +12,7 @@ use std::io::{self, Read, Write};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::segment::lineage::Lineage;
 use crate::store::SavedEntry;
 
 const MAGIC: [u8; 8] = *b"EPKVSNAP";
@@ -35,6 +37,8 @@ pub(super) struct Header {
     pub leased_at: u64,
     pub predecessors: Vec<u64>,
     pub voters: BTreeSet<String>,
+    #[serde(skip)]
+    pub lineage: Lineage,
 }
 
 /// Why a file is not loaded. No message has a key or a value.
@@ -103,8 +107,11 @@ impl<R: Read> Decoder<R> {
             FORMAT => decoder.next_block()?,
             other => return Err(LoadError::Format(other)),
         }
-        match postcard::from_bytes::<Header>(&decoder.bytes) {
-            Ok(header) if header.origin != 0 => Ok((decoder, header)),
+        match postcard::take_from_bytes::<Header>(&decoder.bytes) {
+            Ok((header, rest)) if header.origin != 0 => {
+                let lineage = postcard::from_bytes(rest).unwrap_or_default();
+                Ok((decoder, Header { lineage, ..header }))
+            }
             _ => Err(LoadError::Damaged(decoder.position)),
         }
     }

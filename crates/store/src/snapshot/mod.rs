@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 pub use content::{Loaded, load, write, write_layout_7};
-pub use file::SnapshotFile;
+pub use file::{Keep, SnapshotFile};
 pub use format::{Encoder, LoadError};
 pub use place::{DefaultPath, default_path};
 
@@ -154,10 +154,6 @@ impl Snapshots {
     /// Replaces the file, or logs why not. For `orderly` and `pause` see [`write()`]; `Interrupted` cancels quietly.
     pub fn save(&self, orderly: bool, pause: &mut dyn FnMut() -> io::Result<()>) {
         self.attempt(|| {
-            if self.status().keep_file.load(Relaxed) != 0 && self.file.exists() {
-                self.file.set_aside(self.store.clock().wall_ms())?;
-            }
-            self.status().keep_file.store(0, Relaxed);
             let (fingerprint, wall_ms) =
                 (self.store.fingerprint().map_err(io::Error::other)?, self.store.clock().wall_ms());
             let (begun, user) = (Instant::now(), self.store.segment().table().users().next());
@@ -171,6 +167,25 @@ impl Snapshots {
             self.status().error.set("");
             Ok(())
         });
+    }
+
+    /// Keeps the store's entries in a second file, because the host is about to drop them. `is_saved`: the snapshot has
+    /// them. Logs the result.
+    pub fn keep(&self, keep: Keep, is_saved: bool) {
+        if self.status().refused_path.load(Relaxed) == self.path_hash() {
+            return;
+        }
+        let fill = |file: &std::fs::File| write(&self.store, &self.config, false, file, &mut || Ok(()));
+        match self.file.keep(keep, self.store.clock().wall_ms(), is_saved, fill) {
+            Ok(path) if keep == Keep::Dropped => tracing::debug!(kept = %path.display(), "kept the snapshot"),
+            Ok(path) => {
+                tracing::info!(target: NOTICE, kept = %path.display(), "kept this host's keys in a rejected file")
+            }
+            Err(error) => {
+                self.status().failures.fetch_add(1, Relaxed);
+                tracing::error!(file = %self.file.path().display(), "cannot keep this host's keys in a file: {error}");
+            }
+        }
     }
 
     /// Runs `write` if this segment may write the file. Logs an error unless it is the same as the last one.

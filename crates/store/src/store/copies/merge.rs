@@ -193,7 +193,7 @@ pub fn counter_value(state: &State) -> Option<i64> {
 
 impl Locked<'_> {
     /// The item for `state` on a host that has no entry for the key.
-    fn item_of(&self, state: &State, now_ms: u64, sender_owns: bool) -> Item {
+    pub(super) fn item_of(&self, state: &State, now_ms: u64, sender_owns: bool) -> Item {
         let mut item = read(state);
         item.expires_at = match item.form {
             Form::Tombstone => self.inner.tombstone_expiry(now_ms),
@@ -447,6 +447,9 @@ impl Locked<'_> {
             self.pin(reference);
             self.load(reference)
         });
+        if self.merge_fork((key, hash, found), local.as_ref(), state)? {
+            return Ok(Applied::Stored);
+        }
         let now_ms = self.inner.clock.now_ms();
         let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);

@@ -3,6 +3,7 @@
 pub(super) mod compaction;
 pub(super) mod digest;
 pub(super) mod drain;
+pub(super) mod fork;
 pub(super) mod layout_7;
 pub(super) mod merge;
 pub(super) mod placeholders;

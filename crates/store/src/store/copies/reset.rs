@@ -33,6 +33,9 @@ enum Walk<'a> {
     Forget(&'a Inherited),
     /// Drops the kept shares that no owner's state has confirmed since.
     Confirm,
+    /// See [`super::fork`].
+    BeginMerge,
+    EndMerge,
 }
 
 impl Locked<'_> {
@@ -91,10 +94,12 @@ impl Store {
         self.walk(from, Walk::Forget(inherited))
     }
 
-    /// Some of the keys that [`Store::end_unconfirmed`] would drop. Cursors and errors are those of [`Store::scan`].
-    pub fn unconfirmed_keys(&self, cursor: u64) -> Result<(Vec<KeyBuf>, Option<u64>), Refusal> {
+    /// Some of the keys that [`Store::end_unconfirmed`] would drop, or with `is_merging` that [`Store::end_merge`] would
+    /// decide. Cursors and errors are those of [`Store::scan`].
+    pub fn unconfirmed_keys(&self, cursor: u64, is_merging: bool) -> Result<(Vec<KeyBuf>, Option<u64>), Refusal> {
         let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0))?;
-        let unconfirmed = copies.into_iter().filter(|copy| (copy.state.term, copy.state.stamp) == (0, UNCONFIRMED));
+        let unconfirmed =
+            copies.into_iter().filter(|copy| copy.state.term == 0 && (is_merging || copy.state.stamp == UNCONFIRMED));
         Ok((unconfirmed.map(|copy| copy.key).collect(), next))
     }
 
@@ -102,6 +107,17 @@ impl Store {
     /// it after a pull from every owner. Cursors and errors are those of [`Store::forget_copies`].
     pub fn end_unconfirmed(&self, from: usize) -> Result<Option<usize>, Refusal> {
         self.walk(from, Walk::Confirm)
+    }
+
+    /// Prepares the entries of a snapshot for a [`crate::segment::lineage::Fork`]. Cursors and errors are those of
+    /// [`Store::forget_copies`].
+    pub fn begin_merge(&self, from: usize) -> Result<Option<usize>, Refusal> {
+        self.walk(from, Walk::BeginMerge)
+    }
+
+    /// Decides those of them that have met no copy since. Cursors and errors are the same.
+    pub fn end_merge(&self, from: usize) -> Result<Option<usize>, Refusal> {
+        self.walk(from, Walk::EndMerge)
     }
 
     fn walk(&self, from: usize, walk: Walk<'_>) -> Result<Option<usize>, Refusal> {
@@ -124,6 +140,8 @@ impl Store {
                 match walk {
                     Walk::Forget(inherited) => locked.forget_copy(key, hash, inherited)?,
                     Walk::Confirm => locked.confirm(key, hash),
+                    Walk::BeginMerge => locked.begin_merge(key, hash)?,
+                    Walk::EndMerge => locked.end_merge(key, hash)?,
                 }
                 Ok(())
             });

@@ -1,0 +1,150 @@
+//! Which cluster a host's data comes from, and from which snapshots that cluster last resumed. The node keeps this
+//! current, and a snapshot carries it over a stop. See `docs/design/snapshots.md`.
+
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde::{Deserialize, Serialize};
+
+/// The identity of a cluster; 0: none. Its lowest bit says that it is *agreed*: all voters have had it. Until then it is
+/// a proposal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Identity(pub u64);
+
+impl Identity {
+    /// Whether all voters have had it.
+    pub fn is_agreed(self) -> bool {
+        self.0 & 1 != 0
+    }
+
+    /// The same identity, agreed or as a proposal.
+    pub fn with_agreed(self, is_agreed: bool) -> Self {
+        Self(self.0 & !1 | u64::from(is_agreed))
+    }
+
+    /// Whether both name one cluster, agreed or not.
+    pub fn is_same(self, other: Self) -> bool {
+        self.0 != 0 && self.0 >> 1 == other.0 >> 1
+    }
+
+    /// Whether both are agreed, and name two clusters.
+    pub fn is_foreign(self, other: Self) -> bool {
+        self.is_agreed() && other.is_agreed() && self != other
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0 >> 1)
+    }
+}
+
+/// A cluster's latest start from snapshots. The default: it has never stopped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumption {
+    /// The cluster time of the newest of these snapshots. The cluster lacks what earlier runs wrote after it.
+    pub from: u64,
+    /// The stamp at which that snapshot's host last held the lease.
+    pub leased_at: u64,
+    /// The stamp of the start.
+    pub at: u64,
+    /// Until this stamp a newer snapshot can be merged, because no owner compacts shares.
+    pub open_until: u64,
+    /// The stamp that names this run. A host that restarts alone changes only this.
+    pub run: u64,
+}
+
+impl Resumption {
+    /// Its fields, in their order.
+    pub fn words(self) -> [u64; 5] {
+        [self.from, self.leased_at, self.at, self.open_until, self.run]
+    }
+
+    /// The reverse of [`Self::words`].
+    pub fn of([from, leased_at, at, open_until, run]: [u64; 5]) -> Self {
+        Self { from, leased_at, at, open_until, run }
+    }
+
+    /// The members of a cluster take the resumption with the highest rank.
+    pub fn rank(&self) -> impl Ord + use<> {
+        (self.from, self.leased_at, self.at, self.run)
+    }
+
+    /// Whether a snapshot of `run` with this cluster time has writes that the resumed cluster lacks.
+    pub fn lacks(&self, run: u64, cluster_time: u64) -> bool {
+        self.run != 0 && self.run != run && cluster_time > self.from
+    }
+}
+
+/// Its fields and their order are part of the snapshot format. A snapshot of release 0.2.0 has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The cluster's identity.
+    pub identity: Identity,
+    /// The cluster's latest start from snapshots.
+    pub resumption: Resumption,
+    /// No other member has been ready in this run.
+    pub is_alone: bool,
+    /// The host had every key of the cluster when it last held the lease.
+    pub is_complete: bool,
+}
+
+/// How a host merges a snapshot that is newer than those from which the running cluster resumed. All fields are stamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fork {
+    /// Both sides have the writes up to this one.
+    pub since: u64,
+    /// This host has the writes of its side up to this one.
+    pub until: u64,
+    /// The running cluster has made its own writes from this one on.
+    pub resumed_at: u64,
+    /// If the cluster lacks a key that this host wrote later than this, it gets the key.
+    pub adds_after: u64,
+    /// If this host lacks a key that was written earlier than this, the key was deleted.
+    pub deletes_before: u64,
+}
+
+/// A [`Lineage`] and a [`Fork`] in the segment. Only the holder of the node mutex writes them.
+#[repr(C)]
+pub struct LineageCell {
+    identity: AtomicU64,
+    resumption: [AtomicU64; 5],
+    flags: [AtomicU64; 2],
+    fork: [AtomicU64; 5],
+}
+
+fn load<const N: usize>(cells: &[AtomicU64; N]) -> [u64; N] {
+    cells.each_ref().map(|cell| cell.load(Relaxed))
+}
+
+fn store<const N: usize>(cells: &[AtomicU64; N], words: [u64; N]) {
+    cells.iter().zip(words).for_each(|(cell, word)| cell.store(word, Relaxed));
+}
+
+impl LineageCell {
+    /// The host's lineage.
+    pub fn get(&self) -> Lineage {
+        let [is_alone, is_complete] = load(&self.flags).map(|flag| flag != 0);
+        let (identity, resumption) = (Identity(self.identity.load(Relaxed)), Resumption::of(load(&self.resumption)));
+        Lineage { identity, resumption, is_alone, is_complete }
+    }
+
+    /// Replaces it.
+    pub fn set(&self, lineage: Lineage) {
+        self.identity.store(lineage.identity.0, Relaxed);
+        store(&self.resumption, lineage.resumption.words());
+        store(&self.flags, [lineage.is_alone.into(), lineage.is_complete.into()]);
+    }
+
+    /// Valid while the host is [merging](super::position::WakeState::Merging).
+    pub fn fork(&self) -> Fork {
+        let [since, until, resumed_at, adds_after, deletes_before] = load(&self.fork);
+        Fork { since, until, resumed_at, adds_after, deletes_before }
+    }
+
+    /// Replaces it.
+    pub fn set_fork(&self, Fork { since, until, resumed_at, adds_after, deletes_before }: Fork) {
+        store(&self.fork, [since, until, resumed_at, adds_after, deletes_before]);
+    }
+}

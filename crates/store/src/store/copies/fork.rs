@@ -1,0 +1,186 @@
+//! Merges a snapshot into a cluster that has resumed from older ones. See `docs/design/snapshots.md`.
+//!
+//! Terms cannot order the writes of the two sides, so stamps do. An entry of the snapshot has term 0 until it meets the
+//! cluster's copy. What it has beyond that copy becomes a diverged write or a pending share, and hinted handoff
+//! delivers it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::kind::Kind;
+use crate::record::{Body, Diverged, Key, Share, State};
+use crate::segment::lineage::Fork;
+use crate::segment::position::WakeState;
+use crate::store::memory::item::{Content, Form, Item, clamped, is_end_marker};
+use crate::store::memory::layout::Meta;
+use crate::store::memory::shard::Locked;
+use crate::store::ops::session::{deleted, is_version};
+use crate::store::{COMPACTION_KEPT_S, Fail};
+
+/// A key, its hash, and the reference of its entry.
+pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
+
+/// The origin of the share that corrects a total. It is even, so no segment has it.
+fn corrector(fork: &Fork) -> u64 {
+    (fork.resumed_at | 2) & !1
+}
+
+fn is_amount(share: &&Share) -> bool {
+    !is_end_marker(share) && !share.is_compaction()
+}
+
+fn is_unmerged(item: &Item) -> bool {
+    item.term == 0 && item.diverged.is_none()
+}
+
+/// When the content of a state was written. A replay keeps the incarnation, but that of a session is no stamp.
+fn written_at(state: &State) -> u64 {
+    if state.is_tombstone() || is_version(state.incarnation) { state.stamp } else { state.incarnation.stamp }
+}
+
+impl Locked<'_> {
+    /// Gives an entry of the snapshot term 0.
+    pub(super) fn begin_merge(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
+        let Some(reference) = self.find(key, hash) else { return Ok(()) };
+        self.pin(reference);
+        let item = self.load(reference);
+        let term = if item.diverged.is_some() { item.term } else { 0 };
+        self.save(key, hash, Some(reference), &Item { term, ..item }, Content::Keep, None).map(drop)
+    }
+
+    /// Decides an entry of the snapshot that the cluster lacks. If both sides once had it, the cluster has deleted it.
+    pub(super) fn end_merge(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
+        let Some(reference) = self.find(key, hash).filter(|at| is_unmerged(&self.load(*at))) else { return Ok(()) };
+        self.pin(reference);
+        let (mut item, fork) = (self.load(reference), self.area.segment().annex().lineage.fork());
+        let written_at = if item.form == Form::Counter { item.stamp.max(item.incarnation.stamp) } else { item.stamp };
+        if written_at <= fork.adds_after || matches!(item.form, Form::Placeholder(_)) {
+            self.free_entry(reference);
+            self.inner.lose(item.own_amount(self.inner.origin()));
+            return Ok(());
+        }
+        if item.form != Form::Counter {
+            return self.write_over((key, hash, Some(reference)), item, (0, 0));
+        }
+        (item.stamp, item.flags) = (0, Meta::OWN | Meta::PENDING | Meta::DIRTY);
+        self.save(key, hash, Some(reference), &item, Content::Keep, None).map(drop)
+    }
+
+    /// Merges the cluster's `state` with `local`, the pinned entry, if that is of the snapshot. `false`: the usual merge
+    /// applies.
+    pub(super) fn merge_fork(&mut self, place: Place<'_>, local: Option<&Item>, state: &State) -> Result<bool, Fail> {
+        let annex = self.area.segment().annex();
+        if annex.position.wake() != WakeState::Merging || state.term == 0 || !local.is_none_or(is_unmerged) {
+            return Ok(false);
+        }
+        if state.diverged.is_some() {
+            // Its owner sends the result of the replay.
+            self.unpin();
+            return Ok(true);
+        }
+        let (fork, now_ms, base) = (annex.lineage.fork(), self.inner.clock.now_ms(), (state.term, state.stamp));
+        let local = local.filter(|item| !item.has_expired(now_ms));
+        // This host may have begun a counter while it waited.
+        let saved = local.filter(|item| item.form != Form::Counter || item.incarnation.origin != self.inner.origin());
+        let is_old = written_at(state) < fork.resumed_at;
+        let is_newer = saved.map_or(state.stamp < fork.deletes_before, |item| {
+            let is_delete = item.form == Form::Tombstone;
+            let differs = is_delete || item.incarnation != state.incarnation || item.stamp > state.stamp;
+            // A visitor that has logged out stays logged out, also if the other side has seen the session since.
+            differs
+                && item.stamp > fork.since
+                && (is_old && item.stamp > written_at(state) || is_delete && place.0.is_session())
+        });
+        let has_ended = is_newer && saved.is_none_or(|item| item.form == Form::Tombstone);
+        if let Body::Counter(shares) = &state.body {
+            let is_counted = local.is_some_and(|item| item.form == Form::Counter)
+                || shares.iter().filter(is_amount).any(|share| share.sequence >= fork.resumed_at && share.amount != 0);
+            if is_counted {
+                let item = self.merge_counts(&fork, (local, saved), state, is_newer, has_ended);
+                return self.save(place.0, place.1, place.2, &item, Content::Shares, None).map(|_| true);
+            }
+        }
+        match saved {
+            _ if has_ended && !state.is_tombstone() => {
+                let mut item = self.item_of(state, now_ms, true);
+                item.end(self.inner.tombstone_expiry(now_ms));
+                if is_version(item.incarnation) {
+                    item.incarnation = deleted(item.incarnation);
+                }
+                self.write_over(place, item, base)?;
+            }
+            Some(item) if is_newer && matches!(item.form, Form::Counter | Form::Bytes(_)) => {
+                self.write_over(place, item.clone(), base)?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Saves `item` as a diverged write over the state with the term and stamp `base`.
+    fn write_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (u64, u64)) -> Result<(), Fail> {
+        let bytes = at.filter(|_| matches!(item.form, Form::Bytes(_))).map(|at| self.load_bytes(at, &item));
+        item.diverge(Diverged { at: item.stamp.max(base.1 + 1), amount: 0, sets: item.form != Form::Tombstone });
+        (item.term, item.stamp) = base;
+        self.save(key, hash, at, &item, bytes.as_deref().map_or(Content::Shares, Content::Bytes), None).map(drop)
+    }
+
+    /// The cluster's counter with the total of the snapshot, plus what the cluster and this host have counted since.
+    /// `saved` is `local` if the snapshot had it.
+    fn merge_counts(
+        &self,
+        fork: &Fork,
+        (local, saved): (Option<&Item>, Option<&Item>),
+        state: &State,
+        is_newer: bool,
+        has_ended: bool,
+    ) -> Item {
+        let (me, origin) = (self.inner.origin(), corrector(fork));
+        let is_early = |share: &&Share| is_amount(share) && share.sequence < fork.resumed_at && share.origin != origin;
+        let early = |item: &Item| item.shares.iter().filter(is_early).map(|it| i128::from(it.amount)).sum::<i128>();
+        let theirs = self.item_of(state, self.inner.clock.now_ms(), true);
+        let mut item = theirs.clone();
+        // The total before the resumption, if the joined shares do not tell it.
+        let mut total = has_ended.then_some(0);
+        if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
+            let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
+            let both_began = state.incarnation.stamp >= fork.resumed_at && saved.incarnation.stamp > fork.adds_after;
+            let is_degraded = saved.incarnation.stamp > fork.until.max(saved.stamp);
+            let adds_up = saved.incarnation == state.incarnation || is_degraded || both_began && !is_set;
+            if adds_up || is_newer {
+                self.join_into(&mut item, &saved.shares.iter().filter(is_amount).copied().collect::<Vec<_>>());
+                // The cluster may have shares that this side has compacted. Only for a while do records tell which.
+                let has_records = fork.until.saturating_sub(fork.since) >> 16 < COMPACTION_KEPT_S * 1_000;
+                let mut known = saved.clone();
+                if adds_up && has_records {
+                    let unknown = |share: &&Share| is_early(share) && !saved.is_compacted(share);
+                    known.shares = item.shares.iter().filter(unknown).copied().collect();
+                }
+                total = Some(early(&known) + known.compaction_net(me));
+            }
+            if is_newer && state.stamp < fork.resumed_at {
+                item.expires_at = saved.expires_at;
+                item.diverge(Diverged { at: saved.stamp, amount: 0, sets: false });
+            }
+        }
+        let correction = total.map(|total| clamped(total - early(&item)));
+        // Even a correction of 0 outranks that of an older snapshot.
+        if let Some(amount) = correction.filter(|amount| *amount != 0 || item.shares != theirs.shares) {
+            // The cluster time orders the snapshots. Its low bits lie before every stamp.
+            let sequence = self.area.segment().annex().position.cluster_time.load(Relaxed) % (1 << 44);
+            let share = Share { origin, incarnation: item.incarnation, sequence, amount };
+            self.join_into(&mut item, &[share]);
+        }
+        let own = local.filter(|local| local.form == Form::Counter && local.has(Meta::OWN)).map(|local| Share {
+            origin: me,
+            incarnation: local.incarnation,
+            sequence: self.inner.hlc(),
+            amount: local.own,
+        });
+        self.join_into(&mut item, own.as_slice());
+        if item != theirs {
+            // Hinted handoff sends a counter only if it has an own share.
+            item.flags |= Meta::OWN | Meta::PENDING | Meta::DIRTY;
+        }
+        item
+    }
+}
