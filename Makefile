@@ -124,6 +124,7 @@ bench: $(MODULE)
 	@scripts/setup.sh conda && scripts/conda.sh target/conda/redis 'redis-server 8.*' && scripts/conda.sh target/conda/valkey 'valkey-server 9.*' \
 		|| echo 'Redis 8 and Valkey 9 could not be installed from conda-forge: their rows are left out.'
 	@php -n benches/bench.php $(CURDIR)/$(MODULE)
+	@[ -n "$$EPHPM_KV_BENCH_ONLY" ] || php -n benches/join.php $(CURDIR)/$(MODULE) 250000 1000000
 
 # The costs at the usual size and at ten times that: counters, values, hosts, processes. Needs 3 GiB.
 bench-growth: $(MODULE)

@@ -8,6 +8,8 @@ require __DIR__ . '/support.php';
 /** A PHP process that evaluates expressions. */
 final class Host
 {
+    /** The process id of its node, if the benchmark has asked for it. */
+    public int $node = 0;
     /** @var resource */
     private $process;
     /** @var list<resource> */

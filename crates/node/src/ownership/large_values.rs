@@ -46,24 +46,23 @@ type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
     /// The placeholders in the slots that match `wanted`.
-    fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> Result<BTreeMap<KeyBuf, Held>, Refusal> {
-        let (mut placeholders, mut cursor) = (BTreeMap::new(), Some(0));
-        while let Some(from) = cursor {
-            let (values, next) = self.store.values(from, 0)?;
-            let lacking = values.into_iter().filter(|held| !held.whole);
-            let lacking = lacking.filter(|held| wanted(placement::slot(held.key.as_key().name)));
-            placeholders.extend(lacking.map(|held| (held.key.clone(), held)));
+    async fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> Result<Vec<Held>, Refusal> {
+        let (mut placeholders, mut cursor) = (Vec::new(), 0);
+        loop {
+            let (mut found, next) = self.store.placeholders(cursor, &|key| wanted(placement::slot(key.name)))?;
+            placeholders.append(&mut found);
+            let Some(next) = next else { return Ok(placeholders) };
             cursor = next;
+            tokio::task::yield_now().await;
         }
-        Ok(placeholders)
     }
 
     /// Those of the ascending `slots` that may have a placeholder on this host.
-    pub(super) fn lacking_bytes(&self, slots: &[u16]) -> BTreeSet<u16> {
-        let Ok(placeholders) = self.placeholders(&|slot| slots.binary_search(&slot).is_ok()) else {
+    pub(super) async fn lacking_bytes(&self, slots: &[u16]) -> BTreeSet<u16> {
+        let Ok(placeholders) = self.placeholders(&|slot| slots.binary_search(&slot).is_ok()).await else {
             return slots.iter().copied().collect();
         };
-        placeholders.keys().map(|key| placement::slot(key.as_key().name)).collect()
+        placeholders.iter().map(|held| placement::slot(held.key.as_key().name)).collect()
     }
 
     /// Fetches the large values of slots that this node is about to claim.
@@ -81,7 +80,7 @@ impl Ownership {
             Ok((lacking.held.key.clone(), lacking))
         };
         // If the store is busy, the search ends without giving up a value. The node's housekeeping begins it again.
-        let missing = self.placeholders(wanted).and_then(|found| found.into_values().map(&mut lacking).collect());
+        let missing = self.placeholders(wanted).await.and_then(|found| found.into_iter().map(&mut lacking).collect());
         let mut missing: Missing = missing.unwrap_or_default();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();

@@ -28,6 +28,7 @@ use crate::busy::until_free;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lease::FENCE_MS;
 use crate::peers::Peers;
+use crate::replicator::scope::SlotSet;
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
 
 /// A takeover skips this many terms. Partitioned owners may have handed slots over while their leases ran out. Their
@@ -481,15 +482,18 @@ impl Ownership {
         Some(asked)
     }
 
-    /// Visits the entries of `slots`.
+    /// Visits the entries of `slots`. It sends those that `visit` marks as it goes, no faster than the peers store them.
     async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&KeyState)) {
-        let wanted: BTreeSet<u16> = slots.iter().copied().collect();
+        let wanted = SlotSet::of(&ranges_of(slots));
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let is_wanted = |key: Key<'_>| wanted.contains(&kv_store::placement::slot(key.name)).then_some(0);
-            let (copies, next) = until_free(|| self.store.scan_up_to(from, 256 * 1024, &is_wanted)).await;
+            let is_wanted = |key: Key<'_>| wanted.contains(kv_store::placement::slot(key.name)).then_some(0);
+            let (copies, next) = until_free(|| self.store.scan_up_to(from, 64 * 1024, &is_wanted)).await;
             copies.iter().for_each(&mut visit);
             cursor = next;
+            if next.is_some() {
+                self.handoff.take(self.replicator.send_paced().await);
+            }
             // The node's other tasks run on this thread too.
             tokio::task::yield_now().await;
         }
@@ -558,7 +562,7 @@ impl Ownership {
             table.set_owner(*slot, Owner::Frozen, table.term(*slot));
         }
         // An owner sends no placeholder of its own, so the flush leaves these slots incomplete.
-        let incomplete = self.lacking_bytes(&mine);
+        let incomplete = self.lacking_bytes(&mine).await;
         let (flushed, foreign) = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
         self.handoff.take(foreign);
         let successor = if flushed { self.peers.index_of(&peer.node_id) } else { None };

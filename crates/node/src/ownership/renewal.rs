@@ -32,7 +32,7 @@ impl Ownership {
         }
         if step == Step::Hold && !held {
             // With the lease back, diverged writes can be adopted or replayed.
-            self.store.rescan_dirty();
+            self.store.resend_pending(&|_| true);
         }
         step == Step::Hold
     }

@@ -417,10 +417,22 @@ impl Replicator {
     }
 
     async fn pull_until_synced(self: Arc<Self>, node_id: String, generation: u64) {
-        let mut no_room_for = NO_ROOM_RETRY.0;
+        let (mut no_room_for, mut may_give_up) = (NO_ROOM_RETRY.0, true);
+        let has_gap = || self.inner.lock().senders.get(&node_id).is_none_or(|it| it.generation != generation || it.gap);
         loop {
-            let Some((wanted, cursor, slots)) = self.plan_pull(&node_id, generation) else { return };
-            let pulled = self.pull_from(&node_id, cursor, slots, true, Some(wanted.to_wire())).await;
+            let Some((wanted, first, slots)) = self.plan_pull(&node_id, generation) else { return };
+            let mut cursor = first;
+            let pulled = loop {
+                // After a gap the pull must begin again. If gaps keep coming, the later keys need their turn too.
+                let is_in_vain = || may_give_up && has_gap();
+                let wants = Some(wanted.to_wire());
+                let pulled = self.pull_from(&node_id, &mut cursor, &slots, wants, &is_in_vain).await;
+                if pulled != Pulled::Interrupted || cursor == first || cursor == 0 || has_gap() {
+                    break pulled;
+                }
+                tokio::time::sleep(PULL_RETRY).await;
+            };
+            may_give_up = pulled != Pulled::Interrupted;
             if pulled == Pulled::NoRoom && self.inner.lock().no_room_log.due() {
                 tracing::error!(peer = %node_id, "no memory for the keys of a peer: raise ephpm_kv.memory");
             }
@@ -473,23 +485,35 @@ impl Replicator {
 
     /// Pulls all entries that `node_id` has in `slots`, whichever host owns them. Large values come as placeholders.
     pub async fn pull(&self, node_id: &str, slots: Vec<SlotRange>) -> Pulled {
-        self.pull_from(node_id, 0, slots, false, None).await
+        self.pull_from(node_id, &mut 0, &slots, None, &|| false).await
     }
 
+    /// Pulls from `cursor` on, and leaves it where an interrupted pull can go on. With `wants`, pulls only the keys that
+    /// `node_id` owns. The sender makes each page while this host stores the one before.
     async fn pull_from(
         &self,
         node_id: &str,
-        mut cursor: u64,
-        slots: Vec<SlotRange>,
-        sender_owns: bool,
-        mut wants: Option<Wants>,
+        cursor: &mut u64,
+        slots: &[SlotRange],
+        wants: Option<Wants>,
+        is_in_vain: &(dyn Fn() -> bool + Sync),
     ) -> Pulled {
-        let mut room = true;
+        let (sender_owns, mut room) = (wants.is_some(), true);
+        let ask = |cursor, wants| {
+            self.peers.send(node_id, Request::Sync { cursor, slots: slots.to_vec(), owned: sender_owns, wants }).ok()
+        };
+        let mut asked = ask(*cursor, wants);
         loop {
-            let request = Request::Sync { cursor, slots: slots.clone(), owned: sender_owns, wants: wants.take() };
-            let Ok(Response::Page { copies, next }) = self.peers.ask(node_id, request, PAGE_TIMEOUT).await else {
+            let Some(in_flight) = asked else { return Pulled::Interrupted };
+            let Ok(Ok(Response::Page { copies, next })) = tokio::time::timeout(PAGE_TIMEOUT, in_flight.answer()).await
+            else {
                 return Pulled::Interrupted;
             };
+            asked = next.filter(|_| !(room && is_in_vain())).and_then(|next| ask(next, None));
+            if asked.is_some() {
+                // The link's task sends the request.
+                tokio::task::yield_now().await;
+            }
             for copy in &copies {
                 // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
                 let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0) != Ok(None);
@@ -505,7 +529,7 @@ impl Replicator {
                 }
             }
             match next {
-                Some(next) => cursor = next,
+                Some(next) => *cursor = if room { next } else { 0 },
                 None => return if room { Pulled::All } else { Pulled::NoRoom },
             }
         }

@@ -22,6 +22,9 @@ pub const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// Most unacknowledged batches for one peer. Beyond that, the peer is marked as behind and pulls later.
 const UNACKED_MAX: usize = 64;
 
+/// A long series of changes waits while a peer has so many unacknowledged batches, unless the oldest is older than this.
+const PACED: (usize, Duration) = (8, Duration::from_secs(1));
+
 /// How long a peer is skipped as a replica after it had no memory for a value.
 const NO_ROOM_FOR: Duration = Duration::from_secs(10);
 
@@ -271,6 +274,25 @@ impl Replicator {
         let oldest = inner.receivers.values().filter_map(oldest_of).min();
         let lag_ms = oldest.map_or(0, |at| at.elapsed().as_millis() as u64);
         self.peers.table().replication_lag_ms.store(lag_ms, Ordering::Relaxed);
+    }
+
+    /// Sends some of a long series of changes, and waits until the peers have room for more. A longer queue would delay
+    /// the calls behind it, and a full one would make its peer pull all keys again. Returns the same entries as
+    /// [`Replicator::tick`].
+    pub async fn send_paced(self: &Arc<Self>) -> Vec<KeyState> {
+        let (foreign, _) = self.tick();
+        loop {
+            let acked = self.acked.notified();
+            let until = {
+                let inner = self.inner.lock();
+                let busy = inner.receivers.values().filter(|receiver| receiver.unacked.len() >= PACED.0);
+                busy.filter_map(|receiver| receiver.unacked.front()).map(|(_, sent)| *sent + PACED.1).max()
+            };
+            match until.filter(|until| Instant::now() < *until) {
+                Some(until) => _ = tokio::time::timeout_at(until, acked).await,
+                None => return foreign,
+            }
+        }
     }
 
     /// Whether `node_id` has acknowledged all changes and applied request ids, including the ids that follow a pull.

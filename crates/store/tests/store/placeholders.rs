@@ -1,6 +1,6 @@
 //! Values whose bytes other hosts keep: a placeholder never hides a newer value, and no stale bytes outlive one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -69,6 +69,8 @@ impl Host {
             all.append(&mut held);
             cursor = next;
         }
+        let keys = |held: &[Held]| held.iter().filter(|it| !it.whole).map(|it| it.key.clone()).collect::<BTreeSet<_>>();
+        assert_eq!(keys(&self.store.placeholders(0, &|_| true).unwrap().0), keys(&all));
         all
     }
 }

@@ -233,7 +233,7 @@ impl Store {
         max_bytes: usize,
         whole_max: &dyn Fn(Key<'_>) -> Option<u32>,
     ) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
-        const ENTRIES_PER_CALL: usize = 16_384;
+        const ENTRIES_PER_CALL: usize = 4_096;
         let (mut copies, mut bytes, mut seen) = (Vec::new(), 0, 0);
         let (first, first_in) = resume(cursor);
         for group in self.inner.area.groups_from(first) {

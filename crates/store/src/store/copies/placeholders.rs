@@ -2,15 +2,15 @@
 
 use crate::error::Refusal;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
-use crate::store::memory::buckets::Found;
+use crate::store::memory::buckets::{Buckets, Found, GROUP};
 use crate::store::memory::item::{Content, Form};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
 use crate::store::{Fail, Store, WriteRole};
 
-/// About so many entries does one call of [`Store::values`] look at.
-const ENTRIES_PER_CALL: usize = 16_384;
+/// About so many entries does one call of [`Store::values`] or [`Store::placeholders`] look at.
+const ENTRIES_PER_CALL: usize = 4_096;
 
 /// A live byte value or placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +26,20 @@ pub struct Held {
 }
 
 impl Locked<'_> {
+    /// Describes the entry, if it is a live value or placeholder whose length and key are wanted.
+    fn held(&self, reference: u32, now_ms: u64, over: u32, wanted: &dyn Fn(Key<'_>) -> bool) -> Option<Held> {
+        let entry = self.area.checked_entry(reference);
+        let (value, meta) = entry.halves();
+        let is_value = meta.has(Meta::LIVE) && !meta.has(Meta::COUNTER);
+        if !is_value || value as u32 <= over || entry.shape().expired(|| now_ms) {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        let namespace_len = self.area.read_key(reference, &mut bytes);
+        let key = KeyBuf::from_parts(bytes.into(), namespace_len).filter(|key| wanted(key.as_key()))?;
+        Some(Held { key, incarnation: self.area.incarnation(reference), len: value as u32, whole: meta.has_bytes() })
+    }
+
     /// Turns a byte value into a placeholder. This needs no memory, because it drops the end markers, too. That is
     /// safe: a late share cannot change a byte value.
     pub fn make_placeholder(&mut self, reference: u32, key: Key<'_>, hash: u64) -> Result<(), Fail> {
@@ -110,20 +124,36 @@ impl Store {
             let now_ms = self.inner.clock.now_ms();
             for Found { reference, .. } in locked.group(group) {
                 seen += 1;
-                let entry = area.checked_entry(reference);
-                let (value, meta) = entry.halves();
-                let is_value = meta.has(Meta::LIVE) && !meta.has(Meta::COUNTER);
-                if !is_value || value as u32 <= over || entry.shape().expired(|| now_ms) {
-                    continue;
-                }
-                let mut bytes = Vec::new();
-                let namespace_len = area.read_key(reference, &mut bytes);
-                if let Some(key) = KeyBuf::from_parts(bytes.into(), namespace_len) {
-                    let (incarnation, whole) = (area.incarnation(reference), meta.has_bytes());
-                    values.push(Held { key, incarnation, len: value as u32, whole });
-                }
+                values.extend(locked.held(reference, now_ms, over, &|_| true));
             }
         }
         Ok((values, None))
+    }
+
+    /// Like [`Self::values`], for the placeholders whose keys are `wanted`. Other entries cost it nothing. `wanted` runs
+    /// under a lock.
+    pub fn placeholders(
+        &self,
+        cursor: u64,
+        wanted: &dyn Fn(Key<'_>) -> bool,
+    ) -> Result<(Vec<Held>, Option<u64>), Refusal> {
+        let (area, buckets) = (&self.inner.area, self.inner.area.buckets(Buckets::Placeholders));
+        let (mut placeholders, mut seen) = (Vec::new(), 0);
+        for group in std::iter::successors(buckets.next_group(cursor as usize), |group| buckets.next_group(group + 1)) {
+            if seen >= ENTRIES_PER_CALL {
+                return Ok((placeholders, Some(group as u64)));
+            }
+            let (locked, now_ms) = (self.inner.lock_group(group)?, self.inner.clock.now_ms());
+            let mut needless = buckets.bits(group);
+            for Found { reference, bucket } in locked.entries_in(group, needless) {
+                seen += 1;
+                if area.checked_entry(reference).meta().is_placeholder() {
+                    needless &= !(1 << (bucket % GROUP));
+                    placeholders.extend(locked.held(reference, now_ms, 0, wanted));
+                }
+            }
+            buckets.remove_all(group, needless);
+        }
+        Ok((placeholders, None))
     }
 }

@@ -68,6 +68,11 @@ impl Meta {
         self.0 & (Self::LIVE | Self::COUNTER | Self::PLACEHOLDER) == Self::LIVE
     }
 
+    /// Whether this is a live value without its bytes.
+    pub fn is_placeholder(self) -> bool {
+        self.has(Self::LIVE) && !self.has(Self::COUNTER) && !self.has_bytes()
+    }
+
     pub fn kind(self) -> Kind {
         Kind::from_code((self.0 >> Self::KIND_SHIFT) as u8 & 0xf).unwrap_or(Kind::Cache)
     }

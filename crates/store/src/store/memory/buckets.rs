@@ -14,8 +14,8 @@ use crate::store::StoreCore;
 
 /// A *group* has so many consecutive buckets, all of one shard. It is the step of a walk.
 pub(crate) const GROUP: usize = 64;
-/// The number of bucket sets: one for each kind, and the three of [`Buckets`].
-pub(crate) const SETS: usize = KINDS + 3;
+/// The number of bucket sets: one for each kind, and the four of [`Buckets`].
+pub(crate) const SETS: usize = KINDS + 4;
 
 /// The buckets that may have a certain sort of entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +24,7 @@ pub(crate) enum Buckets {
     Used,
     Dirty,
     Pending,
+    Placeholders,
     Of(Kind),
 }
 
@@ -52,7 +53,12 @@ impl BucketSet<'_> {
     }
 
     pub fn remove(self, bucket: usize) {
-        self.groups[bucket / GROUP].fetch_and(!(1 << (bucket % GROUP)), SeqCst);
+        self.remove_all(bucket / GROUP, 1 << (bucket % GROUP));
+    }
+
+    /// Removes the buckets of `group` that `bits` has.
+    pub fn remove_all(self, group: usize, bits: u64) {
+        self.groups[group].fetch_and(!bits, SeqCst);
     }
 
     /// The buckets of `group`, a bit each.
@@ -111,6 +117,7 @@ impl Area {
             Buckets::Used => KINDS,
             Buckets::Dirty => KINDS + 1,
             Buckets::Pending => KINDS + 2,
+            Buckets::Placeholders => KINDS + 3,
         })
     }
 

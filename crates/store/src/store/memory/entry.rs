@@ -264,6 +264,9 @@ impl Locked<'_> {
         if old_kind != Some(kind) {
             [Buckets::Used, Buckets::Of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
         }
+        if matches!(item.form, Form::Placeholder(_)) {
+            area.buckets(Buckets::Placeholders).insert(bucket);
+        }
         self.inner.hint(bucket, meta);
         self.finish_with_usage(bucket, sizes.unwrap_or_default());
         self.wake_later(hash);

@@ -102,7 +102,8 @@ impl Locked<'_> {
                 ensure!(keys.insert(crate::record::KeyBuf::new(key)), "a key is there twice: {key:?}");
                 ensure!(!meta.has(Meta::PINNED), "{reference} is pinned");
                 ensure!(meta.has(Meta::LIVE) != meta.kind().is_tombstone(), "{reference} has the wrong kind");
-                for set in [Buckets::Used, Buckets::Of(meta.kind())] {
+                let of_form = meta.is_placeholder().then_some(Buckets::Placeholders);
+                for set in [Buckets::Used, Buckets::Of(meta.kind())].into_iter().chain(of_form) {
                     let bits = area.buckets(set).bits(bucket / GROUP);
                     ensure!(bits >> (bucket % GROUP) & 1 != 0, "bucket {bucket} is missing in {set:?}");
                 }
