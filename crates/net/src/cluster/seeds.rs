@@ -90,7 +90,7 @@ pub(super) struct Seeds {
 struct Found {
     own: Own,
     /// Per seed `None` while unknown, then its addresses, each with whether it is this node's own.
-    addresses: Mutex<Vec<Option<Vec<(SocketAddr, bool)>>>>,
+    addresses: Mutex<Vec<Option<BTreeMap<SocketAddr, bool>>>>,
     is_alone: AtomicBool,
 }
 
@@ -132,7 +132,7 @@ impl Seeds {
     }
 
     fn known(&self) -> BTreeMap<SocketAddr, bool> {
-        self.found.addresses.lock().iter().flatten().flatten().copied().collect()
+        self.found.addresses.lock().iter().flatten().flat_map(BTreeMap::clone).collect()
     }
 
     /// Whether every seed is known, and `is_heard` is true of all its addresses but this node's own.

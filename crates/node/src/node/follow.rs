@@ -118,7 +118,9 @@ impl Follower {
         }
         self.go_on_from_snapshots(&view);
         self.fail_over(&view);
-        let let_in = joining::is_let_in(&view, &gossip_state, has_set);
+        let position = self.node.position();
+        let was_member = position.wake() == WakeState::Awake && position.leased_at.load(Ordering::Relaxed) != 0;
+        let let_in = joining::is_let_in(&view, &gossip_state, has_set, was_member);
         let has_changed = self.eject(&view).await || self.join(&view, &others, let_in, has_set).await;
         let hears_quorum = self.node.peers.lease_left_ms() != 0;
         let minority = view.me().phase == Phase::Ready && has_set && !hears_quorum;

@@ -48,9 +48,10 @@ pub(super) fn rounds_to_settle(view: &View, gossip_state: &GossipState, founder:
     }
 }
 
-/// Whether this node may join. A member does not join the smaller side of a partition. Nor does it go on from a part of
-/// the keys while the voters that have them all are missing. `has_set`: it knows an agreed voter set.
-pub(super) fn is_let_in(view: &View, gossip_state: &GossipState, has_set: bool) -> bool {
+/// Whether this node may join. A new member does not join the smaller side of a partition. Nor does it go on from a
+/// part of the keys while the voters that have them all are missing. `has_set`: it knows an agreed voter set.
+/// `was_member`: its segment has held the lease, so the others may be waiting for it to claim its slots again.
+pub(super) fn is_let_in(view: &View, gossip_state: &GossipState, has_set: bool, was_member: bool) -> bool {
     let is_in_minority = is_in_minority(gossip_state, view);
     let mut ready = ready_others(view).peekable();
     if view.too_old.as_ref().is_some_and(|(_, owns)| *owns) {
@@ -58,7 +59,7 @@ pub(super) fn is_let_in(view: &View, gossip_state: &GossipState, has_set: bool) 
     } else if view.me().info.client {
         true
     } else if ready.peek().is_some() {
-        ready.any(|member| !is_in_minority(&member.info.node_id))
+        was_member || view.voters.any(|voter| view.is_me(voter)) || ready.any(|it| !is_in_minority(&it.info.node_id))
     } else {
         !has_set || view.voters.any(|voter| view.member(voter).is_some())
     }
