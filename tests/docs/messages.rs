@@ -115,11 +115,11 @@ fn messages() -> Vec<Message> {
             }
         }
         // Why the node is in the state it is in: logged as it is.
-        for function in [" fn why_joining(", " fn why_degraded("] {
+        for function in ["fn why_joining(", "fn why_degraded("] {
             let found = text.split_once(function).and_then(|(_, function)| function.split_once(" {\n"));
             let reasons = found.into_iter().flat_map(|(_, body)| literals(body));
             for (_, reason) in reasons.filter(|(_, reason)| reason.len() >= TELLING) {
-                messages.push(Message { place: format!("{name}:{function}"), constants: constants(&reason) });
+                messages.push(Message { place: format!("{name}: {function}"), constants: constants(&reason) });
             }
         }
     }

@@ -17,6 +17,9 @@ use kv_store::store::{Applied, Drained, Op, Outcome, Store, StoreOptions, Ttl, V
 
 use crate::one_key::Dice;
 
+/// Bytes of a segment whose store has 1,600 KiB: just enough for a value of 1 MiB.
+const SEGMENT: u64 = 2_112 << 10;
+
 const TERM: u64 = 1 << 32;
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 const HOUR: Option<u64> = Some(3_600_000);
@@ -46,11 +49,11 @@ impl Host {
     }
 
     fn alone() -> Self {
-        Self::with(1, 2 << 20, None)
+        Self::with(1, SEGMENT, None)
     }
 
     fn owner() -> Self {
-        Self::with(1, 2 << 20, Some(|_| true))
+        Self::with(1, SEGMENT, Some(|_| true))
     }
 
     fn total(&self) -> u64 {
