@@ -18,7 +18,8 @@
  * - Without an owner in reach an increment is counted on this host and merged later, and a set, delete or new expiry is
  *   made on this host and replayed later, unless the key was written elsewhere meanwhile; {@see ephpm_kv_degraded()} says
  *   so.
- * - A call waits up to `ephpm_kv.timeout_ms` for an owner. The first calls of a host also wait for its snapshot, and up to
+ * - A call waits up to `ephpm_kv.timeout_ms` for an owner; a setnx, cas or append up to `ephpm_kv.conditional_timeout_ms`.
+ *   The first calls of a host also wait for its snapshot, and up to
  *   `ephpm_kv.join_wait_ms` (2 s) for its cluster. Calls that ask several hosts can take longer.
  * - Full memory is normal, and the kind of a key decides what gives way. `$kind` names it: "cache" is evicted, integers too, also
  *   after increments. "limit" is evicted only by a flood of limits, the least used first. "lock" is never evicted; without

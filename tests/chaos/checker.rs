@@ -172,7 +172,6 @@ fn degraded_calls_return(run: &Run) -> Finding {
 /// No call takes longer than its deadline, but for what the machine and a stop of the caller itself add.
 fn bounded(run: &Run) -> Finding {
     let mut finding = Finding::new(5, "bounded calls");
-    let timeout = crate::hosts::TIMEOUT.as_nanos() as u64;
     let mut slowest: Option<(u64, &Event)> = None;
     let mut over = 0;
     for event in &run.record.events {
@@ -182,7 +181,9 @@ fn bounded(run: &Run) -> Finding {
         if run.spans.iter().filter(stopped).any(|span| span.from <= event.end && event.start <= span.to) {
             continue;
         }
-        let took = event.end - event.start;
+        let is_conditional = ["setnx", "cas", "append"].iter().any(|op| event.op == *op);
+        let timeout = if is_conditional { crate::hosts::CONDITIONAL_TIMEOUT } else { crate::hosts::TIMEOUT };
+        let (took, timeout) = (event.end - event.start, timeout.as_nanos() as u64);
         if slowest.is_none_or(|(most, _)| took > most) {
             slowest = Some((took, event));
         }

@@ -17,6 +17,9 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 /// `ephpm_kv.timeout_ms` of all hosts.
 pub const TIMEOUT: Duration = Duration::from_millis(50);
 
+/// The default of `ephpm_kv.conditional_timeout_ms`.
+pub const CONDITIONAL_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How long a new host's first call may take: the default of `ephpm_kv.join_wait_ms`, and a second for a busy machine.
 const FIRST_CALL_LIMIT: Duration = Duration::from_secs(3);
 

@@ -91,7 +91,9 @@ fn two_hosts_that_take_a_lock_at_once_have_one_winner() {
 #[test]
 fn a_partitioned_owner_refuses_and_undoes_conditional_writes() {
     // With this timeout the owner answers before it detects the partition.
-    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "50".into()));
+    let mut cluster = Cluster::with(3, |spec| {
+        spec.ini.extend(["timeout_ms", "conditional_timeout_ms"].map(|name| (name.into(), "50".into())))
+    });
     let keys = cluster.keys_owned_by("host0", "cut:", 4);
     let [lock, list, version, counter] = &keys[..] else { panic!("{keys:?}") };
     let prepare = format!("ephpm_kv_append('{list}', 'a;'); ephpm_kv_set('{version}', 'v1', 600);");

@@ -39,6 +39,7 @@ mod rolling_upgrade;
 mod sealed;
 mod session_copies;
 mod settings;
+mod slow_owner;
 mod soak;
 mod timeout_safety;
 mod unauthenticated_peers;

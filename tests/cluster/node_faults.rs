@@ -36,7 +36,9 @@ fn a_node_whose_task_panics_says_why_and_is_replaced() {
 
 #[test]
 fn undo_requests_that_do_not_fit_are_counted_and_logged() {
-    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "100".into()));
+    let mut cluster = Cluster::with(3, |spec| {
+        spec.ini.extend(["timeout_ms", "conditional_timeout_ms"].map(|name| (name.into(), "100".into())))
+    });
     let keys = cluster.keys_owned_by("host0", "large", 5).join("', '");
     // No quorum confirms these writes, so each must be undone.
     cluster.hosts[1..].iter().for_each(Host::stop);

@@ -10,7 +10,7 @@ fn a_conditional_write_applied_after_its_timeout_is_undone() {
     // Only the caller has a short timeout, so the owner still accepts the late call.
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
-            spec.ini.insert("timeout_ms".into(), "100".into());
+            spec.ini.extend(["timeout_ms", "conditional_timeout_ms"].map(|name| (name.into(), "100".into())));
         }
     });
     let keys = cluster.keys_owned_by("host1", "late", 4);

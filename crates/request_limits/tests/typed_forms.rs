@@ -41,6 +41,7 @@ const CLUSTER: &[Row] = &[
     ("role", &["member", "Member", " MEMBER ", "“member”"], &["", "owner", "member,client"]),
     ("runtime", &["thread", "Thread", " 'thread' "], &["", "threads", "fiber"]),
     ("timeout_ms", &["500"], NO_MILLISECONDS),
+    ("conditional_timeout_ms", &["500"], NO_MILLISECONDS),
     ("gossip_interval_ms", &["500"], NO_MILLISECONDS),
     ("replicate_ms", &["500"], NO_MILLISECONDS),
     ("replicas", &["3"], &["", "17", "all"]),

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply};
 use kv_node::caller::{
-    Route, abandon, amount, apply_degraded, estimate, has_moved, role_of_write, route, still_holds_lease,
+    Route, abandon, amount, apply_degraded, estimate, has_moved, role_of_write, route_call, still_holds_lease,
+    timeout_ms_of,
 };
 use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
@@ -19,9 +20,6 @@ use super::host::{Host, Machine, ticket};
 use super::injection::Injection;
 use super::network::HostIndex;
 use super::random::Random;
-
-/// How long a thread waits for its node.
-const TIMEOUT_MS: u64 = 50;
 
 /// Words that are appended to one key: it stays a small value.
 const WORDS_MAX: usize = 70;
@@ -148,7 +146,7 @@ impl Thread {
             Record { place: self.place, origin, key, op, at: now, done: now, how, ret, degraded: true, incarnation };
         workload.records.push(record);
         let record = workload.records.len() - 1;
-        match route(machine.segment.table(), workload.keys[key].slot, machine.now_ms()) {
+        match route_call(machine.segment.table(), &workload.call(record), machine.now_ms()) {
             Route::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask(now, record, host, workload)
             }
@@ -183,8 +181,9 @@ impl Thread {
         match &mut host.process {
             Some(process) => {
                 let direct = matches!(call.op, Op::Incr { .. }) && self.random.chance(50);
+                let deadline = now + timeout_ms_of(&process.node.config, &call);
                 process.inbox.push((number, call, direct));
-                self.doing = Doing::Waiting { record, number, deadline: now + TIMEOUT_MS };
+                self.doing = Doing::Waiting { record, number, deadline };
             }
             None => {
                 if let Some(machine) = &host.machine {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_node::caller::{
     ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
-    route_read, still_holds_lease,
+    route_call, route_read, still_holds_lease, timeout_ms_of,
 };
 use kv_node::{FLUSH_TIMEOUTS, Job};
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -410,17 +410,19 @@ impl SegmentAccess {
 
     /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
     fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
-        match self.route(key) {
+        let call = match self.route(key) {
             Route::Here(role, holds_lease) if !self.clustered => {
                 self.record(Some(key), op.kind(), holds_lease);
-                self.store.execute(key, &op, role)
+                return self.store.execute(key, &op, role);
             }
-            Route::Here(_, false) => {
-                self.record(Some(key), op.kind(), false);
-                Outcome::Refused(Refusal::NoOwner)
-            }
-            Route::Here(_, true) | Route::Node => self.ask(key, op).outcome,
+            Route::Here(_, false) => Call { key: KeyBuf::new(key), op },
+            Route::Here(_, true) | Route::Node => return self.ask(key, op).outcome,
+        };
+        if route_call(self.segment.table(), &call, self.store.clock().now_ms()) == Route::Node {
+            return self.ask(key, call.op).outcome;
         }
+        self.record(Some(key), call.op.kind(), false);
+        Outcome::Refused(Refusal::NoOwner)
     }
 
     /// Runs a set, a delete or a new expiry. `asked` builds the result from the node's reply and from an earlier local
@@ -477,7 +479,7 @@ impl SegmentAccess {
     pub(crate) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
         let call = Call { key: KeyBuf::new(key), op };
         let begun = Instant::now();
-        let deadline = begun + Duration::from_millis(self.config.timeout_ms);
+        let deadline = begun + Duration::from_millis(timeout_ms_of(&self.config, &call));
         let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
             Some(follower) => follower.backlog.apply(&self.store, &call),
             None => self.ask_owner(&call, begun, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),

@@ -21,6 +21,12 @@ impl Call {
     pub fn writes_session(&self) -> bool {
         matches!(self.op, Op::Set { .. }) && self.key.as_key().is_session()
     }
+
+    /// Whether it waits for a slow owner, because its caller takes a refusal for "taken". The session handler does not:
+    /// it tells the two apart, and retries by itself.
+    pub fn waits_for_slow_owner(&self) -> bool {
+        self.op.is_conditional() && !self.key.as_key().is_session() && !self.key.as_key().is_session_lock()
+    }
 }
 
 /// The reply to a [`Call`].

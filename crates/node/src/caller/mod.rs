@@ -25,15 +25,21 @@ mod why;
 pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
 pub use group::{Group, part_of};
 use kv_net::wire::message::{Call, Reply, Request};
+use kv_store::config::Config;
 use kv_store::metrics::Dropped;
 use kv_store::record::{KeyState, RequestId};
 use kv_store::segment::Segment;
 use kv_store::store::Store;
 pub use route::{
-    ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_read,
+    ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_call, route_read,
     still_holds_lease,
 };
 pub use why::Why;
+
+/// How long the caller of `call` waits for its reply, in milliseconds.
+pub fn timeout_ms_of(config: &Config, call: &Call) -> u64 {
+    config.timeout_ms.max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
+}
 
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
 /// call returns.

@@ -1,5 +1,7 @@
 //! Decides from the host's table where a PHP thread's operation runs, without a lock or a call.
 
+use kv_net::wire::message::Call;
+use kv_store::placement;
 use kv_store::ratelimit::Rule;
 use kv_store::segment::table::{NodeState, Owner, Table};
 use kv_store::store::WriteRole;
@@ -30,6 +32,21 @@ pub fn route(table: &Table, slot: u16, now_ms: u64) -> Route {
         // The slot is moving, and the node waits for its owner. Before the host has joined, there is no owner.
         Owner::Nobody | Owner::Frozen if table.state() == NodeState::Ready => Route::Node,
         Owner::Nobody | Owner::Frozen => Route::Here(WriteRole::Degraded, false),
+    }
+}
+
+/// Like [`route`], but an open circuit breaker does not stop a call that waits for a slow owner. The node refuses that
+/// call at once if it has no connection.
+pub fn route_call(table: &Table, call: &Call, now_ms: u64) -> Route {
+    let slot = placement::slot(call.key.as_key().name);
+    let is_present = matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
+    match route(table, slot, now_ms) {
+        Route::Here(WriteRole::Degraded, _)
+            if call.waits_for_slow_owner() && is_present && !table.node_is_silent(now_ms) =>
+        {
+            Route::Node
+        }
+        route => route,
     }
 }
 

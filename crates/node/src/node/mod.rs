@@ -148,12 +148,7 @@ impl Node {
         let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
         let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
         let node = Self {
-            router: Arc::new(Router::new(
-                store.clone(),
-                peers.clone(),
-                replicator.clone(),
-                Duration::from_millis(config.timeout_ms),
-            )),
+            router: Arc::new(Router::new(store.clone(), peers.clone(), replicator.clone(), config.clone())),
             segment,
             store,
             peers,

@@ -14,6 +14,7 @@ use super::Node;
 use super::inspect;
 use super::isolation::was_connected;
 use super::missed_deletes::{self, Copies};
+use crate::caller::timeout_ms_of;
 
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
 const MARGIN: Duration = Duration::from_millis(5);
@@ -154,6 +155,7 @@ impl Handler for HostHandler {
             }
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();
+                let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &call));
                 node.submit(
                     RequestId { stream: peer.stream, id },
                     call,

@@ -53,8 +53,12 @@ impl Replicator {
 
     /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
     /// quorum of the voters must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
-    /// all replicas of the slot must have them. Returns `false` if `timeout` passes first.
+    /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
     pub async fn commit(&self, key: Key<'_>, begun: u64, timeout: Duration) -> bool {
+        let view = self.peers.view();
+        if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
+            return false;
+        }
         let pass = self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1;
         self.commits.wanted.notify_one();
         let mut end = None;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::membership::remember_ms;
-use kv_net::wire::message::{Call, Request};
+use kv_net::wire::message::Call;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
@@ -82,7 +82,7 @@ impl Router {
     /// An amount keeps growing while its owner has not answered the last one. Otherwise a silent owner would use up
     /// the key's cells.
     fn is_due(&self, key: Key<'_>) -> bool {
-        let Target::Peer(index) = self.target(placement::slot(key.name)) else { return true };
+        let Target::Peer(index) = self.target(placement::slot(key.name), false) else { return true };
         !self.deliveries.open.lock().range(places(Some(key))).any(|(_, it)| it.owner == Owner::Member(index))
     }
 
@@ -128,7 +128,7 @@ impl Router {
     /// Applies an amount here or sends it. Unless it `may_wait` for an owner, it goes into this host's share instead.
     /// `None`: it is delivered.
     fn dispatch(&self, buffered: &Buffered, may_wait: bool) -> Option<Waits> {
-        let role = match self.target(placement::slot(buffered.key.as_key().name)) {
+        let role = match self.target(placement::slot(buffered.key.as_key().name), false) {
             Target::Here(term) => WriteRole::Owner { term },
             Target::NoOwnerYet if may_wait => return Some(Waits::Retry),
             Target::Peer(index) if may_wait => match self.send(index, buffered) {
@@ -143,12 +143,11 @@ impl Router {
     /// The link's task writes the request, on this thread. So the id is in the segment before the request leaves.
     fn send(&self, index: u16, buffered: &Buffered) -> Option<Pending> {
         let call = Call { key: buffered.key.clone(), op: buffered.op() };
-        let in_flight = self.peers.send_to(index, Request::Call(call)).ok()?;
-        let pending = self.pending(index, &in_flight);
+        let pending = self.send_call(index, &call).ok()?;
         let request = RequestId { stream: pending.stream, id: pending.id };
         let sent = SentAs { request, origin: pending.origin, node: xxh3_64(pending.node_id.as_bytes()) };
         self.store.note_sent(buffered, Some(sent));
-        Some(Pending { reply: Some(in_flight.reply), ..pending })
+        Some(pending)
     }
 
     /// Logs a refusal, because no caller sees it. `None`: the amount needs no retry.

@@ -215,7 +215,7 @@ impl Router {
             return;
         }
         let has_owner = |lock: &&WatchedLock| {
-            matches!(self.target(placement::slot(lock.key.as_key().name)), Target::Here(_) | Target::Peer(_))
+            matches!(self.target(placement::slot(lock.key.as_key().name), false), Target::Here(_) | Target::Peer(_))
         };
         let mut orphans = self.locks.orphans.lock();
         let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(DELETES_MAX).cloned().collect();
@@ -246,8 +246,9 @@ impl Router {
     /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
     async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None, kind: None };
-        let reply = self.decide(Call { key: lock.key.clone(), op }, Instant::now() + self.call_timeout).await;
-        if reply.degraded {
+        let call = Call { key: lock.key.clone(), op };
+        let deadline = Instant::now() + self.timeout_of(&call);
+        if self.decide(call, deadline).await.degraded {
             self.locks.orphan(lock);
         }
     }

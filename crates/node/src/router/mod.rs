@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_net::dataplane::link::InFlight;
 use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
@@ -27,12 +27,13 @@ use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, Store, WriteRole};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 pub use undo::is_unlock;
 
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
+    timeout_ms_of,
 };
 use crate::peers::Peers;
 use crate::replicator::{Keeps, Replicator};
@@ -56,13 +57,16 @@ pub struct Router {
     undos: undo::Undos,
     /// Counts the conditional calls that this node decides for its own host.
     own_calls: AtomicU64,
-    /// How long a caller waits.
+    config: Config,
+    /// `ephpm_kv.timeout_ms`
     call_timeout: Duration,
     /// Calls that are being decided.
     open: AtomicU64,
     deliveries: buffered::Deliveries,
     /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
+    /// Ends the conditional calls in progress at that moment.
+    giving_up: Notify,
     /// Recent streams of PHP processes on which a call timed out.
     silent: [AtomicU64; 16],
 }
@@ -86,8 +90,8 @@ struct Pending {
 }
 
 impl Router {
-    /// Creates a router. Callers wait for at most `call_timeout`.
-    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, call_timeout: Duration) -> Self {
+    /// Creates a router. `config` says how long callers wait.
+    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, config: Config) -> Self {
         Self {
             locks: locks::Locks::new(store.clone()),
             store,
@@ -96,10 +100,12 @@ impl Router {
             combine: combine::Combiner::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
-            call_timeout,
+            call_timeout: Duration::from_millis(config.timeout_ms),
+            config,
             open: AtomicU64::new(0),
             deliveries: buffered::Deliveries::default(),
             gave_up: AtomicBool::new(false),
+            giving_up: Notify::new(),
             silent: Default::default(),
         }
     }
@@ -118,9 +124,11 @@ impl Router {
         result
     }
 
-    /// At shutdown, counts all unresolved calls as lost and empties the increment buffer.
+    /// At shutdown, counts all unresolved calls as lost and empties the increment buffer. It refuses and undoes the
+    /// conditional calls that still wait.
     pub fn give_up(&self) {
         self.gave_up.store(true, Ordering::Relaxed);
+        self.giving_up.notify_waiters();
         let amount = self.peers.table().unresolved.swap(0, Ordering::Relaxed);
         self.store.segment().metrics().lose(Lost::Unresolved, amount);
         self.store.empty_buffer();
@@ -157,7 +165,14 @@ impl Router {
         }
         self.expect_lock(&call);
         let mut request = None;
-        let reply = self.decide_as(&mut request, call.clone(), deadline).await;
+        let reply = tokio::select! {
+            biased;
+            reply = self.decide_as(&mut request, call.clone(), deadline) => reply,
+            () = self.giving_up.notified() => {
+                request.inspect(|request| self.undo_everywhere(*request, &call));
+                refused(&call)
+            }
+        };
         self.note_lock(&call, &reply);
         if let Some(request) = request.filter(|_| confirm::changes(&reply.outcome) && !is_unlock(&call)) {
             self.note_success(ticket, request, &call);
@@ -178,7 +193,7 @@ impl Router {
         let slot = placement::slot(call.key.as_key().name);
         let mut redirects = 0;
         loop {
-            match self.target(slot) {
+            match self.target(slot, call.waits_for_slow_owner()) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
                     self.fetch_missing_bytes(&call.key, slot, deadline).await;
                     if self.lacks_bytes(&call) && !self.wait_for_owner(deadline).await {
@@ -196,18 +211,21 @@ impl Router {
                 }
                 Target::Here(term) => return self.apply_here(&call, term),
                 Target::Peer(index) => {
-                    let mut sent = None;
-                    let result = self.attempt(index, slot, &call, &mut sent, deadline).await;
-                    *request = sent.as_ref().map(|sent| RequestId { stream: sent.stream, id: sent.id });
-                    match (result, sent) {
-                        (Ok(reply), _) => return reply,
-                        (Err(why @ Unknown(_)), Some(pending)) => {
+                    let mut pending = match self.send_call(index, &call) {
+                        Ok(pending) => pending,
+                        Err(why) => return self.degrade(&call, why),
+                    };
+                    *request = Some(RequestId { stream: pending.stream, id: pending.id });
+                    match self.await_reply(index, slot, &call, &mut pending, deadline).await {
+                        Ok(reply) => return reply,
+                        Err(why @ Unknown(_)) => {
                             tracing::debug!(slot, %why, "degraded");
                             return self.leave_unresolved(call, pending);
                         }
-                        (Err(NotApplied(Cause::Redirected)), _) if redirects < REDIRECTS_MAX => redirects += 1,
-                        (Err(NotApplied(Cause::SlotMoving)), _) if self.wait_for_owner(deadline).await => {}
-                        (Err(why), _) => return self.degrade(&call, why),
+                        Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
+                        Err(NotApplied(Cause::SlotMoving | Cause::TimedOut)) if self.wait_for_owner(deadline).await => {
+                        }
+                        Err(why) => return self.degrade(&call, why),
                     }
                 }
                 Target::NoOwnerYet if !self.wait_for_owner(deadline).await => {
@@ -235,13 +253,19 @@ impl Router {
         true
     }
 
-    fn target(&self, slot: u16) -> Target {
+    /// How long the caller of `call` waits.
+    fn timeout_of(&self, call: &Call) -> Duration {
+        Duration::from_millis(timeout_ms_of(&self.config, call))
+    }
+
+    /// An owner that `may_be_slow` is called although its circuit breaker is open.
+    fn target(&self, slot: u16, may_be_slow: bool) -> Target {
         let table = self.peers.table();
         match table.owner(slot) {
             Owner::Nobody | Owner::Frozen => Target::NoOwnerYet,
             owner if table.is_self(owner) => Target::Here(table.term(slot)),
             Owner::Member(index) => {
-                if table.member(index).takes_calls() {
+                if table.member(index).takes_calls() || may_be_slow && table.member(index).is_present() {
                     Target::Peer(index)
                 } else {
                     Target::Unreachable
@@ -250,26 +274,25 @@ impl Router {
         }
     }
 
-    /// The record of a request that was just sent. Later, the cell at `index` may belong to another node or generation.
-    fn pending(&self, index: u16, in_flight: &InFlight) -> Pending {
+    /// Sends `call` to the member at `index`, once.
+    fn send_call(&self, index: u16, call: &Call) -> CallResult<Pending> {
+        let in_flight = self.peers.send_to(index, Request::Call(call.clone()))?;
+        // Later, the cell may belong to another node or generation.
         let cell = self.peers.table().member(index);
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
-        Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: None }
+        Ok(Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: Some(in_flight.reply) })
     }
 
-    /// Sends `call` to the member at `index`, once. Stores the request in `sent`, for resolving an unknown result
-    /// later.
-    async fn attempt(
-        self: &Arc<Self>,
+    /// Waits for the reply to a call that was just sent. After a timeout, `pending` can still get that reply.
+    async fn await_reply(
+        &self,
         index: u16,
         slot: u16,
         call: &Call,
-        sent: &mut Option<Pending>,
+        pending: &mut Pending,
         deadline: Instant,
     ) -> CallResult<Reply> {
-        let in_flight = self.peers.send_to(index, Request::Call(call.clone()))?;
-        let (started, pending) = (Instant::now(), sent.insert(self.pending(index, &in_flight)));
-        let mut reply = in_flight.reply;
+        let (started, mut reply) = (Instant::now(), pending.reply.take().ok_or(Unknown(Cause::Disconnected))?);
         match tokio::time::timeout_at(deadline, &mut reply).await {
             Ok(Ok(Ok(response))) => {
                 self.peers.answered(index);
@@ -304,6 +327,8 @@ impl Router {
                 let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
+            // An owner that was paused takes the request for a late one. Its caller still waits, and sends it again.
+            Response::Voided if call.waits_for_slow_owner() => Err(NotApplied(Cause::TimedOut)),
             _ => Err(NotApplied(Cause::Rejected)),
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::NoReply::NotApplied;
-use kv_store::error::{Cause, Refusal};
+use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, State};
 use kv_store::store::Outcome;
@@ -38,14 +38,14 @@ impl Router {
         let for_owner = deadline - time / PART_FOR_OTHERS;
         let mut redirects = 0;
         loop {
-            match self.target(slot) {
+            match self.target(slot, false) {
                 Target::Here(_) => {
                     if call.op.needs_bytes() {
                         self.fetch_missing_bytes(&call.key, slot, deadline).await;
                     }
                     return self.read_as_owner(&call);
                 }
-                Target::Peer(index) => match self.attempt(index, slot, &call, &mut None, for_owner).await {
+                Target::Peer(index) => match self.read_at(index, slot, &call, for_owner).await {
                     Ok(reply) => return reply,
                     Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
                     Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(for_owner).await => {}
@@ -57,6 +57,10 @@ impl Router {
                 }
             }
         }
+    }
+
+    async fn read_at(&self, index: u16, slot: u16, call: &Call, deadline: Instant) -> CallResult<Reply> {
+        self.await_reply(index, slot, call, &mut self.send_call(index, call)?, deadline).await
     }
 
     /// Reads this host's copy. If it cannot be read, the reply is degraded, and the caller reads its own copy.

@@ -122,6 +122,8 @@ pub struct Config {
     pub runtime: Runtime,
     /// `ephpm_kv.timeout_ms`: deadline of one remote operation.
     pub timeout_ms: u64,
+    /// `ephpm_kv.conditional_timeout_ms`: deadline of a `setnx`, `cas` or `append`, if `timeout_ms` is not longer.
+    pub conditional_timeout_ms: u64,
     /// `ephpm_kv.gossip_interval_ms`
     pub gossip_interval_ms: u64,
     /// `ephpm_kv.replicate_ms`: time between two batches to a peer.
@@ -203,6 +205,7 @@ impl Default for Config {
             role: Role::Auto,
             runtime: Runtime::Auto,
             timeout_ms: 50,
+            conditional_timeout_ms: 1000,
             gossip_interval_ms: 100,
             replicate_ms: 10,
             replicas: 2,

@@ -145,7 +145,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 }
 
 /// All settings except the log level and the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 29] = settings! { "ephpm_kv.":
+static PLAIN: [Setting; 30] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory", "64M", "size of the host segment", "4M to 64G",
@@ -178,6 +178,8 @@ static PLAIN: [Setting; 29] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.runtime, parse::runtime(value));
     "timeout_ms", "50", "deadline of one remote operation in milliseconds", "1 to 60000",
         |draft, value| put(&mut draft.config.timeout_ms, parse::integer(value, 1..=60_000));
+    "conditional_timeout_ms", "1000", "deadline of a `setnx`, `cas` or `append` in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
+        |draft, value| put(&mut draft.config.conditional_timeout_ms, parse::integer(value, 1..=60_000));
     "gossip_interval_ms", "100", "time between two gossip rounds in milliseconds", "20 to 10000",
         |draft, value| put(&mut draft.config.gossip_interval_ms, parse::integer(value, 20..=10_000));
     "replicate_ms", "10", "time between two batches of changes to a peer in milliseconds; `ephpm_kv_incr_async()` sends as often", "1 to 1000",
