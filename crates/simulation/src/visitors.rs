@@ -15,7 +15,7 @@ use kv_node::session::{Opening, Session, SessionHost};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf};
+use kv_store::record::{Body, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Op, Outcome, Store};
@@ -250,8 +250,13 @@ impl SessionHost for Thread {
     }
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        let state = self.get_state(key).await?;
+        Ok(state.and_then(|state| if let Body::Bytes(bytes) = state.body { Some(bytes) } else { None }))
+    }
+
+    async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         let is_placeholder = self.store.lacks_bytes(key)?;
-        let state = match caller::route_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
+        Ok(match caller::route_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
             ReadRoute::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
                 self.degraded.set(!holds_lease || is_placeholder);
                 self.store.state(key)?
@@ -260,8 +265,7 @@ impl SessionHost for Thread {
                 let reply = self.ask_node(&Call { key: KeyBuf::new(key), op: Op::Get { bytes: true } }).await;
                 if reply.state.is_none() && reply.degraded { self.store.state(key)? } else { reply.state }
             }
-        };
-        Ok(state.and_then(|state| if let Body::Bytes(bytes) = state.body { Some(bytes) } else { None }))
+        })
     }
 
     async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {

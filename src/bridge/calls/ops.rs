@@ -346,6 +346,23 @@ impl SegmentAccess {
         holds_lease
     }
 
+    /// Reads as [`Host::get`] does, and returns the whole state. It is a placeholder if no reachable host has the bytes.
+    pub(crate) fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
+        if let ReadRoute::Here { holds_lease } = self.route_read(key)
+            && !self.must_ask_owner(key, false)
+        {
+            let state = self.store.state(key)?;
+            let is_whole = !matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
+            if is_whole || !self.can_ask() {
+                self.store.count_read(key);
+                self.record(Some(key), OpKind::Get, holds_lease && is_whole);
+                return Ok(state);
+            }
+        }
+        let reply = self.ask(key, Op::Get { bytes: true });
+        if reply.state.is_none() && reply.degraded { self.store.state(key) } else { Ok(reply.state) }
+    }
+
     /// Where a read of `key` runs.
     #[inline]
     fn route_read(&self, key: Key<'_>) -> ReadRoute {

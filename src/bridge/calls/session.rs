@@ -8,7 +8,7 @@ use kv_net::wire::message::Request;
 use kv_node::session::{Session, SessionHost, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::record::{Body, Key, KeyBuf};
+use kv_store::record::{Body, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Store, Value};
 
@@ -96,6 +96,10 @@ impl SessionHost for BlockingCalls<'_> {
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         self.host.get(key, bytes_of)
+    }
+
+    async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
+        self.access.get_state(key)
     }
 
     async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {

@@ -5,6 +5,8 @@
 //! blocks.
 
 mod lock;
+#[cfg(test)]
+mod tests;
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +15,7 @@ use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use kv_store::segment::holder::Holder;
-use kv_store::store::{Store, WriteRole};
+use kv_store::store::{Store, WriteRole, counter_value};
 use lock::Lock;
 
 /// Longest id, as in PHP's `files` handler.
@@ -30,6 +32,8 @@ pub trait SessionHost {
     fn degraded(&self) -> bool;
     /// The value; `None`: no such key.
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
+    /// Reads as [`Self::get`] does, and returns the whole state. It is a placeholder if no reachable host has the bytes.
+    async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal>;
     /// Replaces the value.
     async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal>;
     /// Replaces the value if it equals `from`. Returns whether it did.
@@ -89,7 +93,7 @@ pub struct Session {
     lock: Lock,
     /// The data last read or written; `None`: no such session.
     data: Option<Bytes>,
-    /// The version of `data` in this host's copy.
+    /// The version of `data`, in a cluster.
     version: Option<Incarnation>,
     /// It was read without its owner.
     degraded: bool,
@@ -97,10 +101,28 @@ pub struct Session {
     read_ms: Option<u64>,
 }
 
+/// The bytes of a session and their version, from one read. While a partition heals, this host's copy may be a
+/// placeholder from one side, and the bytes may come from the other.
+struct Data {
+    bytes: Bytes,
+    version: Incarnation,
+}
+
+impl Data {
+    /// `None`: the session was destroyed, or `state` lacks its bytes.
+    fn of(state: State) -> Option<Self> {
+        let bytes = match &state.body {
+            Body::Bytes(bytes) => bytes.clone(),
+            _ => counter_value(&state)?.to_string().into(),
+        };
+        Some(Self { bytes, version: state.incarnation })
+    }
+}
+
 /// The result of looking up a session.
 enum Found {
     /// This host's copy is the newest; `None`: the session was destroyed.
-    Local(Option<Bytes>),
+    Local(Option<Data>),
     /// The session exists, and an ordinary read returns it.
     Exists,
     /// Its owner has no such session.
@@ -152,8 +174,7 @@ impl Session {
         let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
         self.degraded = !is_new && host.degraded();
         let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
-        self.version = self.held_version(host.store())?;
-        self.data = self.read(host, found).await?;
+        (self.data, self.version) = self.read(host, found).await?;
         // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
             let _ = self.put(host, b"", ttl_ms).await;
@@ -183,7 +204,7 @@ impl Session {
         let has_newest =
             self.awaits_replay(store)? || degraded || reconciles && is_there && store.segment().table().copies_all();
         Ok(match has_newest.then(|| store.state(self.key.as_key())).transpose()?.flatten() {
-            Some(State { body: Body::Bytes(bytes), .. }) => Found::Local(Some(bytes)),
+            Some(state @ State { body: Body::Bytes(_), .. }) => Found::Local(Data::of(state)),
             Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
             state if is_there || state.is_some() => Found::Exists,
             _ if degraded => Found::Unknown,
@@ -191,20 +212,28 @@ impl Session {
         })
     }
 
-    async fn read(&self, host: &impl SessionHost, found: Found) -> Result<Option<Bytes>, SessionRefusal> {
-        match found {
-            Found::Local(data) => Ok(data),
-            Found::Absent => Ok(None),
-            Found::Unknown => Ok(host.get(self.key.as_key()).await?),
+    /// The session's data and its version. Without data, the version is that of this host's copy.
+    async fn read(
+        &self,
+        host: &impl SessionHost,
+        found: Found,
+    ) -> Result<(Option<Bytes>, Option<Incarnation>), SessionRefusal> {
+        let held = self.held_version(host.store())?;
+        let data = match found {
+            Found::Local(data) => data,
+            Found::Absent => None,
+            Found::Unknown => host.get_state(self.key.as_key()).await?.and_then(Data::of),
             Found::Exists => loop {
-                match host.get(self.key.as_key()).await? {
+                match host.get_state(self.key.as_key()).await?.and_then(Data::of) {
                     None if host.degraded() && lock::wait_for_owner(host).await => {}
                     // With an empty result, the request would overwrite the real session.
                     None if host.degraded() => return Err(SessionRefusal::Unreachable),
-                    data => return Ok(data),
+                    data => break data,
                 }
             },
-        }
+        };
+        let is_clustered = host.store().options().clustered;
+        Ok(data.map_or((None, held), |Data { bytes, version }| (Some(bytes), is_clustered.then_some(version))))
     }
 
     fn held_version(&self, store: &Store) -> Result<Option<Incarnation>, Refusal> {
@@ -223,11 +252,11 @@ impl Session {
         {
             // Takes the lock if it is free, so that no other write comes between the comparison and this write.
             self.lock.try_take(host).await;
-            let current = self.read(host, self.find(host, ttl_ms).await?).await?;
+            let (current, version) = self.read(host, self.find(host, ttl_ms).await?).await?;
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
-            (self.version, self.degraded) = (self.held_version(host.store())?, host.degraded());
+            (self.version, self.degraded) = (version, host.degraded());
         }
         self.put(host, data, ttl_ms).await
     }

@@ -1,0 +1,87 @@
+use kv_store::clock::Clock;
+use kv_store::record::KeyState;
+use kv_store::segment::Segment;
+use kv_store::store::StoreOptions;
+
+use super::*;
+
+const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
+const TTL_MS: u64 = 600_000;
+
+fn store() -> Store {
+    Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
+}
+
+/// Gives `to` the session of `from`, as a placeholder if it has more than `whole_max` bytes.
+fn send(from: &Store, to: &Store, whole_max: u32) {
+    to.apply_copy(&KeyState { key: KeyBuf::new(KEY), state: from.state_up_to(KEY, whole_max).unwrap().unwrap() }, true);
+}
+
+/// A client whose calls go to an owner without the lease.
+struct Client {
+    store: Store,
+    owner: Store,
+    config: Config,
+}
+
+impl SessionHost for Client {
+    fn store(&self) -> &Store {
+        &self.store
+    }
+
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
+    fn degraded(&self) -> bool {
+        true
+    }
+
+    async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        Ok(self.get_state(key).await?.and_then(Data::of).map(|data| data.bytes))
+    }
+
+    async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
+        self.owner.state(key)
+    }
+
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
+        self.owner.set(key, value, Some(ttl_ms), WriteRole::Degraded)
+    }
+
+    async fn cas(&self, _: Key<'_>, _: Option<&[u8]>, _: Option<&[u8]>, _: u64) -> Result<bool, Refusal> {
+        Err(Refusal::NoOwner)
+    }
+
+    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {
+        self.owner.execute(key, &kv_store::store::Op::Expire { ttl_ms: Some(ttl_ms) }, WriteRole::Degraded).into_bool()
+    }
+
+    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        self.owner.del(key, WriteRole::Degraded)
+    }
+
+    async fn reconcile(&self, _: &KeyBuf) {}
+
+    async fn sleep(&self, _: u64) {}
+}
+
+#[tokio::test]
+async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_other_side() {
+    let (busy_side, client) = (store(), Client { store: store(), owner: store(), config: Config::default() });
+    let write = |value: &str| busy_side.set(KEY, value.as_bytes(), Some(TTL_MS), WriteRole::Owner { term: 1 }).unwrap();
+    write("login");
+    send(&busy_side, &client.owner, u32::MAX);
+    ["book", "book pen", "book pen ink"].into_iter().for_each(write);
+    // The partition heals for batches first.
+    send(&busy_side, &client.store, 0);
+
+    let mut session = Session::new(b"", b"anne").unwrap();
+    session.open(&client, Opening { ttl_ms: TTL_MS, read_only: false, is_new: false, strict: true }).await.unwrap();
+    assert_eq!(session.data(), b"login");
+    let written = session.write(&client, b"login and a click", TTL_MS).await;
+
+    busy_side.replay(&KeyState { key: KeyBuf::new(KEY), state: client.store.state(KEY).unwrap().unwrap() }, 1);
+    assert_eq!(busy_side.state(KEY).unwrap().unwrap().body, Body::Bytes("book pen ink".into()));
+    assert_eq!(written, Err(SessionRefusal::LockLost));
+}
