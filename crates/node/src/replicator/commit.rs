@@ -1,5 +1,6 @@
 //! Waits until a quorum has a change, so that every later owner will find it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use kv_net::wire::message::Batch;
 use kv_store::placement;
 use kv_store::record::{Key, KeyState};
 use kv_store::segment::table::Owner;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Replicator;
@@ -21,6 +22,17 @@ pub(super) struct Commits {
     asked: AtomicU64,
     made: AtomicU64,
     wanted: Notify,
+    /// The slots of the commits that wait, by the pass that each has requested.
+    open: watch::Sender<BTreeMap<u64, u16>>,
+}
+
+/// Keeps a commit in [`Commits::open`].
+struct OpenCommit<'a>(&'a Commits, u64);
+
+impl Drop for OpenCommit<'_> {
+    fn drop(&mut self) {
+        self.0.open.send_modify(|open| _ = open.remove(&self.1));
+    }
 }
 
 impl Replicator {
@@ -61,6 +73,8 @@ impl Replicator {
         }
         let pass = self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1;
         self.commits.wanted.notify_one();
+        self.commits.open.send_modify(|open| _ = open.insert(pass, placement::slot(key.name)));
+        let _open = OpenCommit(&self.commits, pass);
         let mut end = None;
         let done = async {
             loop {
@@ -79,6 +93,14 @@ impl Replicator {
         };
         tokio::time::timeout_at(Instant::now() + timeout, done).await.is_ok()
             || end.is_some_and(|end| self.is_safe(key, begun, end))
+    }
+
+    /// Waits until no commit of a frozen slot is open, at most until `deadline`. If the slot moved first, its owner
+    /// would have to refuse and undo the call.
+    pub async fn await_frozen_commits(&self, deadline: Instant) {
+        let is_frozen = |slot: &u16| self.peers.table().owner(*slot) == Owner::Frozen;
+        let mut open = self.commits.open.subscribe();
+        let _ = tokio::time::timeout_at(deadline, open.wait_for(|open| !open.values().any(is_frozen))).await;
     }
 
     /// One of two hosts can be a quorum alone, but the other continues from its own copy if this one dies. So a commit

@@ -38,6 +38,8 @@ impl Scene {
     fn before_founding(mut run: Run) -> Self {
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         (run.world.config.small_value_max, run.world.config.replicas) = (30, 1);
+        // A call that gets no confirmation is undone before the next fault.
+        run.world.config.conditional_timeout_ms = run.world.config.timeout_ms;
         run.workload.keys = vec![key_of(run.seed as usize, Use::Text)];
         let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
         Self { run, order }
@@ -92,6 +94,24 @@ impl Scene {
         assert_eq!(body, Some(Body::Bytes(Bytes::from_static(value))), "seed {}", self.run.seed);
         self.run.assert_invariants_held();
     }
+}
+
+/// Needs a handover that waits for the calls that a quorum has not confirmed yet.
+#[test]
+fn no_append_is_refused_when_its_slot_moves_before_a_slow_quorum_has_it() {
+    let mut scene = Scene::before_founding(Run::with(1, Plan::of_five_hosts, Injection::Nothing, false));
+    scene.run.world.config.conditional_timeout_ms = 1_000;
+    scene.run.pass(2_500);
+    (2..5).for_each(|rank| scene.run.play(Fault::Slow { place: scene.order[rank], delay_ms: (40, 40) }));
+    scene.run.play(Fault::Leave(scene.order[0]));
+    while !scene.run.holds(scene.order[1], scene.run.workload.keys[0].slot) {
+        assert!(scene.run.now < 5_000, "no handover");
+        scene.call(1, Op::Append { value: Bytes::from_static(b",") });
+    }
+    scene.run.pass(1_000);
+    let refused: Vec<_> = scene.run.workload.records.iter().filter(|record| record.degraded).collect();
+    assert!(refused.is_empty(), "{refused:?}");
+    scene.run.assert_invariants_held();
 }
 
 /// Needs a pull that fails where its sender cannot look.
