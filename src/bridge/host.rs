@@ -1,6 +1,6 @@
 //! The extension in one process: it opens the segment, and follows the start and the end of each request.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kv_node::inspect;
@@ -77,6 +77,8 @@ pub(crate) struct SegmentAccess {
     pub(super) is_undecided: AtomicBool,
     /// The segment has (or has had) a node, or needs none: it stays this process's, and calls wait for no join.
     pub(super) settled: AtomicBool,
+    /// After a reload that replaces the node, calls wait for the new one until then. Coarse monotonic milliseconds.
+    pub(super) replacing_until_ms: AtomicU64,
     /// The host's segment, when it turned out later that there is one.
     successor: OnceLock<Box<SegmentAccess>>,
 }
@@ -354,6 +356,7 @@ impl SegmentAccess {
             opened_by: pid(),
             is_undecided: AtomicBool::new(false),
             settled: AtomicBool::new(false),
+            replacing_until_ms: AtomicU64::new(0),
             successor: OnceLock::new(),
             config,
             segment,
@@ -401,6 +404,9 @@ impl SegmentAccess {
                 self.segment.table().retire();
                 self.segment.annex().standalone_hash.store(u64::MAX, Ordering::Release);
             }
+        }
+        if self.segment.table().has_had_node() && self.launcher.as_ref().is_some_and(NodeLauncher::replaces_node) {
+            self.replacing_until_ms.store(self.store.clock().now_ms() + self.config.join_wait_ms, Ordering::Relaxed);
         }
         if self.segment.has_node() {
             self.segment.descriptors().notify(Notice::Reloaded);

@@ -9,11 +9,12 @@ use kv_node::LogSink;
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::segment::annex::Maker;
+use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
 use kv_store::store::{Store, StoreOptions};
 
 use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh};
-use super::launcher::only_attaches;
+use super::launcher::{NodeLauncher, only_attaches};
 use super::snapshot::{open_file, open_servers_file};
 use super::{listeners, presence};
 use crate::bridge::host::{Host, Parts, SegmentAccess, open_log};
@@ -30,7 +31,9 @@ impl Host {
         loop {
             access = self.settle(self.current().unwrap_or(access));
             let now_ms = access.store.clock().now_ms();
-            if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
+            if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire)
+                && !access.awaits_successor(now_ms)
+            {
                 let is_settled = access.any_launcher().is_none_or(|launcher| !launcher.may_yield());
                 if is_settled && !access.settled.swap(true, Ordering::Relaxed) {
                     // The node may have joined since `settle`, which has then not shown this process.
@@ -148,6 +151,14 @@ fn snapshots_over_new_segment(config: &Config, file: Arc<SnapshotFile>) -> Resul
 }
 
 impl SegmentAccess {
+    /// Whether calls wait because a reload replaces the node. Between two nodes, a write would stay on this host, and
+    /// the visitor's next request on another host would miss it.
+    fn awaits_successor(&self, now_ms: u64) -> bool {
+        let is_outdated = || self.launcher.as_ref().is_some_and(NodeLauncher::replaces_node);
+        now_ms < self.replacing_until_ms.load(Ordering::Relaxed)
+            && (is_outdated() || self.segment.table().state() != NodeState::Ready)
+    }
+
     /// Without a cluster and a running server, scripts share a segment. It begins with the server's snapshot, if there
     /// is one. The error says why this script cannot have the host's keys.
     fn meet_other_scripts(&self) -> Result<Parts, String> {

@@ -4,6 +4,7 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_net::dataplane::UnixAddr;
@@ -54,6 +55,8 @@ pub(super) struct HostSockets {
     lifeline: Lifeline,
     /// The host has ended with its last process, even if the node has not noticed that yet.
     ends_at_hang_up: bool,
+    /// The node leaves, and hands the segment out no more.
+    is_closed: Arc<AtomicBool>,
     /// Notified whenever a process gets the segment.
     pub(super) attached: Arc<Notify>,
     serving: Vec<(tokio::task::JoinHandle<()>, UnixAddr)>,
@@ -73,6 +76,7 @@ impl HostSockets {
             segment: start.segment.clone(),
             lifeline,
             ends_at_hang_up,
+            is_closed: Arc::default(),
             attached: Arc::default(),
             serving: Vec::new(),
         }
@@ -81,10 +85,10 @@ impl HostSockets {
     /// Passes the segment to the processes that connect to `address` and may have it. Errors: as [`server::bind_unix`].
     pub(super) async fn listen(&mut self, address: &UnixAddr) -> io::Result<()> {
         let listener = after_predecessor(&self.segment, || server::bind_unix(address)).await?;
-        let (segment, attached) = (self.segment.clone(), self.attached.clone());
+        let (segment, attached, is_closed) = (self.segment.clone(), self.attached.clone(), self.is_closed.clone());
         let Self { lifeline, ends_at_hang_up, .. } = *self;
         let serving = attach::serve(listener, move |caller| {
-            if ends_at_hang_up && segment.descriptors().is_hung_up() {
+            if is_closed.load(Ordering::Relaxed) || ends_at_hang_up && segment.descriptors().is_hung_up() {
                 return None;
             }
             let answer = admit(&segment, caller)
@@ -94,6 +98,11 @@ impl HostSockets {
         });
         self.serving.push((tokio::spawn(serving), address.clone()));
         Ok(())
+    }
+
+    /// Lets no more processes attach, but keeps the addresses until it is dropped.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
     }
 
     /// Whether any process can attach.

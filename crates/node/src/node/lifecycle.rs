@@ -150,7 +150,8 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
     #[cfg(feature = "testing")]
     let peer_handler = super::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
     let peer_handler = Arc::new(peer_handler);
-    tokio::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
+    let serving =
+        tokio::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     if let Some(listener) = calls_listener(&segment).await {
         tokio::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
     }
@@ -172,7 +173,10 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
     let take = &mut |job| take_job(&node, job);
     let timeout = shutdown.take_jobs(take).await;
     // A process that starts now must not attach to a segment that leaves.
-    drop(host_sockets);
+    host_sockets.close();
+    // The host's next node starts when the host socket is free. If the port were still in use then, that node would
+    // not let calls wait for the cluster, and they would use an empty store.
+    let _kept_with_port = Some(host_sockets).filter(|_| node_role == NodeRole::Host);
     let deadline = Instant::now() + timeout;
     let leaving = async {
         find_owners(&node, begun + timeout).await;
@@ -191,6 +195,8 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
         () = shutdown.take_late_jobs(take) => {}
     }
     let _ = stop_serving.send(true);
+    serving.abort();
+    let _ = serving.await;
     tracing::info!("left the cluster");
 }
 

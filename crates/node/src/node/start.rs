@@ -151,14 +151,15 @@ pub fn run(start: Start) {
     }
     let table = segment.table();
     forget_predecessor(&segment);
-    if start.node_role != NodeRole::Script {
-        segment.annex().started_for_hash.store(segment.wanted_hash(), Ordering::Release);
-    }
     let in_cluster = start.config.starts_cluster();
     segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
     match (in_cluster, start.config.refusal.as_deref()) {
         (true, _) => table.set_state(NodeState::Joining, "starting"),
         (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
+    }
+    // Calls that wait for this node must not find the state of its predecessor.
+    if start.node_role != NodeRole::Script {
+        segment.annex().started_for_hash.store(segment.wanted_hash(), Ordering::Release);
     }
     segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
     table.node_pid.store(std::process::id(), Ordering::Release);
