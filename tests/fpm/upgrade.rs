@@ -1,11 +1,11 @@
-//! Three hosts go from the released module to the current one, one at a time and under load, as docs/INSTALL.md says.
+//! Three hosts go between a released module and the current one, one at a time and under load.
 
 use std::collections::BTreeMap;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::load::{Ledger, Load, Work};
 use support::fpm::master::{Fpm, Plan};
-use support::fpm::{metric_sum, plans, ready, settled, start_all};
+use support::fpm::{becomes, metric_sum, plans, ready, settled, start_all, unix_time};
 use support::host::{module, released_module};
 use support::seed;
 
@@ -43,11 +43,15 @@ impl Visitors {
     }
 }
 
+fn with_sessions(plan: Plan) -> Plan {
+    plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"])
+}
+
+/// Each host is out of the load balancer for its turn, as docs/INSTALL.md says.
 fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
     let released = |plan: Plan| {
-        let plan = plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"]);
         // A released owner can leave a session locked when it hands a slot over. That lock must end before a request does.
-        let plan = plan.set("session_lock_ttl", "4");
+        let plan = with_sessions(plan).set("session_lock_ttl", "4");
         Plan { module: released_module(release), ..plan }
     };
     let mut hosts = start_all(&plans(3).into_iter().map(released).collect::<Vec<_>>());
@@ -102,6 +106,65 @@ fn reloads_from_the_released_module_fail_no_request_and_lose_no_count() {
 #[test]
 fn reloads_from_the_released_module_without_snapshots_fail_no_request_and_lose_no_count() {
     assert_rolling_upgrade("0.1.0", reloaded);
+}
+
+/// The package reloads php-fpm while the host serves.
+#[test]
+fn reloads_under_traffic_to_and_from_the_released_module_keep_every_session() {
+    let plan = |plan| with_sessions(plan).set("snapshot", "off").set("join_wait_ms", "10000");
+    let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
+    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
+    let mut visitors = Visitors::default();
+    clients.iter().cycle().take(11).for_each(|client| visitors.log_in(client));
+    // The last step keeps the segment, and replaces only the node.
+    for (module, timeout_ms) in [(released_module("0.2.0"), "2000"), (module(), "2000"), (module(), "3000")] {
+        let host = &mut hosts[0];
+        host.plan.module = module;
+        host.plan.ini.insert("timeout_ms".into(), timeout_ms.into());
+        visitors.visit_during(&clients, || {
+            host.reload();
+            // A node needs half a second to hand over and to join. A call in that time must wait.
+            assert_eq!(
+                clients[0].eval("[ephpm_kv_setnx(uniqid(), 'mine', 1), ephpm_kv_info()['state']]"),
+                r#"[true,"ready"]"#
+            );
+            ready(&clients, 3);
+        });
+    }
+    hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));
+}
+
+/// Fills the cluster at the first release, and counts on in each step.
+#[test]
+fn a_cluster_of_the_first_release_takes_all_its_data_through_each_release() {
+    let first = |plan: Plan| Plan { module: released_module("0.1.0"), ..plan.set("snapshot", "off") };
+    let mut hosts = start_all(&plans(3).into_iter().map(first).collect::<Vec<_>>());
+    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
+    let end = unix_time() + 3_600;
+    assert_eq!(clients[0].eval(&format!("fill(300, {end})")), "true");
+    assert_eq!(clients[1].eval(&format!("fill_values(30, {end})")), "true");
+    let mut steps = 0;
+    for (module, version) in [(released_module("0.2.0"), "0.2.0"), (module(), env!("CARGO_PKG_VERSION"))] {
+        for (turn, host) in hosts.iter_mut().enumerate() {
+            for client in &clients {
+                becomes(client, "[ephpm_kv_cas('probe', 'never', 'x'), ephpm_kv_degraded()]", "[false,false]");
+                assert_eq!(client.eval("count(array_map(fn($i) => ephpm_kv_incr(\"steps:$i\"), range(1, 30)))"), "30");
+                steps += 1;
+            }
+            host.plan.module = module.clone();
+            host.reload();
+            ready(&clients, 3);
+            assert_eq!(clients[turn].eval("phpversion('ephpm_kv')"), format!("{version:?}"));
+            let counted = "array_unique(array_map(fn($i) => (int)ephpm_kv_get(\"steps:$i\"), range(1, 30)))";
+            for client in &clients {
+                becomes(client, &format!("[missing_values(30, {end}), {counted}]"), &format!("[[],[{steps}]]"));
+            }
+        }
+        // This opens the sessions, which renews them.
+        clients.iter().for_each(|client| becomes(client, &format!("missing(300, {end})"), "[]"));
+    }
+    assert_eq!(metric_sum(&clients, "ephpm_kv_lost_total"), 0.0);
+    hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));
 }
 
 fn reloaded(host: Fpm) -> Fpm {

@@ -47,6 +47,33 @@ function missing(int $counters, int $end): array
     return array_slice($missing, 0, 5);
 }
 
+/** Writes so many small values, large values, locks and deleted keys. The large values and the locks end at $end. */
+function fill_values(int $count, int $end): bool
+{
+    for ($i = 0, $done = true; $i < $count; $i++) {
+        $left = (int)round($end - microtime(true));
+        $done = $done && ephpm_kv_set("small:$i", "value $i") && ephpm_kv_set("large:$i", str_repeat("$i,", 10_000), $left)
+            && ephpm_kv_setnx("lock:$i", "holder $i", $left) && ephpm_kv_set("deleted:$i", 'old') && ephpm_kv_del("deleted:$i");
+    }
+    return $done;
+}
+
+/** Names the first things of fill_values() that have changed, or whose end is more than a second off. */
+function missing_values(int $count, int $end): array
+{
+    $missing = [];
+    $ends = fn(string $key) => abs(microtime(true) + ephpm_kv_pttl($key) / 1000 - $end) <= 1;
+    for ($i = 0; $i < $count; $i++) {
+        array_push($missing, ...array_keys([
+            "small $i" => ephpm_kv_get("small:$i") === "value $i" && ephpm_kv_pttl("small:$i") === -1,
+            "large $i" => ephpm_kv_get("large:$i") === str_repeat("$i,", 10_000) && $ends("large:$i"),
+            "lock $i" => !ephpm_kv_setnx("lock:$i", 'rival') && ephpm_kv_get("lock:$i") === "holder $i" && $ends("lock:$i"),
+            "deleted $i" => ephpm_kv_get("deleted:$i") === null,
+        ], false));
+    }
+    return array_slice($missing, 0, 5);
+}
+
 function limit(int $i, int $window): array
 {
     return ephpm_ratelimit("client:$i", 1, $i % 3 === 0 ? $window : 3600, policy: ['fixed', 'sliding', 'gcra'][$i % 3]);
