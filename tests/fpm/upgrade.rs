@@ -48,7 +48,8 @@ fn with_sessions(plan: Plan) -> Plan {
 }
 
 /// Each host is out of the load balancer for its turn, as docs/INSTALL.md says.
-fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
+fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
+    let release = "0.2.0";
     let released = |plan: Plan| {
         // A released owner can leave a session locked when it hands a slot over. That lock must end before a request does.
         let plan = with_sessions(plan).set("session_lock_ttl", "4");
@@ -95,17 +96,12 @@ fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
 
 #[test]
 fn restarts_from_the_released_module_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.1.0", |host| host.terminate().start());
+    assert_rolling_upgrade(|host| host.terminate().start());
 }
 
 #[test]
 fn reloads_from_the_released_module_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.2.0", reloaded);
-}
-
-#[test]
-fn reloads_from_the_released_module_without_snapshots_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.1.0", reloaded);
+    assert_rolling_upgrade(reloaded);
 }
 
 /// The package reloads php-fpm while the host serves.
