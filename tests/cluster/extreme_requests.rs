@@ -175,6 +175,7 @@ impl Extremes {
                 before: self.write_id(),
                 after: self.write_id(),
                 ttl_ms: self.option(Self::bounded),
+                kind: self.kind(),
             }),
             21 => {
                 let kind = self.pick(&[0, 1, 2]);

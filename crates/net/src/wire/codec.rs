@@ -141,7 +141,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
                 put_incarnation(out, &write.incarnation);
                 out.put_u64_le(write.deleted_at);
             }
-            put_ttl(out, receipt.ttl_ms);
+            put_ttl_and_kind(out, receipt.ttl_ms, receipt.kind);
         }),
         Request::Undo(request, call) => encode_frame(kind::UNDO, id, out, |out| {
             out.put_u64_le(request.stream);
@@ -305,12 +305,11 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list_up_to(SLOTS, 10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
-        kind::RECEIPT => Request::Receipt(Receipt {
-            request: request_id(r)?,
-            before: write_id(r)?,
-            after: write_id(r)?,
-            ttl_ms: r.option(Reader::ttl)?,
-        }),
+        kind::RECEIPT => {
+            let (request, before, after) = (request_id(r)?, write_id(r)?, write_id(r)?);
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
+            Request::Receipt(Receipt { request, before, after, ttl_ms, kind })
+        }
         kind::UNDO => undo(r)?,
         kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
         kind::ABANDON => Request::Abandon(request_id(r)?),

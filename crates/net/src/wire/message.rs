@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use kv_store::error::{CallResult, Refusal};
+use kv_store::kind::Kind;
 use kv_store::record::{KeyBuf, KeyState, RequestId, State, WriteId};
 use kv_store::store::{Op, Outcome, Shortage};
 
@@ -69,6 +70,8 @@ pub struct Receipt {
     pub after: WriteId,
     /// Remaining TTL of the previous value, in milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
+    /// The kind of the previous value; `None`: there was none, or the owner's release knows no kinds.
+    pub kind: Option<Kind>,
 }
 
 /// One batch of replication from an owner.

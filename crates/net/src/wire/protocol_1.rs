@@ -34,6 +34,7 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
         Request::Replicate(Batch { copies, .. }) | Request::Handoff(copies) | Request::Offer(copies) => {
             drop_kinds(copies);
         }
+        Request::Receipt(receipt) => receipt.kind = None,
         _ => {}
     }
     Cow::Owned(request)

@@ -4,6 +4,7 @@
 //! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
 
 use kv_net::wire::message::{Call, Receipt, Reply, Request};
+use kv_store::kind::Kind;
 use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{RequestId, WriteId};
@@ -20,8 +21,9 @@ pub(super) struct Begun {
     /// Position of the replicator.
     position: u64,
     before: WriteId,
-    /// Remaining TTL of the previous value.
+    /// Remaining TTL and kind of the previous value.
     ttl_ms: Option<u64>,
+    kind: Option<Kind>,
 }
 
 impl Router {
@@ -29,8 +31,10 @@ impl Router {
     pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Result<Begun, Box<Reply>> {
         let refused = |refusal| Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false };
         let state = self.store.state_up_to(call.key.as_key(), 0).map_err(refused)?;
+        let live = state.as_ref().filter(|state| !state.is_tombstone());
+        let kind = live.map(|state| state.kind.unwrap_or(state.body.usual_kind()));
         let (before, ttl_ms) = state.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
-        Ok(Begun { request, term, position: self.replicator.position(), before, ttl_ms })
+        Ok(Begun { request, term, position: self.replicator.position(), before, ttl_ms, kind })
     }
 
     /// Sends the receipt to the members. Call it right after applying, so that no batch with the change leaves first.
@@ -38,9 +42,9 @@ impl Router {
         if !changes(outcome) || is_unlock(call) {
             return;
         }
-        let (key, Begun { request, before, ttl_ms, .. }) = (call.key.as_key(), begun);
+        let (key, Begun { request, before, ttl_ms, kind, .. }) = (call.key.as_key(), begun);
         let Ok(after) = self.write_id(key) else { return self.store.segment().annex().count_dropped(Dropped::Undo, 1) };
-        let receipt = Receipt { request, before, after, ttl_ms };
+        let receipt = Receipt { request, before, after, ttl_ms, kind };
         if receipt.after == WriteId::default() {
             return;
         }

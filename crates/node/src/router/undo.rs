@@ -175,8 +175,10 @@ impl Router {
         // A counter or a session cannot return to an earlier incarnation.
         let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
-            self.store.restore(key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role).ok()?;
-        } else if self.store.cas(key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true) {
+            self.store
+                .restore(receipt.kind, key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role)
+                .ok()?;
+        } else if self.store.cas_as(receipt.kind, key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true) {
             lists.restored.insert(receipt.before, self.write_id(key).ok()?, 0);
         }
         Some(())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
+use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::ratelimit::{Hit, Policy, Rule};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
@@ -217,6 +218,17 @@ fn an_owner_goes_back_to_what_a_placeholder_has_replaced_and_only_for_that_place
     // Everybody's from now on.
     assert_eq!((a.take(&b.whole()), a.read(KEY)), (Applied::Stored, b.read(KEY)));
     b.store.verify().unwrap();
+}
+
+#[test]
+fn what_an_owner_goes_back_to_keeps_its_kind() {
+    let (a, b) = (Host::new(), Host::new());
+    a.store.set_as(Some(Kind::Lock), KEY, &long(b'a'), None, OWNER).unwrap();
+    b.take(&a.whole());
+    a.store.append(KEY, b"b", OWNER).unwrap();
+    b.take(&a.placeholder());
+    assert!(b.store.give_up(&b.held()[0], b.store.replaced(KEY).unwrap().as_ref(), 2 << 32));
+    assert_eq!(b.whole().state.kind, Some(Kind::Lock));
 }
 
 #[test]

@@ -145,11 +145,11 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
-        (any::<[u64; 8]>(), option::of(arb_number())).prop_map(|(n, ttl_ms)| {
+        (any::<[u64; 8]>(), arb_ttl_and_kind()).prop_map(|(n, (ttl_ms, kind))| {
             let write =
                 |n: &[u64]| WriteId { incarnation: Incarnation { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
             let request = RequestId { stream: n[0], id: n[1] };
-            Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms })
+            Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms, kind })
         }),
         (any::<(u64, u64)>(), arb_key(), any::<Vec<u8>>()).prop_map(|((stream, id), key, value)| {
             Request::Undo(RequestId { stream, id }, Call { key, op: Op::Append { value: value.into() } })

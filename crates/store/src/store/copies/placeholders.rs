@@ -6,6 +6,7 @@ use crate::store::memory::buckets::{Buckets, Found, GROUP};
 use crate::store::memory::item::{Content, Form};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
+use crate::store::ops::change::Change;
 use crate::store::ops::kinds::Write;
 use crate::store::{Fail, Store, WriteRole};
 
@@ -90,7 +91,8 @@ impl Store {
     /// the two expiries; without one, deletes the key. Returns `false` if the key has changed or the write failed.
     pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: u64) -> bool {
         let key = held.key.as_key();
-        let change = self.change(key, WriteRole::Owner { term });
+        let kind = older.and_then(|older| older.state.kind);
+        let change = Change { kind, ..self.change(key, WriteRole::Owner { term }) };
         let done = self.attempt(change.hash, |locked| {
             let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
             let item = locked.load(reference);

@@ -85,16 +85,17 @@ impl Locked<'_> {
 
 impl Store {
     /// If the key is still in incarnation `now`, restores its bytes of incarnation `before` and returns `true`. The
-    /// write has the same id on every host that makes it. Errors (nothing changed): MemoryFull, Busy.
+    /// write has the same id on every host that makes it, and gets `kind`. Errors (nothing changed): MemoryFull, Busy.
     pub fn restore(
         &self,
+        kind: Option<Kind>,
         key: Key<'_>,
         [before, now]: [Incarnation; 2],
         bytes: &[u8],
         ttl_ms: Option<u64>,
         role: WriteRole,
     ) -> Result<bool, Refusal> {
-        let change = self.change(key, role);
+        let change = Change { kind, ..self.change(key, role) };
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
             if found.as_ref().is_none_or(|(_, item)| item.incarnation != now || !item.is_live(now_ms)) {
@@ -130,7 +131,20 @@ impl Store {
         ttl_ms: Option<u64>,
         role: WriteRole,
     ) -> Result<bool, Refusal> {
-        let change = self.change(key, role);
+        self.cas_as(None, key, expected, new, ttl_ms, role)
+    }
+
+    /// Like [`Self::cas`]. The new value gets `kind`.
+    pub fn cas_as(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        let change = Change { kind, ..self.change(key, role) };
         self.run(change.hash, |locked| locked.cas(&change, expected, new, ttl_ms).map(|(done, _)| done))
     }
 }
