@@ -111,31 +111,28 @@ fn calls_to_a_stopped_owner_count_once_across_pause_and_takeover() {
 }
 
 #[test]
-fn the_owners_value_reappears_after_the_expiry_of_a_diverged_write() {
+fn the_owners_value_ends_with_the_expiry_of_a_diverged_write() {
     let (mut cluster, relay) = behind_a_relay();
-    let begun = Instant::now();
     let key = cluster.keys_owned_by("host2", "hidden", 1).remove(0);
-    let get = |cluster: &mut Cluster| cluster.hosts[0].call("ephpm_kv_get", &[Value::text(&key)]).value;
+    let get = |cluster: &mut Cluster, host: usize| cluster.hosts[host].call("ephpm_kv_get", &[Value::text(&key)]).value;
     let set = |cluster: &mut Cluster, host: usize, value: &str, ttl_ms: i64| {
         let ttl = Value::Float(ttl_ms as f64 / 1e3);
         cluster.hosts[host].call("ephpm_kv_set", &[Value::text(&key), Value::text(value), ttl])
     };
     assert!(!set(&mut cluster, 2, "lasting", 0).degraded);
-    let sees = |cluster: &mut Cluster, value: Value| {
-        poll(&format!("host0 sees {value:?}"), Duration::from_secs(5), || match get(cluster) {
+    let sees = |cluster: &mut Cluster, host: usize, value: Value| {
+        poll(&format!("host{host} sees {value:?}"), Duration::from_secs(5), || match get(cluster, host) {
             found if found == value => Ok(()),
             found => Err(format!("{found:?}")),
         });
     };
-    sees(&mut cluster, Value::text("lasting"));
+    sees(&mut cluster, 0, Value::text("lasting"));
     // This delay makes every replay time out but breaks no link.
     relay.faults.request_delay_ms.store(1_500, Ordering::Relaxed);
-    // Anti-entropy must not do the repair. It runs often after links come up, so wait until it runs only every 10 s.
-    std::thread::sleep(Duration::from_secs(7).saturating_sub(begun.elapsed()));
     assert!(set(&mut cluster, 0, "apart", 700).degraded);
-    assert_eq!(get(&mut cluster), Value::text("apart"));
-    sees(&mut cluster, Value::Null);
+    assert_eq!(get(&mut cluster, 0), Value::text("apart"));
+    sees(&mut cluster, 0, Value::Null);
     relay.faults.request_delay_ms.store(0, Ordering::Relaxed);
-    sees(&mut cluster, Value::text("lasting"));
+    (0..3).for_each(|host| sees(&mut cluster, host, Value::Null));
     cluster.quit();
 }

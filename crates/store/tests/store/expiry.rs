@@ -154,13 +154,46 @@ fn a_diverged_write_that_an_owner_takes_over_is_told_of_when_it_has_expired() {
 }
 
 #[test]
-fn what_was_changed_apart_ends_with_what_it_was_made_over() {
+fn a_pull_learns_of_an_early_end_before_the_sweep() {
+    let ((store, hand), (other, _)) = (owner(), host());
+    SET(&store);
+    other.apply_copy(&copy(&store), true);
+    SET_FOR_LESS(&store);
+    hand.fetch_add(2_000, Ordering::Relaxed);
+    let (page, _) = store.scan(0, usize::MAX, &|_| true).unwrap();
+    page.iter().for_each(|copy| _ = other.apply_copy(copy, false));
+    assert_eq!(other.read(KEY, |_| ()).unwrap(), None);
+}
+
+#[test]
+fn a_diverged_write_that_expires_deletes_its_base() {
+    let set: Op = |store| store.set(KEY, b"apart", Some(500), WriteRole::Degraded).unwrap();
+    let end_soon: Op = |store| assert!(store.expire(KEY, Some(500), WriteRole::Degraded).unwrap());
+    for (begin, write) in [(COUNT, set), (COUNT, end_soon), (SET, set), (SET, end_soon)] {
+        for swept in [false, true] {
+            let ((store, _), (apart, hand)) = (owner(), host());
+            begin(&store);
+            apart.apply_copy(&copy(&store), true);
+            write(&apart);
+            let diverged = copy(&apart).state.diverged;
+            hand.fetch_add(2_000, Ordering::Relaxed);
+            if swept {
+                sweep(&apart);
+            }
+            let [delete] = &sent(&apart)[..] else { panic!("nothing is told") };
+            assert!(delete.state.is_tombstone() && delete.state.diverged == diverged, "{delete:?}");
+            store.replay(delete, TERM);
+            assert_eq!(store.read(KEY, |_| ()).unwrap(), None);
+            apart.verify().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_diverged_write_without_a_base_leaves_nothing() {
     let (store, hand) = host();
-    store.incr(KEY, 5, None, WriteRole::Owner { term: TERM }).unwrap();
-    store.expire(KEY, Some(1_000), WriteRole::Degraded).unwrap();
     store.set(KEY, b"apart", Some(500), WriteRole::Degraded).unwrap();
     hand.fetch_add(2_000, Ordering::Relaxed);
-    // Whatever its owner has comes by itself: nothing is told of it, before it is swept or after.
     assert_eq!(sent(&store), []);
     sweep(&store);
     assert_eq!((sent(&store), store.stats().tombstones, store.stats().pending), (vec![], 0, 0));

@@ -243,7 +243,7 @@ fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_ag
 }
 
 #[test]
-fn a_diverged_write_that_has_expired_keeps_nothing_out() {
+fn a_diverged_write_that_has_expired_keeps_its_base_out_but_no_later_write() {
     let ((owner, _), (apart, hand)) = (host(), host());
     owner.set(key(b"k"), b"7", None, OWNER).unwrap();
     send(&owner, &apart, b"k");
@@ -252,5 +252,8 @@ fn a_diverged_write_that_has_expired_keeps_nothing_out() {
     assert_eq!(value(&apart, b"k"), Some(8), "made over what is sent");
     hand.fetch_add(300, Ordering::Relaxed);
     send(&owner, &apart, b"k");
-    assert_eq!(value(&apart, b"k"), Some(7));
+    assert_eq!(value(&apart, b"k"), None);
+    owner.set(key(b"k"), b"9", None, OWNER).unwrap();
+    send(&owner, &apart, b"k");
+    assert_eq!(value(&apart, b"k"), Some(9));
 }

@@ -165,9 +165,8 @@ fn an_old_copy_adds_nothing_to_a_counter_that_began_after_a_sweep() {
     owns.store.incr(KEY, 900, None, WriteRole::Owner { term }).unwrap();
     replicate(&owns, &missed);
     let old = missed.copy().unwrap();
-    // A diverged expiry leaves no tombstone.
-    owns.store.expire(KEY, Some(100), WriteRole::Degraded).unwrap();
-    owns.hand.fetch_add(2_000, Ordering::Relaxed);
+    owns.store.del(KEY, WriteRole::Owner { term }).unwrap();
+    owns.hand.fetch_add(700_000, Ordering::Relaxed);
     while !owns.store.sweep(1_000).round_ended {}
     assert!(owns.store.state(KEY).unwrap().is_none());
     begins.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();

@@ -88,6 +88,18 @@ fn every_kind_of_entry_comes_back_also_from_format_1() {
 }
 
 #[test]
+fn a_diverged_write_that_has_expired_comes_back_as_a_diverged_delete() {
+    let (store, (clock, hand)) = (host(1_000, true), Clock::manual(1_000));
+    let apart = Store::open(Segment::create(8 << 20).unwrap(), clock, StoreOptions { clustered: true, value_max: 99 });
+    store.set(key("k"), b"base", None, OWNER).unwrap();
+    apart.apply_copy(&copy(&store, "k"), true);
+    apart.set(key("k"), b"brief", Some(100), WriteRole::Degraded).unwrap();
+    hand.fetch_add(200, Ordering::Relaxed);
+    store.replay(&copy(&restored(&save(&apart), 2_000, true), "k"), TERM);
+    assert_eq!(text(&store, "k"), None);
+}
+
+#[test]
 fn a_clock_that_went_back_extends_no_ttl() {
     assert_eq!(restored(FORMAT_1, 10, true).ttl(key("timed")), Ok(Ttl::Ms(60_000)));
 }

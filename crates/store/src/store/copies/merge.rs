@@ -21,7 +21,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
-use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::layout::{Meta, Shape, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
@@ -222,7 +222,7 @@ impl Locked<'_> {
         let origin = self.inner.origin();
         let (theirs, content) = shares_and_content(state);
         let fresh = || self.item_of(state, now_ms, sender_owns);
-        // An expired diverged write is treated as already swept.
+        // An expired diverged write without a base is treated as already swept.
         let expired = local.is_some_and(|local| local.has_expired(now_ms));
         let Some(local) = local.filter(|local| !(expired && local.diverged.is_some())) else {
             let lost = local.filter(|local| local.has(Meta::PENDING)).map_or(0, |local| local.own_amount(origin));
@@ -443,6 +443,13 @@ impl Locked<'_> {
     pub fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
+        if let Some(reference) = found {
+            let shape = self.area.checked_entry(reference).shape();
+            let is_over = shape.has(Shape::DIVERGED) && shape.expired(|| self.inner.clock.now_ms());
+            if is_over && self.needs_tombstone(reference) {
+                self.leave_tombstone(reference)?;
+            }
+        }
         let local = found.map(|reference| {
             self.pin(reference);
             self.load(reference)
@@ -707,14 +714,14 @@ impl Store {
         let _ = self.attempt_for(hash, Room::Copy, |locked| locked.acknowledge(key, hash, sent, owner_shares));
     }
 
-    /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. The own share needs no
-    /// more hinted handoff. Returns whether the key has an entry.
+    /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. Returns whether the key has an entry.
     ///
     /// With `raise` (the node holds the lease), the entry takes `term` and so outranks every copy. A diverged write
-    /// becomes the owner's write, with a new stamp. Other entries keep their stamp: a takeover is not a write.
+    /// becomes the owner's write, with a new stamp. Other entries keep their stamp: a takeover is not a write. The own
+    /// share needs no more hinted handoff.
     ///
     /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
-    /// not lose to this entry.
+    /// not lose to this entry. A pending share stays pending, so that it is kept if this host drops its copies.
     pub fn adopt_as_owner(&self, key: Key<'_>, term: u64, raise: bool) -> bool {
         let hash = self.inner.area.hash(key);
         let settled = self.attempt_for(hash, Room::Copy, |locked| {
@@ -731,7 +738,7 @@ impl Store {
                 item.stamp = locked.inner.hlc();
                 item.converge();
             }
-            if item.diverged.is_none() {
+            if raise {
                 item.flags &= !Meta::PENDING;
             }
             // A byte value keeps its chain, including the obsolete record of the diverged write. Rewriting the chain

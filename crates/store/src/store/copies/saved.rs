@@ -257,7 +257,7 @@ impl Store {
         let (clustered, now_ms) = (self.inner.options.clustered, self.clock().now_ms());
         let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Shape::EXPIRES_AT_MAX));
         let expired = ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms);
-        if expired && (!shortened || entry.diverged.is_some()) || entry.is_dead_lock(source) {
+        if expired && (!shortened || entry.diverged.is_some() && entry.stamp == 0) || entry.is_dead_lock(source) {
             return None;
         }
         let (form, content) = match if expired { SavedBody::Tombstone } else { entry.body } {

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use super::buckets::{Buckets, Found, GROUP, Stuck};
-use super::item::{Item, is_end_marker};
-use super::layout::{Meta, Shape};
+use super::item::{Content, Item, is_end_marker};
+use super::layout::{Meta, STAMP, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::record::Key;
@@ -82,20 +82,33 @@ impl Locked<'_> {
     }
 
     /// Whether this entry must leave a tombstone on expiry, because older copies may live on elsewhere. A diverged
-    /// write leaves none.
+    /// write without a base has replaced nothing.
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
         let entry = self.area.checked_entry(reference);
         let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
-        shortened && self.inner.options.clustered && !entry.shape().has(Shape::DIVERGED)
+        let lacks_base = entry.shape().has(Shape::DIVERGED) && entry.words[STAMP].load(Ordering::Relaxed) == 0;
+        shortened && self.inner.options.clustered && !lacks_base
     }
 
     /// Turns an expired entry into a tombstone that ends older copies elsewhere. The tombstone keeps the (term, stamp),
-    /// so every later state also comes after it.
+    /// so every later state also comes after it. A diverged write becomes a diverged delete, so that its base ends too.
     pub(crate) fn leave_tombstone(&mut self, reference: u32) -> Result<(), Fail> {
         let (_, pinned) = self.pin(reference);
-        let item = self.load(reference);
+        let mut item = self.load(reference);
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
+        if item.diverged.is_some() {
+            let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
+            item.flags |= Meta::PENDING | Meta::DIRTY;
+            if matches!(content, Content::Drop) {
+                if self.save(key, hash, Some(reference), &item, Content::Shares, None).is_ok() {
+                    return Ok(());
+                }
+                // There is no memory for the time of the write, so it ranks as the oldest one over its base.
+                self.pin(reference);
+            }
+            return self.save(key, hash, Some(reference), &item, content, None).map(drop);
+        }
         let dirty = if self.own_term(key).is_some() { Meta::DIRTY } else { 0 };
         self.end_entry(key, hash, reference, item, pinned.has(Meta::PENDING), dirty).map(|_| ())
     }

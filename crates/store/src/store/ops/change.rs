@@ -549,7 +549,7 @@ impl Store {
     }
 
     /// The complete state of a key, which may be a tombstone. The own share gets a fresh sequence. `None`: the key is
-    /// unknown or expired. Errors: Busy, Damaged.
+    /// unknown, or has expired and leaves no tombstone. Errors: Busy, Damaged.
     pub fn state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         self.state_up_to(key, u32::MAX)
     }
@@ -559,8 +559,12 @@ impl Store {
         let hash = self.inner.area.hash(key);
         let locked = self.inner.lock(shard_of(hash))?;
         let Some(reference) = locked.find(key, hash) else { return Ok(None) };
-        let item = locked.load(reference);
+        let (mut item, now_ms) = (locked.load(reference), self.inner.clock.now_ms());
+        if item.has_expired(now_ms) && locked.needs_tombstone(reference) {
+            // A takeover must learn of this end before the sweep has come by.
+            item.end(0);
+        }
         let whole = item.form.len().is_none_or(|len| len <= whole_max);
-        Ok(locked.state_with(reference, &item, self.inner.clock.now_ms(), whole))
+        Ok(locked.state_with(reference, &item, now_ms, whole))
     }
 }
