@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kv_net::cluster::Phase;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{HandoffResult, Request, Response};
 use kv_store::placement;
@@ -31,6 +32,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Pause after the owner could not accept a key, or while this host has no lease.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
+/// A state of more bytes gets the long pause after each attempt.
+const LIGHT_MAX: usize = 1_024;
+
 /// Delivers shares and diverged writes to their owners, and receives those of other hosts.
 pub struct HintedHandoff {
     store: Store,
@@ -43,6 +47,10 @@ struct HandoffState {
     /// Keys that cannot be delivered yet, with the earliest time for a retry. At most [`PARKED_MAX`]: the pending flag
     /// in the store is authoritative, and the store's next rescan finds the keys that are not listed.
     parked: BTreeMap<KeyBuf, Instant>,
+    /// Keys were not listed since the list was last empty.
+    overflowed: bool,
+    /// The owners that took none of the diverged writes that they were last sent, and when each may get another.
+    refusing: BTreeMap<String, Instant>,
     /// Number of keys in flight.
     sent: u64,
 }
@@ -63,7 +71,10 @@ impl HintedHandoff {
                 None => self.park(copy.key, Duration::ZERO),
             }
         }
-        for ((owner, _), copies) in by_owner {
+        for ((owner, is_diverged), mut copies) in by_owner {
+            if is_diverged {
+                self.hold_back(&owner, &mut copies);
+            }
             for chunk in chunks(copies) {
                 self.inner.lock().sent += chunk.len() as u64;
                 let (handoff, owner) = (self.clone(), owner.clone());
@@ -73,11 +84,34 @@ impl HintedHandoff {
         self.publish();
     }
 
-    /// Retries the keys whose owner is now reachable. An entry that has expired here is not sent. The base of a
-    /// diverged write may outlive it, so this host fetches the owner's state instead.
+    /// Parks all diverged writes but one for an owner that refuses them. It needs a free link to regain its lease.
+    fn hold_back(&self, owner: &str, copies: &mut Vec<KeyState>) {
+        let sends = match self.inner.lock().refusing.get_mut(owner) {
+            None => return,
+            Some(at) if Instant::now() < *at => 0,
+            Some(at) => {
+                *at = Instant::now() + self.pause_after(&copies[0]);
+                1
+            }
+        };
+        copies.drain(sends..).for_each(|copy| self.park(copy.key, LONG_PAUSE));
+    }
+
+    /// The pause after an owner has not answered for `copy`. If this host has no lease, that owner is unlikely to get one
+    /// soon.
+    fn pause_after(&self, copy: &KeyState) -> Duration {
+        if self.holds_lease() && weight(copy) <= LIGHT_MAX { PAUSE } else { LONG_PAUSE }
+    }
+
+    /// Retries the keys whose owner is now reachable. If an entry has expired here, this host fetches the owner's state,
+    /// which that entry may have kept out.
     pub fn retry(self: &Arc<Self>) {
         let ready: Vec<KeyBuf> = {
             let mut inner = self.inner.lock();
+            if inner.parked.is_empty() && std::mem::take(&mut inner.overflowed) {
+                self.store.resend_pending(&|_| true);
+            }
+            inner.refusing.retain(|owner, _| self.peers.is_up(owner));
             let now = Instant::now();
             let due = inner.parked.iter().filter(|(key, at)| **at <= now && self.has_route(key));
             let ready: Vec<KeyBuf> = due.map(|(key, _)| key.clone()).take(RETRY_MAX).collect();
@@ -114,7 +148,7 @@ impl HintedHandoff {
     /// Whether no key is waiting or in flight.
     pub fn all_delivered(&self) -> bool {
         let inner = self.inner.lock();
-        inner.parked.is_empty() && inner.sent == 0
+        inner.parked.is_empty() && !inner.overflowed && inner.sent == 0
     }
 
     /// Any key that cannot be delivered yet.
@@ -124,11 +158,16 @@ impl HintedHandoff {
     }
 
     fn park(&self, key: KeyBuf, pause: Duration) {
-        // A share that this host counted while it was the owner is not marked as pending yet.
-        let _ = self.store.mark_pending(key.as_key());
+        // A share that this host counted while it was the owner is not marked as pending yet. Marking an entry
+        // again would have it sent at the next tick.
+        if !self.store.is_pending(key.as_key()) {
+            self.store.mark_pending(key.as_key());
+        }
         let mut inner = self.inner.lock();
         if inner.parked.len() < PARKED_MAX {
             inner.parked.insert(key, Instant::now() + pause);
+        } else {
+            inner.overflowed = true;
         }
     }
 
@@ -160,14 +199,19 @@ impl HintedHandoff {
 
     async fn send(self: Arc<Self>, owner: &str, copies: Vec<KeyState>) {
         let count = copies.len() as u64;
-        match self.peers.ask(owner, Request::Handoff(copies.clone()), CHANGE_AGE_MAX).await {
-            Ok(Response::Shares(results)) if results.len() == copies.len() => {
-                for (copy, result) in copies.into_iter().zip(results) {
-                    self.settle(copy, result);
-                }
+        let results = match self.peers.ask(owner, Request::Handoff(copies.clone()), CHANGE_AGE_MAX).await {
+            Ok(Response::Shares(results)) if results.len() == copies.len() => results,
+            _ => vec![HandoffResult::NotOwner; copies.len()],
+        };
+        if copies.iter().any(|copy| copy.state.diverged.is_some()) {
+            let mut inner = self.inner.lock();
+            if results.iter().all(|result| *result == HandoffResult::NotOwner) {
+                inner.refusing.entry(owner.to_owned()).or_insert_with(Instant::now);
+            } else if inner.refusing.remove(owner).is_some() {
+                inner.parked.values_mut().for_each(|at| *at = Instant::now());
             }
-            _ => copies.into_iter().for_each(|copy| self.park(copy.key, PAUSE)),
         }
+        copies.into_iter().zip(results).for_each(|(copy, result)| self.settle(copy, result));
         self.inner.lock().sent -= count;
         self.publish();
     }
@@ -176,11 +220,11 @@ impl HintedHandoff {
         let applied = matches!(result, HandoffResult::Merged(_));
         match result {
             HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => self.settle_with(sent, state, applied),
-            // If this host has no lease either, the owner is unlikely to get one soon.
-            HandoffResult::NotOwner if self.holds_lease() => self.park(sent.key, PAUSE),
-            HandoffResult::NotOwner | HandoffResult::Ended(None) | HandoffResult::Full => {
-                self.park(sent.key, LONG_PAUSE)
+            HandoffResult::NotOwner => {
+                let pause = self.pause_after(&sent);
+                self.park(sent.key, pause);
             }
+            HandoffResult::Ended(None) | HandoffResult::Full => self.park(sent.key, LONG_PAUSE),
         }
     }
 
@@ -192,16 +236,26 @@ impl HintedHandoff {
             self.store.settle_replay(&answer, diverged, applied);
         }
         match share {
-            Some(share) if applied => self.store.acknowledge_share(answer.key.as_key(), &share, &answer.state),
+            // If this host is cut off, so is the owner. After an isolation it drops the shares of other hosts.
+            Some(share) if applied && !self.is_cut_off() => {
+                self.store.acknowledge_share(answer.key.as_key(), &share, &answer.state)
+            }
             _ => _ = self.store.apply_copy(&answer, true),
         }
         if sent.state.diverged.is_some() && !applied {
             // The owner rejected the write. Increments on top of it are now sent as a plain share.
             self.store.mark_dirty(answer.key.as_key());
-        } else if !applied && self.store.is_pending(answer.key.as_key()) {
+        } else if (!applied || self.is_cut_off()) && self.store.is_pending(answer.key.as_key()) {
             // An owner's state may rank below this host's. It then ends nothing.
             self.park(answer.key, LONG_PAUSE);
         }
+    }
+
+    /// Whether this host has lost its quorum, and stays.
+    fn is_cut_off(&self) -> bool {
+        self.peers.table().connected_ms.load(Ordering::Acquire) != 0
+            && self.peers.view().me().phase == Phase::Ready
+            && self.peers.lease_left_ms() == 0
     }
 
     fn holds_lease(&self) -> bool {
