@@ -468,13 +468,13 @@ impl Ownership {
     }
 
     /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
-    /// connected member was interrupted, and the caller must retry.
+    /// connected member was interrupted or did not fit, and the caller must retry.
     async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
         let mut asked = BTreeSet::new();
         for node_id in members {
             match self.replicator.pull(node_id, ranges.to_vec()).await {
-                // Copies that do not fit are lost to this owner. Refusing the slots would lose all of them.
-                Pulled::All | Pulled::NoRoom => _ = asked.insert(node_id.clone()),
+                Pulled::All => _ = asked.insert(node_id.clone()),
+                Pulled::NoRoom => return None,
                 Pulled::Interrupted if self.peers.is_up(node_id) => return None,
                 Pulled::Interrupted => {}
             }

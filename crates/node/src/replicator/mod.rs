@@ -114,6 +114,8 @@ struct ReplicatorState {
     owed: Option<Shortage>,
     full_log: LogThrottle,
     no_room_log: LogThrottle,
+    /// When [`Replicator::pull`] last found no room.
+    no_room_at: Option<Instant>,
 }
 
 /// A peer that sends batches to this host.
@@ -193,6 +195,7 @@ impl Replicator {
             owed: None,
             full_log: LogThrottle::default(),
             no_room_log: LogThrottle::default(),
+            no_room_at: None,
         };
         Self {
             store,
@@ -433,9 +436,6 @@ impl Replicator {
                 tokio::time::sleep(PULL_RETRY).await;
             };
             may_give_up = pulled != Pulled::Interrupted;
-            if pulled == Pulled::NoRoom && self.inner.lock().no_room_log.due() {
-                tracing::error!(peer = %node_id, "no memory for the keys of a peer: raise ephpm_kv.memory");
-            }
             match self.pulled(&node_id, generation, wanted, pulled) {
                 Some(true) => {
                     tracing::info!(peer = %node_id, "caught up with peer");
@@ -484,8 +484,16 @@ impl Replicator {
     }
 
     /// Pulls all entries that `node_id` has in `slots`, whichever host owns them. Large values come as placeholders.
+    /// A copy that does not fit counts as evicted, unless it is a counter or a lock.
     pub async fn pull(&self, node_id: &str, slots: Vec<SlotRange>) -> Pulled {
-        self.pull_from(node_id, &mut 0, &slots, None, &|| false).await
+        if self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0) {
+            return Pulled::NoRoom;
+        }
+        let pulled = self.pull_from(node_id, &mut 0, &slots, None, &|| false).await;
+        if pulled == Pulled::NoRoom {
+            self.inner.lock().no_room_at = Some(Instant::now());
+        }
+        pulled
     }
 
     /// Pulls from `cursor` on, and leaves it where an interrupted pull can go on. With `wants`, pulls only the keys that
@@ -517,10 +525,11 @@ impl Replicator {
             for copy in &copies {
                 // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
                 let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0) != Ok(None);
-                if room || !sender_owns || deletes() {
+                let is_evictable = copy.state.kind.unwrap_or(copy.state.body.usual_kind()).is_evictable();
+                if room || deletes() {
                     match self.take_copy(copy, sender_owns) {
                         Stored::Whole | Stored::AsPlaceholder => {}
-                        Stored::NoRoom => room = false,
+                        Stored::NoRoom => room &= !sender_owns && is_evictable,
                         Stored::Busy => return Pulled::Interrupted,
                     }
                 }
@@ -530,7 +539,13 @@ impl Replicator {
             }
             match next {
                 Some(next) => *cursor = if room { next } else { 0 },
-                None => return if room { Pulled::All } else { Pulled::NoRoom },
+                None if room => return Pulled::All,
+                None => {
+                    if self.inner.lock().no_room_log.due() {
+                        tracing::error!(peer = %node_id, "no memory for the keys of a peer: raise ephpm_kv.memory");
+                    }
+                    return Pulled::NoRoom;
+                }
             }
         }
     }

@@ -42,7 +42,7 @@ pub(super) struct Receiver {
     pub waiting: Waiting,
     /// It may have missed a batch. It will be sent this host's position, so that it sees the gap.
     pub behind: bool,
-    /// It was sent all of its batches after this position.
+    /// It was sent all of its batches after this position, and had room for them.
     pub complete_since: u64,
     /// Position of the last batch that it failed to acknowledge, to vouch for or to store.
     pub unvouched: u64,
@@ -217,7 +217,7 @@ impl Replicator {
         let (replicator, node_id) = (self.clone(), node_id.to_string());
         tokio::spawn(async move {
             let answer = in_flight.reply.await;
-            let (mut acked, mut vouched) = (false, false);
+            let (mut acked, mut stored, mut vouched) = (false, false, false);
             if let Ok(Ok(Response::Acked { full, vouches, shortage, .. })) = answer {
                 if vouches {
                     replicator.peers.note_vouch(&node_id, sent_ms);
@@ -225,12 +225,16 @@ impl Replicator {
                 replicator.owe(shortage);
                 replicator.refused(&node_id, &full, &large);
                 // If only the bytes of a large value did not fit, the receiver has the placeholder.
-                (acked, vouched) = (true, vouches && full.iter().all(|place| large.contains_key(place)));
+                stored = full.iter().all(|place| large.contains_key(place));
+                (acked, vouched) = (true, vouches && stored);
             }
             let mut inner = replicator.inner.lock();
             if let Some(receiver) = inner.receivers.get_mut(&node_id) {
                 receiver.unacked.retain(|(sent, _)| *sent != position);
                 receiver.behind |= !acked;
+                if acked && !stored {
+                    receiver.complete_since = receiver.complete_since.max(position);
+                }
                 if !vouched {
                     receiver.unvouched = receiver.unvouched.max(position);
                 }
