@@ -88,6 +88,8 @@ impl Conn {
 /// One direction between two hosts.
 #[derive(Clone, Copy)]
 struct Line {
+    /// Bytes of the frames that were sent on it.
+    bytes: u64,
     cut_since: Option<u64>,
     replied_at: u64,
     delay_ms: (u64, u64),
@@ -120,7 +122,7 @@ impl Network {
     /// Between `places` hosts that are not there yet.
     pub fn new(places: usize, delay_ms: (u64, u64), random: Random) -> Self {
         Self {
-            lines: vec![vec![Line { cut_since: None, replied_at: 0, delay_ms }; places]; places],
+            lines: vec![vec![Line { bytes: 0, cut_since: None, replied_at: 0, delay_ms }; places]; places],
             conns: BTreeMap::new(),
             at: vec![At::Nothing; places],
             last_conn: 0,
@@ -177,6 +179,9 @@ impl Network {
         let (low, high) = self.lines[conn.source(way)][conn.target(way)].delay_ms;
         self.seq += 1;
         self.sent += 1;
+        if let Packet::Bytes(frames) = &packet {
+            self.lines[conn.source(way)][conn.target(way)].bytes += frames.len() as u64;
+        }
         // In the order in which it was sent.
         let due = (now + self.random.between(low, high)).max(conn.last_due[way as usize]);
         conn.last_due[way as usize] = due;
@@ -233,6 +238,11 @@ impl Network {
     /// Delays of a line from now on.
     pub fn slow(&mut self, from: HostIndex, to: HostIndex, delay_ms: (u64, u64)) {
         self.lines[from][to].delay_ms = delay_ms;
+    }
+
+    /// How many bytes were sent on a line.
+    pub fn bytes(&self, from: HostIndex, to: HostIndex) -> u64 {
+        self.lines[from][to].bytes
     }
 
     /// When a line last delivered the reply to a request.

@@ -2,6 +2,7 @@
 
 use kv_store::record::State;
 use kv_store::segment::position::WakeState;
+use kv_store::segment::table::NodeState;
 use kv_store::store::Revision;
 
 use super::super::network::HostIndex;
@@ -12,8 +13,8 @@ use super::super::run::Run;
 pub struct Entry {
     pub state: Option<State>,
     pub pending: bool,
-    /// The host had loaded a snapshot, and not joined yet. It may then drop its copies.
-    pub is_waking: bool,
+    /// The host was joining, with a snapshot or after an isolation. Its copies count for nothing then.
+    pub is_returning: bool,
     revision: Revision,
 }
 
@@ -38,13 +39,15 @@ impl Copies {
                 *mirror = origin.map(|origin| (origin, vec![Entry::default(); run.workload.keys.len()]));
             }
             let (Some(machine), Some((_, entries))) = (&host.machine, mirror) else { continue };
-            let is_waking = machine.segment.annex().position.wake() != WakeState::Awake;
+            let table = machine.segment.table();
+            let is_returning = machine.segment.annex().position.wake() != WakeState::Awake
+                || table.is_isolated() && table.state() == NodeState::Joining;
             for (key, (usage, entry)) in run.workload.keys.iter().zip(entries).enumerate() {
                 let name = usage.key.as_key();
                 let revision = machine.store.revision(name, entry.revision);
-                if (revision, is_waking) != (entry.revision, entry.is_waking) {
+                if (revision, is_returning) != (entry.revision, entry.is_returning) {
                     let (state, pending) = (machine.store.state(name).unwrap(), machine.store.is_pending(name));
-                    let before = std::mem::replace(entry, Entry { state, pending, is_waking, revision });
+                    let before = std::mem::replace(entry, Entry { state, pending, is_returning, revision });
                     changes.push(Change { place: host.place, key, before });
                 }
             }

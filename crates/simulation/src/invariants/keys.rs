@@ -12,8 +12,8 @@ use super::copies::{Change, Copies};
 use super::slots::{Moved, Slots};
 use super::{Broken, Invariant};
 
-/// A value with a shorter TTL expires during a run, and its bytes may expire before a delayed placeholder does.
-const LONG_TTL_MS: u64 = 10_000;
+/// A write that expires at most this much before the value that it has replaced leaves no tombstone. In milliseconds.
+const SAME_EXPIRY_MS: u64 = 100;
 
 /// What the checks remember of one key.
 #[derive(Clone, Default)]
@@ -26,17 +26,10 @@ struct KeyHistory {
     counted: BTreeMap<(u64, Incarnation), (i64, i64)>,
     /// Its conditional writes that succeeded.
     decided: Vec<Decided>,
-    /// By incarnation: the origins of the segments that have had its bytes.
-    holders: BTreeMap<Incarnation, BTreeSet<u64>>,
+    /// By incarnation: the origins of the segments that have had its bytes, and when these expire there.
+    holders: BTreeMap<Incarnation, BTreeMap<u64, Option<u64>>>,
     /// By incarnation and length: the stamp at which these bytes were written.
     written: BTreeMap<(Incarnation, Option<u32>), u64>,
-    /// The highest stamp of a state that expires during the run.
-    expiring: u64,
-    /// By incarnation: the rank of a diverged set, which is the stamp of its base and its own time. Its owner gives it
-    /// a new stamp.
-    diverged_ranks: BTreeMap<Incarnation, (u64, u64)>,
-    /// The highest rank of a diverged set that expires during the run.
-    expiring_rank: (u64, u64),
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -107,12 +100,17 @@ impl Keys {
             if is_sum {
                 check.counted_once();
             }
-            for change in changes.iter().filter(|change| change.key == key && !change.before.is_waking) {
-                check.delete_stays(change);
-                check.no_copy_ahead(change);
+            for change in changes.iter().filter(|change| change.key == key) {
+                check.note_holder(change);
                 if is_sum {
-                    check.counts_grow(change);
                     check.pending_until_delivered(change);
+                }
+                if !change.before.is_returning {
+                    check.delete_stays(change);
+                    check.no_copy_ahead(change);
+                    if is_sum {
+                        check.counts_grow(change);
+                    }
                 }
             }
             check.bytes_exist();
@@ -206,21 +204,16 @@ impl Check<'_> {
         }
     }
 
+    fn note_holder(&mut self, change: &Change) {
+        let state = self.copies.entry(change.place, self.key).state.as_ref();
+        if let Some(State { body: Body::Bytes(_), incarnation, ttl_ms, .. }) = state {
+            let expires_at = ttl_ms.map(|ttl_ms| self.run.now() + ttl_ms);
+            self.history.holders.entry(*incarnation).or_default().insert(self.run.origin(change.place), expires_at);
+        }
+    }
+
     fn bytes_exist(&mut self) {
-        for (origin, state) in self.copies.states(self.key).filter(|(_, state)| matches!(state.body, Body::Bytes(_))) {
-            self.history.holders.entry(state.incarnation).or_default().insert(origin);
-        }
         let states = || self.copies.states(self.key).map(|(_, state)| state);
-        let is_brief = |state: &&State| state.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS);
-        let expiring = states().filter(is_brief);
-        self.history.expiring = expiring.map(|state| state.stamp).fold(self.history.expiring, u64::max);
-        for state in states() {
-            let Some(write) = state.diverged.filter(|write| write.sets) else { continue };
-            self.history.diverged_ranks.entry(state.incarnation).or_insert((state.stamp, write.at));
-            if is_brief(&state) {
-                self.history.expiring_rank = self.history.expiring_rank.max((state.stamp, write.at));
-            }
-        }
         let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
         let Some(newest) = newest.filter(|state| state.byte_len().is_some()) else { return };
         let holders = self.history.holders.entry(newest.incarnation).or_default();
@@ -230,14 +223,12 @@ impl Check<'_> {
         let is_later = |state: &State| {
             !state.has_same_bytes(newest) && (state.stamp > written || state.stamp == written && state.awaits_replay())
         };
-        let rank = self.history.diverged_ranks.get(&newest.incarnation);
-        let expires =
-            self.history.expiring >= newest.stamp || rank.is_some_and(|rank| self.history.expiring_rank > *rank);
+        let has_expired = holders.values().flatten().any(|at| *at <= self.run.now() + SAME_EXPIRY_MS);
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback =
             || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).unwrap().is_some());
         let is_excused =
-            expires || self.run.kills.iter().any(|kill| kill.machine_too && holders.contains(&kill.origin));
+            has_expired || self.run.kills.iter().any(|kill| kill.machine_too && holders.contains_key(&kill.origin));
         if !is_excused && !states().any(|state| is_whole(state) || is_later(state)) && !has_fallback() {
             self.fail(Invariant::BytesExist, format!("no host has the bytes of {newest:?}"));
         }
@@ -245,15 +236,13 @@ impl Check<'_> {
 
     fn delete_stays(&mut self, change: &Change) {
         let entry = self.copies.entry(change.place, self.key);
-        let Some(state) = entry.state.as_ref().filter(|_| !entry.is_waking) else { return };
+        let Some(state) = entry.state.as_ref().filter(|_| !entry.is_returning) else { return };
         let deletes = self.history.deletes.entry(self.run.origin(change.place)).or_default();
         // A counter of another incarnation has increments that the delete has not seen.
         let ends = |delete: &&State| {
             delete.comes_after(state) && (state.byte_len().is_some() || state.incarnation == delete.incarnation)
         };
         match state.diverged {
-            // If it expires, it leaves no trace of its base.
-            Some(_) if state.ttl_ms.is_some() => deletes.clear(),
             Some(_) => {}
             None if state.is_tombstone() => deletes.push(state.clone()),
             None => {
@@ -305,14 +294,17 @@ impl Check<'_> {
     fn pending_until_delivered(&mut self, change: &Change) {
         let entry = self.copies.entry(change.place, self.key);
         let slot = self.run.workload.keys[self.key].slot;
-        if !change.before.pending || entry.pending || self.run.holds(change.place, slot) {
+        let segment = &self.run.hosts[change.place].machine.as_ref().expect("a running machine").segment;
+        let owns = self.run.holds(change.place, slot) && !segment.annex().provisional.contains(slot);
+        if !change.before.pending || entry.pending || owns {
             return;
         }
-        let origin = self.run.origin(change.place);
+        let origin = segment.origin();
         let is_undelivered = |share: &&Share| {
-            share.origin == origin && self.history.counted[&(origin, share.incarnation)].1 < share.amount
+            let counted = self.history.counted.get(&(origin, share.incarnation));
+            share.origin == origin && counted.map_or(0, |(_, elsewhere)| *elsewhere) < share.amount
         };
-        if let Some(share) = shares(entry.state.as_ref()).find(is_undelivered) {
+        if let Some(share) = shares(entry.state.as_ref().or(change.before.state.as_ref())).find(is_undelivered) {
             self.fail(Invariant::PendingUntilDelivered, format!("only n{} has {share:?}", change.place));
         }
     }

@@ -11,6 +11,8 @@ use kv_store::store::{Store, WriteRole, counter_value};
 
 use super::*;
 
+mod copies;
+
 /// Long enough to be a large value.
 const LARGE: &[u8] = b"a word that a quorum has confirmed,";
 
