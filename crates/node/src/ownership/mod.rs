@@ -35,6 +35,9 @@ use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
 /// writes in those terms must not outrank writes that a quorum confirms.
 pub const TERMS_UNSEEN: u64 = 16;
 
+/// The survivors of a quorum skip this many terms. That quorum may have made some sixty takeovers without them.
+const TERMS_OF_A_LOST_QUORUM: u64 = 1_024;
+
 /// Timeout of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -68,9 +71,12 @@ struct OwnershipState {
     eligible: Vec<String>,
     /// This node's index in `eligible`.
     self_index: Option<u16>,
-    /// The highest term that this node has claimed, and that term when it last released its slots.
+    /// The highest term that this node has claimed.
     highest_term: u64,
-    released_term: u64,
+    /// This node owns only in higher terms: it has released its slots up to this one, or a dead quorum may have used it.
+    spent_term: u64,
+    /// A quorum of the voters has been replaced.
+    has_lost_quorum: bool,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
     /// Whether something has changed since the last scan of the slots, and the time of that scan.
@@ -116,7 +122,8 @@ impl Ownership {
             eligible: Vec::new(),
             self_index: None,
             highest_term: 0,
-            released_term: 0,
+            spent_term: 0,
+            has_lost_quorum: false,
             contested: BTreeSet::new(),
             stale: true,
             scanned_at: Instant::now(),
@@ -145,6 +152,11 @@ impl Ownership {
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
+        let has_lost_quorum = !view.voters.names().is_empty() && !view.voters.is_quorum(|_| true);
+        if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum {
+            let known = self.peers.highest_term(&(0..SLOTS as u16).collect::<Vec<_>>());
+            inner.spent_term = known.max(inner.spent_term) + (TERMS_OF_A_LOST_QUORUM << 32);
+        }
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
             inner.placement = Some(Placement::compute(&eligible));
@@ -295,10 +307,10 @@ impl Ownership {
         false
     }
 
-    /// The term of a claim: above `known`, and above the terms that this node has released.
+    /// The term of a claim: above `known`, and above the spent terms.
     fn next_term(&self, known: u64) -> u64 {
         let mut inner = self.inner.lock();
-        let term = term_after(known.max(inner.released_term), self.store.segment().origin());
+        let term = term_after(known.max(inner.spent_term), self.store.segment().origin());
         inner.highest_term = inner.highest_term.max(term);
         term
     }
@@ -319,9 +331,9 @@ impl Ownership {
             let wanted = inner.placement.as_ref().and_then(|placement| indexes[usize::from(placement.owner(slot)?)]);
             table.set_owner(slot, wanted.map_or(Owner::Nobody, Owner::Member), term);
         }
-        inner.released_term = inner.highest_term;
+        inner.spent_term = inner.spent_term.max(inner.highest_term);
         self.hand_off_shares(released);
-        inner.released_term
+        inner.spent_term
     }
 
     /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
@@ -383,7 +395,7 @@ impl Ownership {
             }
             match table.owner(slot) {
                 owner if table.is_self(owner) => {
-                    if inner.contested.contains(&slot) {
+                    if inner.contested.contains(&slot) || table.term(slot) <= inner.spent_term {
                         slots.push(slot);
                     }
                 }
@@ -532,7 +544,7 @@ impl Ownership {
         let table = self.peers.table();
         let me = self.peers.view().me().info.node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
-        let term = self.peers.highest_term(&slots);
+        let term = self.peers.highest_term(&slots).max(self.inner.lock().spent_term);
         let now_ms = self.peers.since_boot_ms();
         let knows_all = self.peers.lease().knows_all_holders(now_ms);
         let is_unclear = |owner| owner == Owner::Frozen || owner == Owner::Nobody && !knows_all;

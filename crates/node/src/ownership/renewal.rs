@@ -58,6 +58,9 @@ impl Ownership {
         let mut asked = tokio::task::JoinSet::new();
         // A frozen slot counts too: it stays with this node if its handover fails.
         let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
+        if held.first_key_value().is_some_and(|(term, _)| *term <= self.inner.lock().spent_term) {
+            return false;
+        }
         for member in self.peers.consulted(&view) {
             let announcements =
                 held.iter().map(|(term, slots)| Request::Announce { slots: ranges_of(slots), term: *term });

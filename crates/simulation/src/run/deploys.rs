@@ -107,6 +107,20 @@ fn a_restarted_node_grants_no_takeover_while_a_lease_that_it_vouched_for_runs() 
     }
 }
 
+/// Needs the terms that the survivor of a quorum skips.
+#[test]
+fn terms_grow_when_a_host_that_was_a_quorum_alone_comes_back_empty() {
+    for seed in 1..=3 {
+        let mut run = Run::with(seed, |random| Plan::of_hosts(2, random), Injection::Nothing, false);
+        run.pass(2_500);
+        run.play(Fault::Cut { lines: vec![(0, 1), (1, 0)], data: true, gossip: true });
+        run.pass(4_000);
+        run.play(Fault::KillHost(0));
+        run.play(Fault::Start(0));
+        Deploy { run, order: Vec::new() }.assert_heals();
+    }
+}
+
 /// Needs the wait for a quorum of the seeds, and a first voter set that all founders agree on.
 #[test]
 fn a_cut_at_any_moment_of_the_founding_leaves_one_cluster() {
