@@ -305,7 +305,7 @@ function host_troubles(array $info, array $hosts): iterable
     $byReport = [];
     foreach ([$info, ...array_filter($hosts, static fn(array $it): bool => $it['node_id'] !== $info['node_id'])] as $host) {
         $report = rtrim("$host[state]: $host[reason]", ': ');
-        if (!in_array($report, ['ready', 'live', 'alone: no cluster is configured'], true) && $host['state'] !== 'unknown') {
+        if (!in_array($report, ['ready', 'alone: no cluster is configured'], true) && $host['state'] !== 'unknown') {
             $byReport[$report][] = $host['node_id'] ?: 'this host';
         }
     }

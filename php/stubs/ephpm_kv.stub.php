@@ -519,7 +519,7 @@ function ephpm_kv_degraded_reason(): string {}
  * @return list<array{
  *     node_id: string, version: string, state: string, reason: string, entries: int, memory_used: int, memory_total: int,
  *     history: list<array{age: float, calls: int, remote: int, degraded: int, refused: int, memory_used: int}>
- * }> as {@see ephpm_kv_info()} there. The state is `unknown` without an answer, and `live` for release 0.1.0. `history` has
+ * }> as {@see ephpm_kv_info()} there. The state is `unknown` without an answer. `history` has
  *     running totals of the last 15 minutes, oldest first; `age` is in seconds.
  */
 function ephpm_kv_hosts(): array {}

@@ -38,7 +38,13 @@ final class StatusTest extends TestCase
         $json = json_decode($web1->command('status', '--json')[1], true);
         $this->assertSame(['ready', 'trouble', 'No quorum on web1'], [$json['state'], $json['troubles'][1]['level'], $json['troubles'][1]['what']]);
 
-        [$web2, $web3] = [$start(1, 'web2'), $start(2, 'web3-new')];
+        [$web2, $web3] = [$start(1, 'web2'), $start(2, '<i>web3')];
+        self::awaitReady($web1, $web2, $web3);
+        $this->assertSays($web1, '(?!.*(gone|Trouble:))');
+
+        $web3->kill();
+        $this->assertSays($web1, '.*web3 .* is gone');
+        $web3 = $start(2, 'web3-new');
         $this->assertSays($web1, '(?!.*(gone|Trouble:))');
     }
 
@@ -120,7 +126,7 @@ final class StatusTest extends TestCase
             'joining' => [$web2('joining', 'starting'), 'warning: The join is not finished on web2'],
             'leaving' => [$web2('leaving', ''), 'warning: A stop or a reload is under way on web2'],
             'an unknown reason' => [$web2('ready', 'of a later release'), 'warning: Answers may be degraded on web2'],
-            'release 0.1.0' => [['hosts' => [1 => ['state' => 'live', 'version' => '0.1.0']]], 'warning: The hosts run different releases'],
+            'release 0.2.0' => [['hosts' => [1 => ['version' => '0.2.0']]], 'warning: The hosts run different releases'],
             'one timeout' => [$degraded(10), 'earlier: 1 degraded answer in the last minute on web2'],
             'many timeouts' => [$degraded(19), 'warning: 10 degraded answers in the last minute on web2'],
             'a snapshot in time' => [['snapshot_age' => 100]],

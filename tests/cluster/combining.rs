@@ -59,6 +59,15 @@ fn more_callers_than_cells_count_linearizably() {
 
 #[test]
 fn combining_loses_nothing_when_callers_are_paused_or_killed() {
+    // On a busy machine, callers seldom combine. A run may then pause no combiner.
+    poll("a caller gives up", Duration::from_secs(120), || match pause_and_kill_callers() {
+        0 => Err("no call was degraded".to_owned()),
+        _ => Ok(()),
+    });
+}
+
+/// Checks that no increment is lost, and returns the number of degraded calls.
+fn pause_and_kill_callers() -> usize {
     // With this short timeout, a paused combiner makes the other processes time out.
     let (mut cluster, keys) = with_node_processes(4, 30);
     let dir = cluster.path().to_owned();
@@ -90,7 +99,7 @@ fn combining_loses_nothing_when_callers_are_paused_or_killed() {
     let counted: i64 = cluster.settled(keys.iter().map(String::as_str)).values().sum();
     println!("{} calls, {degraded} degraded: {made} made, {open} open, {counted} counted", history.calls.len());
     assert_eq!(cluster.hosts[0].metric("ephpm_kv_lost_total{reason=\"unresolved\"}"), 0.0);
-    assert!(degraded > 0, "nobody had to give up");
     assert!(history.unfinished.len() <= PROCESSES / 2 && (made..=made + open).contains(&counted));
     cluster.quit();
+    degraded
 }

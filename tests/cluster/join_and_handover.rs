@@ -167,7 +167,10 @@ fn hosts_that_all_stop_at_once_wait_until_new_ones_have_their_keys() {
         let join = format!("{},{}", old.hosts[0].spec.ini["join"], spec.ini["join"]);
         spec.ini.extend([("node_id".into(), spec.name.clone()), ("join".into(), join)]);
         spec.ini.insert("join_wait_ms".into(), "0".into());
-        Host::start(&spec)
+        let mut host = Host::start(&spec);
+        // The first call starts the node.
+        host.info();
+        host
     };
     let mut new: Vec<Host> = specs(3, old.path()).into_iter().map(start).collect();
     poll("a new host has met the old ones", Duration::from_secs(10), || {

@@ -213,8 +213,13 @@ fn buffered_increments_are_exact_while_nodes_die() {
 
 #[test]
 fn whatever_breaks_in_a_full_memory_the_sums_are_exact() {
+    // Only a cluster that has been founded can fill its memory.
+    let plan = |random: &mut random::Random| {
+        let cuts_early = |(at, fault): &(u64, faults::Fault)| *at < 1_000 && matches!(fault, faults::Fault::Cut { .. });
+        std::iter::repeat_with(|| Plan::new(random)).find(|plan| !plan.faults.iter().any(cuts_early)).expect("a plan")
+    };
     all_runs_hold(|seed, traced| {
-        let mut run = Run::new(seed, Injection::Nothing, traced);
+        let mut run = Run::with(seed, plan, Injection::Nothing, traced);
         run.pages = Some(pages::Pages::new(random::Random::new(seed)));
         run
     });

@@ -16,9 +16,6 @@ use super::walk::{NoAnswer, Scope, query};
 use crate::bridge::calls::thread_stats;
 use crate::bridge::host::{Host, SegmentAccess};
 
-/// The only release that answers no query.
-const FIRST_RELEASE: &str = "0.1.0";
-
 /// A host of the view.
 pub struct HostReport {
     /// Its node id.
@@ -68,9 +65,6 @@ impl Host {
                 index.and_then(|index| access.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
             let report = match answer {
                 Ok(Answer::Report(report)) => report,
-                Err(NoAnswer::EarlierRelease) => {
-                    Report { version: FIRST_RELEASE.into(), state: "live".into(), ..Report::default() }
-                }
                 _ if !access.can_ask() => Report { state: "unknown".into(), ..Report::default() },
                 _ => Report { state: "unknown".into(), reason: format!("it {}", reason.words()), ..Report::default() },
             };
