@@ -117,6 +117,20 @@ fn an_operator_can_go_on_without_the_missing_hosts() {
     have_everything(&hosts, 5);
 }
 
+/// A StatefulSet starts each pod only when the one before it is ready.
+#[test]
+fn with_failover_after_hosts_start_one_by_one_without_a_person() {
+    let stopped = stop_together(cluster(|plan| plan.set("failover_after", "5")));
+    let mut hosts = Vec::new();
+    for host in stopped {
+        hosts.push(start_and_count(host));
+        ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), hosts.len());
+    }
+    delete(&hosts[0]);
+    have_everything(&hosts, 6);
+    assert!(hosts[0].log().contains("going on without the missing voters"), "{}", hosts[0].log());
+}
+
 #[test]
 fn a_host_delivers_what_it_counted_alone_before_its_stop() {
     let hosts = cluster(|plan| plan.set("join_wait_ms", "0"));

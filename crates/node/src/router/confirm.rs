@@ -48,8 +48,13 @@ impl Router {
         if receipt.after == WriteId::default() {
             return;
         }
-        self.take_receipt(receipt);
-        for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
+        self.keep_receipt(receipt, true);
+        self.spread_receipt(call, receipt);
+    }
+
+    pub(super) fn spread_receipt(&self, call: &Call, receipt: Receipt) {
+        let slot = placement::slot(call.key.as_key().name);
+        for node_id in self.replicator.likely_holders(slot).iter().take(NEIGHBOURS_MAX) {
             let _ = self.peers.send(node_id, Request::Receipt(receipt));
         }
     }

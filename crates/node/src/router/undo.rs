@@ -44,8 +44,24 @@ pub(super) struct Undos {
     waiting: Arc<Semaphore>,
 }
 
+#[derive(Clone, Copy)]
+struct KeptReceipt {
+    receipt: Receipt,
+    since: Instant,
+    /// This node has made the write.
+    is_own: bool,
+}
+
+impl KeptReceipt {
+    /// The receipt with the TTL that is left now.
+    fn current(self) -> Receipt {
+        let ttl_ms = self.receipt.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(self.since.elapsed().as_millis() as u64));
+        Receipt { ttl_ms, ..self.receipt }
+    }
+}
+
 struct Lists {
-    receipts: Recent<RequestId, (Receipt, Instant)>,
+    receipts: Recent<RequestId, KeptReceipt>,
     refused: Recent<RequestId, Call>,
     /// Maps a write that an undo has restored in a new incarnation to its new id. The restored write may have to be
     /// undone, too.
@@ -69,9 +85,14 @@ impl Default for Undos {
 }
 
 impl Router {
-    /// Keeps a receipt of this node or of another owner.
+    /// Keeps the receipt of another owner.
     pub fn take_receipt(&self, receipt: Receipt) {
-        self.undos.lists.lock().receipts.insert(receipt.request, (receipt, Instant::now()), 0);
+        self.keep_receipt(receipt, false);
+    }
+
+    pub(super) fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
+        let kept = KeptReceipt { receipt, since: Instant::now(), is_own };
+        self.undos.lists.lock().receipts.insert(receipt.request, kept, 0);
     }
 
     /// Undoes `call` on this host, now or when its write arrives.
@@ -79,6 +100,12 @@ impl Router {
         let mut lists = self.undos.lists.lock();
         lists.refused.insert(request, detached(call), weight(call));
         self.undo(&mut lists, request, call);
+        let own = lists.receipts.get(&request).copied().filter(|kept| kept.is_own);
+        drop(lists);
+        // A member that has joined since the write lacks its receipt, and may be the next owner.
+        if let Some(kept) = own {
+            self.spread_receipt(call, kept.current());
+        }
     }
 
     /// Undoes the refused calls whose write has arrived since, or has been restored.
@@ -147,14 +174,14 @@ impl Router {
     }
 
     fn undo(&self, lists: &mut Lists, request: RequestId, call: &Call) -> Option<()> {
-        let (receipt, received) = *lists.receipts.get(&request)?;
+        let receipt = lists.receipts.get(&request)?.current();
         let key = call.key.as_key();
         // `undo_refused` tries again.
         let held = self.write_id(key).ok()?;
         // A peer's receipts could form a cycle.
         let mut names = std::iter::successors(Some(&receipt.after), |write| lists.restored.get(write)).take(1_000);
         names.find(|write| **write == held)?;
-        let left_ms = receipt.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(received.elapsed().as_millis() as u64));
+        let left_ms = receipt.ttl_ms;
         let (from, to, ttl_ms) = match &call.op {
             Op::SetNx { value, .. } => (Some(value.clone()), None, None),
             // Do not restore the previous holder, which is gone.

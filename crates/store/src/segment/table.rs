@@ -521,6 +521,19 @@ mod tests {
     }
 
     #[test]
+    fn a_suspend_ends_the_lease_and_a_changed_wall_clock_does_not() {
+        let (table, now) = (zeroed(), Clock::System.moment());
+        let (wall_ms, since_boot_ms) = now.system_ms.expect("the system's clocks");
+        let holds_if_granted_at = |system_ms| {
+            table.grant_lease(Moment { system_ms: Some(system_ms), ..now }, 1_000);
+            table.holds_lease(now.now_ms)
+        };
+        assert!(!holds_if_granted_at((wall_ms - 5_000, since_boot_ms - 5_000)));
+        // The margin keeps a slow test from seeing the lease's real end.
+        assert!(holds_if_granted_at((wall_ms - 5_000, since_boot_ms + 60_000)));
+    }
+
+    #[test]
     fn one_of_many_starts_a_node_and_then_nobody_for_a_while() {
         let table = zeroed();
         assert!(table.may_start(1_000, 500));
