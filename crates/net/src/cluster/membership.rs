@@ -149,6 +149,8 @@ pub struct Membership {
     remember_ms: u64,
     /// See [`Membership::set_in_sync`].
     in_sync_ms: Option<u64>,
+    /// See [`Membership::set_resending`].
+    is_resending: bool,
     election: Election,
     too_old: Option<(String, bool)>,
     started_ms: Option<u64>,
@@ -168,6 +170,7 @@ impl Membership {
             view: None,
             remember_ms: remember_ms(),
             in_sync_ms: None,
+            is_resending: false,
             election: Election::default(),
             too_old: None,
             started_ms: None,
@@ -178,6 +181,11 @@ impl Membership {
     /// some.
     pub fn set_in_sync(&mut self, as_of_ms: Option<u64>) {
         self.in_sync_ms = as_of_ms;
+    }
+
+    /// While this node resends the keys of new slots, it does not vote: a new voter may still lack them.
+    pub fn set_resending(&mut self, is_resending: bool) {
+        self.is_resending = is_resending;
     }
 
     /// Applies a gossip state.

@@ -135,8 +135,10 @@ impl Follower {
     fn elect(&mut self) -> (Arc<View>, Vote) {
         let (node, now) = (&self.node, self.now);
         let (in_sync, me) = (in_sync_as_of(node, now), node.peers.view().me().info.clone());
+        let is_resending = node.ownership.is_resending();
         let mut membership = node.membership.lock();
         membership.set_in_sync(in_sync);
+        membership.set_resending(is_resending);
         membership.observe(&self.gossip_state, now);
         if node.config.two_host_failover
             && node.config.join.len() <= 2

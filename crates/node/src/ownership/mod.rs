@@ -79,6 +79,8 @@ struct OwnershipState {
     has_lost_quorum: bool,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
+    /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
+    resending: BTreeSet<u16>,
     /// Whether something has changed since the last scan of the slots, and the time of that scan.
     stale: bool,
     scanned_at: Instant,
@@ -125,6 +127,7 @@ impl Ownership {
             spent_term: 0,
             has_lost_quorum: false,
             contested: BTreeSet::new(),
+            resending: BTreeSet::new(),
             stale: true,
             scanned_at: Instant::now(),
             unannounced: BTreeSet::new(),
@@ -367,14 +370,22 @@ impl Ownership {
     /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and every key is
     /// replicated again. The keys get `term` only if this host is `sure` that it has their newest state.
     async fn adopt_keys(&self, slots: &[u16], term: u64, sure: bool) {
+        self.inner.lock().resending.extend(slots);
         self.visit(slots, |copy| {
-            // A slot may have been handed over meanwhile. Its shares and diverged writes then need the new owner.
+            // A slot may have got another owner meanwhile. Its shares and diverged writes then need the new owner.
             if self.peers.table().holds(kv_store::placement::slot(copy.key.as_key().name)) {
                 // This also marks the key for replication.
                 self.store.adopt_as_owner(copy.key.as_key(), term, sure);
             }
         })
         .await;
+        let mut inner = self.inner.lock();
+        slots.iter().for_each(|slot| _ = inner.resending.remove(slot));
+    }
+
+    /// Whether this node has taken slots, and has not resent all their keys yet.
+    pub fn is_resending(&self) -> bool {
+        !self.inner.lock().resending.is_empty()
     }
 
     /// The slots to claim. Those whose owner is gone, but whose lease may still run, are left out.
@@ -558,7 +569,7 @@ impl Ownership {
             // both succeed.
             let ours = slots.iter().any(|slot| Self::should_own(&inner, *slot));
             let others = mine.iter().any(|slot| Self::wanted(&inner, *slot) != Some(peer.node_id.as_str()));
-            if ours || others {
+            if ours || others || mine.iter().any(|slot| inner.resending.contains(slot)) {
                 return Response::NotOwner { owner: Some(me), term };
             }
         }

@@ -63,6 +63,13 @@ impl Deploy {
         self.run.pass(2_500);
     }
 
+    fn pass_until_it_holds(&mut self, place: HostIndex, slot: u16) {
+        while !self.run.holds(place, slot) {
+            assert!(self.run.now < 10_000, "no handover");
+            self.run.step();
+        }
+    }
+
     fn assert_heals(&mut self) {
         self.run.heal();
         self.run.pass(AGREE_WITHIN_MS);
@@ -154,6 +161,35 @@ fn all_hosts_may_leave_as_soon_as_new_ones_have_started() {
         assert_eq!(keys, [201; 3], "after {gap_ms} ms");
         assert!(!deploy.lock(3));
     }
+}
+
+/// Needs an owner that hands no slot on before it has resent the slot's keys.
+#[test]
+fn a_joiner_gets_the_keys_of_a_slot_that_moved_between_its_pulls() {
+    let (mut deploy, [leaver, heir, silent, joiner]) = (Deploy::new(1), [0, 1, 2, 3]);
+    let moves_twice =
+        |name: &String| placement::order(placement::slot(name.as_bytes()), &["n0", "n1", "n2", "n3"])[..3] == [3, 0, 1];
+    let names: Vec<String> = (0..).map(|at| format!("u{at}")).filter(moves_twice).take(8_000).collect();
+    let keys = || names.iter().map(|name| Key { namespace: b"", name: name.as_bytes() });
+    let store = deploy.machine(leaver).store.clone();
+    keys().for_each(|key| _ = store.incr(key, 1, None, WriteRole::Degraded).expect("an increment"));
+    deploy.run.pass(1_000);
+    deploy.cut(leaver, joiner, false);
+    deploy.run.play(Fault::Start(joiner));
+    deploy.run.pass(500);
+    // The heir's resending waits for this host's acknowledgements.
+    deploy.cut(heir, silent, false);
+    // The joiner learns of the leave only after the heir has the slots.
+    let lines = scenes::between(&[joiner], &[leaver, heir, silent]);
+    deploy.run.play(Fault::Cut { lines: lines.clone(), data: false, gossip: true });
+    deploy.run.play(Fault::Leave(leaver));
+    let slot = placement::slot(names[0].as_bytes());
+    deploy.pass_until_it_holds(heir, slot);
+    deploy.run.play(Fault::Mend { lines });
+    deploy.pass_until_it_holds(joiner, slot);
+    let lacks = |key: &Key<'_>| deploy.machine(joiner).store.state(*key) == Ok(None);
+    assert_eq!(keys().filter(lacks).count(), 0);
+    deploy.assert_heals();
 }
 
 /// Needs the rule that lets no node in while all voters are missing.

@@ -444,7 +444,7 @@ fn a_redirect_that_names_the_caller_gives_it_no_slot() {
 }
 
 /// The lines between two groups of hosts, in both directions.
-fn between(one: &[HostIndex], other: &[HostIndex]) -> Vec<(HostIndex, HostIndex)> {
+pub(super) fn between(one: &[HostIndex], other: &[HostIndex]) -> Vec<(HostIndex, HostIndex)> {
     one.iter().flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)])).collect()
 }
 

@@ -48,7 +48,7 @@ impl Membership {
         let founders = self.members().filter(founds).map(|known| known.peer.info.voter());
         let mut election = self.election.clone();
         election.follow(me.as_ref(), &others, founders.chain(me.clone()).collect());
-        if let Some(voter) = &me {
+        if let Some(voter) = me.as_ref().filter(|_| !self.is_resending) {
             // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
             let mut last = self.view.iter().flat_map(|view| &view.members);
             let in_force = last.all(|member| self.is_present(&member.info.voter()));
