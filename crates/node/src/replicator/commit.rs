@@ -8,13 +8,16 @@ use std::time::Duration;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::Batch;
 use kv_store::placement;
-use kv_store::record::{Key, KeyState};
+use kv_store::record::{Body, Key, KeyBuf, KeyState};
 use kv_store::segment::table::Owner;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Replicator;
 use super::receivers::Receiver;
+
+/// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
+const RESEND_AFTER: Duration = Duration::from_millis(20);
 
 /// Counts the immediate replication passes that commits have requested, and those that are done.
 #[derive(Default)]
@@ -49,13 +52,7 @@ impl Replicator {
             return Vec::new();
         }
         let (foreign, all) = self.drain_all().await;
-        {
-            let mut inner = self.inner.lock();
-            let scope = inner.scope.clone();
-            for (node_id, receiver) in &mut inner.receivers {
-                self.post_waiting(&scope, receiver, node_id);
-            }
-        }
+        self.post_all_waiting();
         if all {
             self.commits.made.fetch_max(asked, Ordering::AcqRel);
             self.acked.notify_waiters();
@@ -63,36 +60,71 @@ impl Replicator {
         foreign
     }
 
+    fn post_all_waiting(self: &Arc<Self>) {
+        let mut inner = self.inner.lock();
+        let scope = inner.scope.clone();
+        for (node_id, receiver) in &mut inner.receivers {
+            self.post_waiting(&scope, receiver, node_id);
+        }
+    }
+
     /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
     /// quorum of the voters must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
     /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
-    pub async fn commit(&self, key: Key<'_>, begun: u64, timeout: Duration) -> bool {
+    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Duration) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
         }
         let pass = self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1;
         self.commits.wanted.notify_one();
-        self.commits.open.send_modify(|open| _ = open.insert(pass, placement::slot(key.name)));
+        self.commits.open.send_modify(|open| _ = open.insert(pass, placement::slot(key.as_key().name)));
         let _open = OpenCommit(&self.commits, pass);
-        let mut end = None;
+        // The positions before and after each attempt to send the key. One that has arrived is enough.
+        let mut attempts: Vec<(u64, u64)> = Vec::new();
+        let (mut pause, mut resend_at) = (RESEND_AFTER, Instant::now() + RESEND_AFTER);
+        let is_safe = |&(begun, end): &(u64, u64)| self.is_safe(key.as_key(), begun, end);
         let done = async {
             loop {
                 let acked = self.acked.notified();
                 tokio::pin!(acked);
                 // Register before checking, so that no notification is missed.
                 acked.as_mut().enable();
-                if end.is_none() && self.commits.made.load(Ordering::Acquire) >= pass {
-                    end = Some(self.position());
+                if attempts.is_empty() && self.commits.made.load(Ordering::Acquire) >= pass {
+                    attempts.push((begun, self.position()));
                 }
-                if end.is_some_and(|end| self.is_safe(key, begun, end) && self.has_second_copy(begun, end)) {
+                if attempts.iter().any(|sent| is_safe(sent) && self.has_second_copy(sent.0, sent.1)) {
                     return;
                 }
-                acked.await;
+                if !attempts.last().is_some_and(|(begun, _)| self.is_missed(*begun)) {
+                    acked.await;
+                } else if tokio::time::timeout_at(resend_at, acked).await.is_err() || Instant::now() >= resend_at {
+                    attempts.extend(self.resend(key));
+                    pause *= 2;
+                    resend_at = Instant::now() + pause;
+                }
             }
         };
-        tokio::time::timeout_at(Instant::now() + timeout, done).await.is_ok()
-            || end.is_some_and(|end| self.is_safe(key, begun, end))
+        tokio::time::timeout_at(Instant::now() + timeout, done).await.is_ok() || attempts.iter().any(is_safe)
+    }
+
+    /// Whether a peer that takes batches has missed one after position `begun`, or has not vouched for it. That is
+    /// usual just after a join, and no wait mends it.
+    fn is_missed(&self, begun: u64) -> bool {
+        self.inner.lock().receivers.values().any(|it| !it.behind && it.complete_since.max(it.unvouched) > begun)
+    }
+
+    /// Sends the current state of `key`, and returns the positions before and after. `None`: there is none to send.
+    fn resend(self: &Arc<Self>, key: &KeyBuf) -> Option<(u64, u64)> {
+        let state = self.store.state(key.as_key()).ok()??;
+        let is_whole = state.diverged.is_none() && !matches!(state.body, Body::Placeholder { .. });
+        if !is_whole || !self.peers.table().holds(placement::slot(key.as_key().name)) {
+            return None;
+        }
+        let begun = self.position();
+        self.send(vec![KeyState { key: key.clone(), state }], Vec::new());
+        self.post_all_waiting();
+        Some((begun, self.position()))
     }
 
     /// Waits until no commit of a frozen slot is open, at most until `deadline`. If the slot moved first, its owner

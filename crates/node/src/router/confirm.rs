@@ -66,7 +66,7 @@ impl Router {
         }
         let slot = placement::slot(call.key.as_key().name);
         // Wait less than the caller does, so that a refusal still reaches it.
-        let committed = self.replicator.commit(call.key.as_key(), begun.position, self.timeout_of(call) * 3 / 4).await;
+        let committed = self.replicator.commit(&call.key, begun.position, self.timeout_of(call) * 3 / 4).await;
         // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, begun.term) {
             return reply;
