@@ -9,13 +9,15 @@ use kv_net::cluster::Phase;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{HandoffResult, Request, Response};
 use kv_store::placement;
-use kv_store::record::{Body, KeyBuf, KeyState, Share, State};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, State};
 use kv_store::store::{Joined, Replayed, Store};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::busy::until_free;
 use crate::peers::Peers;
-use crate::replicator::{BATCH_BYTES_MAX, weight};
+use crate::replicator::scope::SlotSet;
+use crate::replicator::{BATCH_BYTES_MAX, ranges_of, weight};
 
 /// Most shares in one request.
 const SHARES_MAX: usize = 512;
@@ -35,6 +37,10 @@ const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// A state of more bytes gets the long pause after each attempt.
 const LIGHT_MAX: usize = 1_024;
 
+/// The bytes of one step of a walk over lost slots, and the pause after it. Calls share the links with its keys.
+const WALK_BYTES: usize = 64 * 1024;
+const WALK_PAUSE: Duration = Duration::from_millis(2);
+
 /// Delivers shares and diverged writes to their owners, and receives those of other hosts.
 pub struct HintedHandoff {
     store: Store,
@@ -53,6 +59,8 @@ struct HandoffState {
     refusing: BTreeMap<String, Instant>,
     /// Number of keys in flight.
     sent: u64,
+    /// The walks of [`HintedHandoff::take_slots`] that have not ended.
+    walks: u32,
 }
 
 impl HintedHandoff {
@@ -82,6 +90,83 @@ impl HintedHandoff {
             }
         }
         self.publish();
+    }
+
+    /// Delivers the shares in `slots`, which this host has lost without a handover.
+    pub fn take_slots(self: &Arc<Self>, slots: &[u16]) {
+        if slots.is_empty() {
+            return;
+        }
+        let (handoff, slots) = (self.clone(), SlotSet::of(&ranges_of(slots)));
+        self.inner.lock().walks += 1;
+        tokio::spawn(async move {
+            let is_lost = |key: Key<'_>| slots.contains(placement::slot(key.name)).then_some(0);
+            let (mut cursor, mut undelivered) = (Some(0), Vec::new());
+            while let Some(from) = cursor {
+                let (copies, next) = until_free(|| handoff.store.scan_up_to(from, WALK_BYTES, &is_lost)).await;
+                let mut of_others = Vec::new();
+                for copy in copies {
+                    if handoff.own_share(&copy).is_some() {
+                        handoff.store.mark_pending(copy.key.as_key());
+                    } else if handoff.has_departed_share(&copy) {
+                        of_others.push(copy.key);
+                    }
+                }
+                undelivered.push(of_others);
+                cursor = next;
+                tokio::time::sleep(WALK_PAUSE).await;
+            }
+            for mut keys in undelivered {
+                while !handoff.pass_on(&mut keys).await {
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+            handoff.inner.lock().walks -= 1;
+        });
+    }
+
+    /// Whether `copy` has the share of a host that is leaving or gone. This host may have the only copy of it.
+    fn has_departed_share(&self, copy: &KeyState) -> bool {
+        let view = self.peers.view();
+        let stays = |origin| view.members.iter().any(|it| it.info.origin == origin && !it.phase.leaves());
+        matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|it| it.amount != 0 && !stays(it.origin)))
+    }
+
+    /// Sends these counters to their owners, and keeps the keys that no owner has answered for. Returns whether none
+    /// is left.
+    async fn pass_on(&self, keys: &mut Vec<KeyBuf>) -> bool {
+        let mut by_owner: BTreeMap<String, Vec<KeyState>> = BTreeMap::new();
+        for key in std::mem::take(keys) {
+            if self.peers.table().owns(placement::slot(key.as_key().name)) {
+                continue;
+            }
+            // An isolated host may have to drop its copies.
+            let owner = self.reachable_owner(&key).filter(|_| !self.peers.table().is_isolated());
+            match (self.store.state_up_to(key.as_key(), 0), owner) {
+                (Ok(Some(state @ State { body: Body::Counter(_), diverged: None, .. })), Some(owner)) => {
+                    by_owner.entry(owner).or_default().push(KeyState { key, state });
+                }
+                (Ok(None), _) | (Ok(Some(_)), Some(_)) => {}
+                (Err(_), _) | (_, None) => keys.push(key),
+            }
+        }
+        for (owner, copies) in by_owner {
+            let results = self.ask(&owner, &copies).await;
+            let refused = copies
+                .into_iter()
+                .zip(results)
+                .filter(|(_, it)| matches!(it, HandoffResult::NotOwner | HandoffResult::Full));
+            keys.extend(refused.map(|(copy, _)| copy.key));
+        }
+        keys.is_empty()
+    }
+
+    /// The owner's answer for each copy.
+    async fn ask(&self, owner: &str, copies: &[KeyState]) -> Vec<HandoffResult> {
+        match self.peers.ask(owner, Request::Handoff(copies.to_vec()), CHANGE_AGE_MAX).await {
+            Ok(Response::Shares(results)) if results.len() == copies.len() => results,
+            _ => vec![HandoffResult::NotOwner; copies.len()],
+        }
     }
 
     /// Parks all diverged writes but one for an owner that refuses them. It needs a free link to regain its lease.
@@ -148,7 +233,7 @@ impl HintedHandoff {
     /// Whether no key is waiting or in flight.
     pub fn all_delivered(&self) -> bool {
         let inner = self.inner.lock();
-        inner.parked.is_empty() && !inner.overflowed && inner.sent == 0
+        inner.parked.is_empty() && !inner.overflowed && inner.sent == 0 && inner.walks == 0
     }
 
     /// Any key that cannot be delivered yet.
@@ -199,10 +284,7 @@ impl HintedHandoff {
 
     async fn send(self: Arc<Self>, owner: &str, copies: Vec<KeyState>) {
         let count = copies.len() as u64;
-        let results = match self.peers.ask(owner, Request::Handoff(copies.clone()), CHANGE_AGE_MAX).await {
-            Ok(Response::Shares(results)) if results.len() == copies.len() => results,
-            _ => vec![HandoffResult::NotOwner; copies.len()],
-        };
+        let results = self.ask(owner, &copies).await;
         if copies.iter().any(|copy| copy.state.diverged.is_some()) {
             let mut inner = self.inner.lock();
             if results.iter().all(|result| *result == HandoffResult::NotOwner) {

@@ -69,6 +69,14 @@ fn run_all(
                     }
                     let verdict = play(first + at);
                     sums.lock().add(&verdict);
+                    if verdict.founded_twice || !verdict.violations.is_empty() {
+                        println!(
+                            "seed {}: {} violations, two clusters: {}",
+                            first + at,
+                            verdict.violations.len(),
+                            verdict.founded_twice
+                        );
+                    }
                     if pick(&verdict) {
                         picked.lock().push((first + at, verdict));
                     }

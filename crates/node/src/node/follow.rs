@@ -282,8 +282,9 @@ impl Follower {
             Some(Change::Returns) => tracing::info!("no member complains of this host any more"),
             None => {}
         }
-        let must_release = self.ejection.must_release(self.now);
-        self.published.publish_release(gossip, must_release.then(|| node.ownership.release_all())).await;
+        let released =
+            if self.ejection.must_release(self.now) { Some(node.ownership.release_all().await) } else { None };
+        self.published.publish_release(gossip, released).await;
         let steps_down = self.ejection.is_ejected() && view.me().phase == Phase::Ready;
         if steps_down {
             node.was_ejected.store(true, Ordering::Relaxed);

@@ -176,7 +176,8 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, patience: &mut P
     let may_be_replaced = has_only_copy && has_name(&node.config.join);
     let stays_until = Instant::now() + if may_be_replaced { NEW_POD_TIMEOUT } else { Duration::ZERO };
     loop {
-        let is_done = send_pending(node) && !node.ownership.holds_any() && (!was_member || others_own_all(node));
+        let has_slots = node.ownership.holds_any() || node.ownership.is_claiming();
+        let is_done = send_pending(node) && !has_slots && (!was_member || others_own_all(node));
         // The node may notice a partition only during the leave.
         lost_quorum |= !node.peers.view().quorum;
         // The first round of the membership after the change of phase finds the joiners.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use kv_net::cluster::View;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
-use kv_store::record::{Body, KeyState};
 use kv_store::segment::table::{Owner, SLOTS};
 use tokio::time::Instant;
 
@@ -195,30 +194,10 @@ impl Ownership {
         if !superseded.is_empty() {
             // This node did not know that it was replaced.
             tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
-            self.hand_off_shares(superseded);
+            self.handoff.take_slots(&superseded);
         }
         self.inner.lock().stale = true;
         self.peers.changed.notify_waiters();
         Response::Announced { contested: ranges_of(&contested) }
     }
-
-    /// Has hinted handoff deliver this host's shares in `slots`, which it has lost without a handover.
-    pub(super) fn hand_off_shares(self: &Arc<Self>, slots: Vec<u16>) {
-        if slots.is_empty() {
-            return;
-        }
-        let (ownership, origin) = (self.clone(), self.store.segment().origin());
-        tokio::spawn(async move {
-            let mark = |copy: &KeyState| {
-                if has_share_of(copy, origin) {
-                    let _ = ownership.store.mark_pending(copy.key.as_key());
-                }
-            };
-            ownership.visit(&slots, mark).await;
-        });
-    }
-}
-
-fn has_share_of(copy: &KeyState, origin: u64) -> bool {
-    matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|share| share.origin == origin && !share.is_compaction()))
 }

@@ -81,6 +81,8 @@ struct OwnershipState {
     contested: BTreeSet<u16>,
     /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
     resending: BTreeSet<u16>,
+    /// The slots of the claim that is under way, in ascending order.
+    claimed: Vec<u16>,
     /// Whether something has changed since the last scan of the slots, and the time of that scan.
     stale: bool,
     scanned_at: Instant,
@@ -128,6 +130,7 @@ impl Ownership {
             has_lost_quorum: false,
             contested: BTreeSet::new(),
             resending: BTreeSet::new(),
+            claimed: Vec::new(),
             stale: true,
             scanned_at: Instant::now(),
             unannounced: BTreeSet::new(),
@@ -187,10 +190,19 @@ impl Ownership {
     /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
+        self.freeze_all();
+    }
+
+    /// Freezes the slots that this node owns, and returns whether there were any.
+    fn freeze_all(&self) -> bool {
         let table = self.peers.table();
-        for slot in (0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot)) {
-            table.set_owner(slot, Owner::Frozen, table.term(slot));
-        }
+        let owned = (0..SLOTS as u16).filter(|slot| table.owns(*slot));
+        owned.map(|slot| table.set_owner(slot, Owner::Frozen, table.term(slot))).count() != 0
+    }
+
+    /// Whether a claim is under way that may give this node slots.
+    pub fn is_claiming(&self) -> bool {
+        !self.inner.lock().claimed.is_empty()
     }
 
     /// Whether every slot is where it should be, as far as this node knows.
@@ -220,6 +232,7 @@ impl Ownership {
                 (inner.stale, inner.scanned_at) = (false, Instant::now());
             }
             let settled = self.acquire().await;
+            self.inner.lock().claimed.clear();
             self.inner.lock().stale |= !settled;
             self.claiming.store(false, Ordering::Release);
         }
@@ -243,6 +256,7 @@ impl Ownership {
         let owners: BTreeMap<u16, (Owner, u64)> =
             slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
         let asked_ms = self.peers.since_boot_ms();
+        self.inner.lock().claimed.clone_from(&slots);
         let claims = self.claim_from_all(&view, &ranges).await;
         let slots = self.granted(slots, &claims);
         if slots.is_empty() {
@@ -276,8 +290,13 @@ impl Ownership {
         };
         // Another node may also have announced the slot.
         let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
-        let may_take =
-            |slot: &u16| Self::should_own(&self.inner.lock(), *slot) && !is_back(*slot) && !has_changed(*slot);
+        // A released slot has no other owner. Unless this node takes it and hands it on, it needs a takeover.
+        let is_left_to_it = |slot: &u16| claims.released.contains(slot) && !self.closed.load(Ordering::Acquire);
+        let may_take = |slot: &u16| {
+            (is_left_to_it(slot) || Self::should_own(&self.inner.lock(), *slot))
+                && !is_back(*slot)
+                && !has_changed(*slot)
+        };
         let mut slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
         let known = claims.term.max(self.peers.highest_term(&slots));
         let is_takeover = orphans && sure;
@@ -320,7 +339,11 @@ impl Ownership {
 
     /// Gives up all slots without a handover, because this member is ejected. Returns a term that none of them exceeds.
     /// Announcements may not reach this host, so its calls go to the intended owners.
-    pub fn release_all(self: &Arc<Self>) -> u64 {
+    pub async fn release_all(&self) -> u64 {
+        if self.freeze_all() {
+            // The takeover asks only the other members, so they need the last changes.
+            self.handoff.take(self.replicator.send_all().await.0);
+        }
         let (table, mut inner, mut released) = (self.peers.table(), self.inner.lock(), Vec::new());
         let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
         for slot in 0..SLOTS as u16 {
@@ -335,7 +358,7 @@ impl Ownership {
             table.set_owner(slot, wanted.map_or(Owner::Nobody, Owner::Member), term);
         }
         inner.spent_term = inner.spent_term.max(inner.highest_term);
-        self.hand_off_shares(released);
+        self.handoff.take_slots(&released);
         inner.spent_term
     }
 
@@ -344,6 +367,7 @@ impl Ownership {
     fn note_taken(&self, slots: &[u16], sure: bool) {
         let mut inner = self.inner.lock();
         inner.silent_since = None;
+        inner.claimed.clear();
         for slot in slots {
             inner.contested.remove(slot);
             self.provisional().set(*slot, !sure);
@@ -567,7 +591,8 @@ impl Ownership {
             let inner = self.inner.lock();
             // If this node should own one of the slots, it may be claiming it right now. Two concurrent claims must not
             // both succeed.
-            let ours = slots.iter().any(|slot| Self::should_own(&inner, *slot));
+            let ours =
+                slots.iter().any(|slot| Self::should_own(&inner, *slot) || inner.claimed.binary_search(slot).is_ok());
             let others = mine.iter().any(|slot| Self::wanted(&inner, *slot) != Some(peer.node_id.as_str()));
             if ours || others || mine.iter().any(|slot| inner.resending.contains(slot)) {
                 return Response::NotOwner { owner: Some(me), term };

@@ -51,13 +51,19 @@ impl Replicator {
         if asked == self.commits.made.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let (foreign, all) = self.drain_all().await;
-        self.post_all_waiting();
+        let (foreign, all) = self.send_all().await;
         if all {
             self.commits.made.fetch_max(asked, Ordering::AcqRel);
             self.acked.notify_waiters();
         }
         foreign
+    }
+
+    /// Sends all changes to all peers now. Returns the same entries as [`Replicator::tick`], and whether that were all.
+    pub async fn send_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
+        let drained = self.drain_all().await;
+        self.post_all_waiting();
+        drained
     }
 
     fn post_all_waiting(self: &Arc<Self>) {

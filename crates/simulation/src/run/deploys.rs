@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use kv_store::kind::Kind;
 use kv_store::placement;
-use kv_store::store::WriteRole;
+use kv_store::record::KeyState;
+use kv_store::store::{WriteRole, counter_value};
 
 use super::super::history::Ret;
 use super::*;
@@ -190,6 +191,52 @@ fn a_joiner_gets_the_keys_of_a_slot_that_moved_between_its_pulls() {
     let lacks = |key: &Key<'_>| deploy.machine(joiner).store.state(*key) == Ok(None);
     assert_eq!(keys().filter(lacks).count(), 0);
     deploy.assert_heals();
+}
+
+/// Needs a former owner that passes on the shares of a host that has gone.
+#[test]
+fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
+    for seed in 1..=3 {
+        let mut deploy = Deploy::new(seed);
+        let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
+        let (key, term) = (deploy.run.workload.keys[0].key.clone(), 0);
+        let gone = Machine::new(&deploy.run.random.identity(), 1_000_000_000, 0);
+        gone.store.incr(key.as_key(), 7, None, WriteRole::Owner { term }).expect("an increment");
+        let state = gone.store.state(key.as_key()).unwrap().expect("a counter");
+        deploy.cut(owner, successor, false);
+        deploy.cut(owner, third, false);
+        let node = deploy.run.hosts[owner].process.as_ref().expect("a node").node.clone();
+        node.handoff.receive(&[KeyState { key: key.clone(), state }]);
+        deploy.pass_until_it_holds(successor, deploy.run.workload.keys[0].slot);
+        deploy.run.heal();
+        deploy.run.pass(300);
+        deploy.run.play(Fault::Leave(owner));
+        deploy.assert_heals();
+        let state = deploy.machine(successor).store.state(key.as_key()).unwrap();
+        assert_eq!(state.as_ref().and_then(counter_value), Some(7), "seed {seed}");
+    }
+}
+
+/// Needs a claimant that takes the slots that were released to it, although it should no longer own them.
+#[test]
+fn released_slots_get_an_owner_although_their_claimant_begins_to_leave() {
+    for seed in 1..=3 {
+        let mut deploy = Deploy::new(seed);
+        let ([owner, successor, third], slot) =
+            ([0, 1, 2].map(|at| deploy.order[at]), deploy.run.workload.keys[0].slot);
+
+        // The claimant waits for this host's answer.
+        deploy.run.world.network.lock().slow(third, successor, (150, 150));
+        deploy.run.play(Fault::Leave(owner));
+        while deploy.run.holds(owner, slot) {
+            deploy.run.step();
+        }
+        assert!(!deploy.run.holds(successor, slot));
+        deploy.run.play(Fault::Leave(successor));
+        deploy.pass_until_it_holds(successor, slot);
+        deploy.pass_until_it_holds(third, slot);
+        deploy.assert_heals();
+    }
 }
 
 /// Needs the rule that lets no node in while all voters are missing.
