@@ -25,9 +25,9 @@ SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src crates -path '*/tests
 MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
-.PHONY: all setup setup-test demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
+.PHONY: all setup setup-test setup-bench demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
-	fuzz sanitize bench bench-growth bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
+	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -119,12 +119,21 @@ sanitize: $(MODULE)
 soak: setup-test
 	@scripts/test.sh soak
 
-bench: $(MODULE)
+setup-bench:
 	@scripts/setup.sh bench
 	@scripts/setup.sh conda && scripts/conda.sh target/conda/redis 'redis-server 8.*' && scripts/conda.sh target/conda/valkey 'valkey-server 9.*' \
 		|| echo 'Redis 8 and Valkey 9 could not be installed from conda-forge: their rows are left out.'
+
+# The page, then hot loops, full memory and a join. EPHPM_KV_BENCH_ONLY=regex runs only those rows of benches/bench.php.
+bench: $(MODULE) setup-bench $(if $(EPHPM_KV_BENCH_ONLY),,bench-page)
 	@php -n benches/bench.php $(CURDIR)/$(MODULE)
 	@[ -n "$$EPHPM_KV_BENCH_ONLY" ] || php -n benches/join.php $(CURDIR)/$(MODULE) 250000 1000000
+
+# A whole page on php-fpm hosts, beside Redis 8 and Valkey 9. Needs root and about four minutes.
+# EPHPM_KV_BENCH_SCENARIOS=3,5-delay picks scenarios; more in benches/page.php.
+bench-page: $(MODULE) setup-bench
+	@if [ "$$(id -u)" = 0 ]; then php -n benches/page.php $(CURDIR)/$(MODULE); \
+		else echo 'The page needs root for its network namespaces: it is left out.'; fi
 
 # The costs at the usual size and at ten times that: counters, values, hosts, processes. Needs 3 GiB.
 bench-growth: $(MODULE)

@@ -1,7 +1,7 @@
 //! Measures the increment throughput of one node's data plane.
 //!
-//! The load matches Redis's benchmark with 50 clients and 16 pipelined commands each, on one key per client. `make
-//! bench` runs `cargo bench -p kv_benches --bench dataplane -- ADDRESS CLUSTER_ID` against a real host. It prints two rates: with one
+//! The load matches Redis's benchmark with 50 clients and 16 pipelined commands each, on one key per client. Run
+//! `cargo bench -p kv_benches --bench dataplane -- ADDRESS CLUSTER_ID` against a real host. It prints two rates: with one
 //! request per increment, and with a key's increments combined, as a node combines concurrent calls.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const LASTING: Duration = Duration::from_secs(3);
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     let [address, cluster_id] = &arguments[..] else {
-        println!("needs a host: ADDRESS CLUSTER_ID, as make bench gives it");
+        println!("needs a host without a secret: ADDRESS CLUSTER_ID");
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -26,7 +26,7 @@ function measure_memory(Report $report, string $module): void
 function run_zipf(string $module, array $programs, array $workloads): array
 {
     $servers = new Servers();
-    $phpredis = array_filter([ini_get('extension_dir') . '/igbinary.so', ini_get('extension_dir') . '/redis.so'], is_file(...));
+    $phpredis = extension_files('igbinary', 'redis');
     $runs = [];
     foreach ($workloads as $title => [$megabytes, $size]) {
         $bytes = (string)($megabytes << 20);

@@ -101,23 +101,3 @@ function idle(int $pid, int $seconds): float
     sleep($seconds);
     return (processor_time($pid) - $before) / (hrtime(true) - $start) * 100;
 }
-
-/** Increments per second that redis-benchmark measures. */
-function redis_benchmark(int $port): float
-{
-    $output = (string)shell_exec("redis-benchmark -p $port -t incr -P 16 -n 1000000 --csv 2>/dev/null");
-    preg_match('/"INCR","([\d.]+)"/', $output, $found);
-    return (float)($found[1] ?? NAN);
-}
-
-/** Instructions of one call: of 20,000 calls less those of 10,000. */
-function instructions(array $command): float
-{
-    $count = static function (int $calls) use ($command): int {
-        $valgrind = ['valgrind', '--tool=callgrind', '--callgrind-out-file=/dev/null', ...$command, 'measure=once', "calls=$calls"];
-        exec(implode(' ', array_map(escapeshellarg(...), $valgrind)) . ' 2>&1', $lines);
-        preg_match('/Collected : (\d+)/', implode("\n", $lines), $found);
-        return (int)($found[1] ?? 0);
-    };
-    return ($count(20_000) - $count(10_000)) / 10_000;
-}

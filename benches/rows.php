@@ -74,7 +74,7 @@ final class Cluster
     public array $hosts = [];
 
     /** @param array<string, string|int> $settings more php.ini entries */
-    public function __construct(Servers $servers, string $module, private int $count, bool $sealed = true, array $settings = [])
+    public function __construct(Servers $servers, string $module, private int $count, array $settings = [])
     {
         for ($ports = []; count($ports) < $count;) {
             $ports = array_unique([...$ports, free_port()]);
@@ -85,7 +85,7 @@ final class Cluster
                 'extension' => $module, 'ephpm_kv.runtime' => 'process', 'ephpm_kv.role' => 'member', 'ephpm_kv.cluster_id' => $id,
                 'ephpm_kv.bind' => "127.0.0.1:$port", 'ephpm_kv.node_id' => "$id-$port", 'ephpm_kv.timeout_ms' => 1000,
                 'ephpm_kv.join' => implode(',', array_map(static fn(int $port): string => "127.0.0.1:$port", $ports)),
-            ] + $settings + ($sealed ? ['ephpm_kv.secret' => 'only-for-this-benchmark'] : []);
+            ] + $settings + ['ephpm_kv.secret' => 'only-for-this-benchmark'];
         }
         foreach ($this->hosts as $host) {
             $servers->start([...php($host), __DIR__ . '/work.php', 'op=serve', "members=$count"]);

@@ -39,6 +39,12 @@ function php(array $settings): array
     return $command;
 }
 
+/** @return list<string> the files of these extensions, without those that are compiled into PHP */
+function extension_files(string ...$names): array
+{
+    return array_values(array_filter(array_map(static fn(string $name): string => ini_get('extension_dir') . "/$name.so", $names), is_file(...)));
+}
+
 /** Runs a command and returns the numbers that it prints. */
 function numbers(array $command): array
 {
@@ -52,7 +58,7 @@ function numbers(array $command): array
  */
 function numbers_later(array $command): Closure
 {
-    $process = proc_open($command, [['file', '/dev/null', 'r'], ['pipe', 'w'], STDERR], $pipes);
+    $process = proc_open($command, [['file', '/dev/null', 'r'], ['pipe', 'w']], $pipes);
     return static function () use ($command, $process, $pipes): array {
         $output = stream_get_contents($pipes[1]);
         $status = proc_close($process);

@@ -7,8 +7,7 @@
 //              "write": sets `calls` new keys, then nanoseconds of processor time for each, of this process and of `servers`,
 //              and the number of refused or degraded calls
 //              "count": the same with increments; "usage": the host's entries, used bytes and evicted cache values
-//   measure    mean: nanoseconds per call; p50: the same, and the 99th percentile; rate: calls per second of all processes;
-//              once: nothing, only calls; cpu: nanoseconds of processor time per call, of this process and of `servers`
+//   measure    mean: nanoseconds per call; p50: their median and 99th percentile; rate: calls per second of all processes
 //   keys       number of distinct keys (1)
 //   where      owner of the keys: any (default), mine, others
 //   members    of the cluster; waits until they are ready
@@ -16,7 +15,7 @@
 //   calls      how many (100000); for `rate` as many as fit into half a second
 //   servers    process ids, with commas
 //   bytes      of a value (25)
-//   port       of a peer's server, or path of its socket
+//   port       of the Redis server
 // Prints one line of numbers.
 
 declare(strict_types=1);
@@ -61,20 +60,15 @@ function names(int $count, string $where, string $prefix): array
     return $names;
 }
 
-/** A connection to Redis or Memcached, made at its first use: children need their own. */
-function peer(string $class, string $address): object
+/** A connection to Redis, made at its first use: children need their own. */
+function redis(int $port): Redis
 {
-    static $peer;
-    if (!$peer) {
-        $peer = new $class();
-        if ($class === 'Memcached') {
-            $peer->setOption(Memcached::OPT_BINARY_PROTOCOL, true);
-            $peer->addServer($address, 0);
-        } else {
-            (int)$address > 0 ? $peer->connect('127.0.0.1', (int)$address, 2.0) : $peer->connect($address);
-        }
+    static $redis;
+    if (!$redis) {
+        $redis = new Redis();
+        $redis->connect('127.0.0.1', $port, 2.0);
     }
-    return $peer;
+    return $redis;
 }
 
 // Each function makes one call per name.
@@ -120,15 +114,9 @@ $operations = [
         }
     },
     'redis' => static function (array $names) use ($port): void {
-        $redis = peer(Redis::class, $port);
+        $redis = redis((int)$port);
         foreach ($names as $name) {
             $redis->incr($name);
-        }
-    },
-    'memcached' => static function (array $names) use ($port): void {
-        $memcached = peer(Memcached::class, $port);
-        foreach ($names as $name) {
-            $memcached->increment($name, 1, 1);
         }
     },
 ];
@@ -233,11 +221,6 @@ if ($op === 'limit') {
 }
 
 switch ($given['measure']) {
-    case 'once':
-        for ($i = 0; $i < $given['calls']; $i += count($turn)) {
-            $call($turn);
-        }
-        break;
     case 'mean':
         $call($turn);
         $rounds = max(1, intdiv((int)$given['calls'], count($turn)));
@@ -248,16 +231,6 @@ switch ($given['measure']) {
         }
         sort($means);
         echo $means[intdiv($rounds, 2)];
-        break;
-    case 'cpu':
-        $call($turn);
-        $servers = array_map(intval(...), explode(',', $given['servers']));
-        $used = static fn(): array => [processor_time(getmypid()), array_sum(array_map(processor_time(...), $servers))];
-        $before = $used();
-        for ($i = 0; $i < $given['calls']; $i += count($turn)) {
-            $call($turn);
-        }
-        echo implode(' ', array_map(static fn(int $after, int $before): float => ($after - $before) / $i, $used(), $before));
         break;
     case 'p50':
         $call(array_slice($turn, 0, 500));

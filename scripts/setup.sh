@@ -107,9 +107,11 @@ bench)
     want "php$version-apcu" extension_file apcu
     want "php$version-redis" extension_file redis
     want redis-server has redis-server
-    want redis-tools has redis-benchmark
-    want "php$version-memcached" extension_file memcached
-    want memcached has memcached
+    # The page runs on php-fpm hosts in namespaces.
+    want "php$version-fpm" has_file "/usr/sbin/php-fpm$version"
+    want "php$version-opcache" extension_file opcache
+    want iproute2 has ip
+    want util-linux has setpriv
     want valgrind has valgrind
     ;;
 zts) zts ;;

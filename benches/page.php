@@ -1,0 +1,62 @@
+<?php
+// Measures a whole page on php-fpm hosts, with ephpm_kv and with phpredis. Usage, as root: php -n benches/page.php MODULE
+// Prints Markdown tables and writes them to target/bench/page.md. A scenario takes about 35 seconds.
+//   EPHPM_KV_BENCH_SCENARIOS  a list with commas. A scenario is a number of hosts (1, 3 or 5), then optionally
+//                             -delay (a round trip of 0.5 ms) and -full (full memory)
+//   EPHPM_KV_BENCH_ROUNDS     rounds of each scenario (5)
+
+declare(strict_types=1);
+
+require __DIR__ . '/support.php';
+require __DIR__ . '/page/scenario.php';
+require __DIR__ . '/page/tables.php';
+
+const DEFAULT_SCENARIOS = '1,3,5,1-delay,3-delay,5-delay,3-full';
+
+/**
+ * Runs a scenario as the first process of new namespaces. If that process or this one ends, even by SIGKILL, the kernel
+ * removes the scenario's processes, links and files.
+ *
+ * @return ?array<string, mixed> the figures that run.php prints, or null if it fails
+ */
+function run_isolated(string $module, Scenario $scenario, int $rounds): ?array
+{
+    $isolate = ['setpriv', '--pdeathsig', 'KILL', 'unshare', '--pid', '--kill-child', '--mount-proc', '--net'];
+    $command = [...$isolate, ...php([]), __DIR__ . '/page/run.php', $module, $scenario->name, (string)$rounds];
+    $process = proc_open($command, [['file', '/dev/null', 'r'], ['pipe', 'w']], $pipes);
+    $output = stream_get_contents($pipes[1]);
+    return proc_close($process) === 0 ? json_decode($output, true, flags: JSON_THROW_ON_ERROR) : null;
+}
+
+$module = realpath(module_argument($argv, 'bench-page'));
+try {
+    $names = explode(',', getenv('EPHPM_KV_BENCH_SCENARIOS') ?: DEFAULT_SCENARIOS);
+    $scenarios = array_map(static fn(string $name): Scenario => new Scenario(trim($name)), $names);
+    $rounds = filter_var(getenv('EPHPM_KV_BENCH_ROUNDS') ?: 5, FILTER_VALIDATE_INT, ['options' => ['min_range' => 1]])
+        ?: throw new InvalidArgumentException('EPHPM_KV_BENCH_ROUNDS must be a positive number');
+} catch (InvalidArgumentException $error) {
+    fwrite(STDERR, $error->getMessage() . "\n");
+    exit(2);
+}
+
+echo $introduction = introduction($rounds);
+[$results, $sections, $status] = [[], '', 0];
+foreach ($scenarios as $scenario) {
+    $result = run_isolated($module, $scenario, $rounds);
+    if ($result === null) {
+        fwrite(STDERR, "scenario $scenario->name failed\n");
+        $status = 1;
+        continue;
+    }
+    $results[$scenario->title()] = $result;
+    echo $section = scenario_section($scenario->title(), $result);
+    $sections .= $section;
+}
+if ($results !== []) {
+    echo $summary = summary_section($results);
+    $folder = dirname(__DIR__) . '/target/bench';
+    is_dir($folder) || mkdir($folder, 0777, true);
+    file_put_contents("$folder/page.md", $introduction . $summary . $sections);
+    echo "\nWritten: $folder/page.md\n";
+}
+exit($status);

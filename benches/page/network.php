@@ -1,0 +1,124 @@
+<?php
+// Hosts as network namespaces, joined by a bridge or by a relay that delays packets.
+
+declare(strict_types=1);
+
+function run(string ...$command): void
+{
+    proc_close(proc_open($command, [], $pipes)) === 0 || throw new RuntimeException(implode(' ', $command) . ' failed');
+}
+
+/** Returns the first result of `$attempt` that is not false. */
+function wait_for(string $what, Closure $attempt): mixed
+{
+    for ($deadline = time() + 30; ($result = $attempt()) === false; usleep(10_000)) {
+        time() < $deadline || throw new RuntimeException("timed out waiting for $what");
+    }
+    return $result;
+}
+
+final class NetworkHost
+{
+    /** The name of its namespace and of its link. */
+    public readonly string $name;
+    public readonly string $address;
+
+    public function __construct(int $number)
+    {
+        $this->name = "host$number";
+        $this->address = "192.0.2.$number";
+    }
+
+    /** @return list<string> a command that runs the given one on this host */
+    public function command(string ...$command): array
+    {
+        return ['nsenter', "--net=/run/netns/$this->name", ...$command];
+    }
+
+    /** Starts a server, which ends with the scenario's PID namespace. */
+    public function start(string ...$command): void
+    {
+        proc_open($this->command(...$command), [1 => ['file', '/dev/null', 'w']], $pipes);
+    }
+
+    /** @return list<int> */
+    public function processes(): array
+    {
+        $namespace = 'net:[' . fileinode("/run/netns/$this->name") . ']';
+        $all = array_map(static fn(string $folder): int => (int)basename($folder), glob('/proc/[0-9]*'));
+        return array_values(array_filter($all, static fn(int $pid): bool => @readlink("/proc/$pid/ns/net") === $namespace));
+    }
+}
+
+final class Network
+{
+    /** Every message of the page fits into one segment. */
+    private const MTU = '65000';
+
+    /** @var list<NetworkHost> */
+    private array $unused;
+    private NetworkHost $pingClient;
+    private NetworkHost $pingServer;
+    /** @var resource holds the relay's pipes open */
+    private $relay;
+    /** @var list<resource> */
+    private array $relayPipes = [];
+
+    public function __construct(int $hosts, bool $isDelayed)
+    {
+        $this->unused = array_map(static fn(int $number): NetworkHost => new NetworkHost($number), range(1, $hosts + 2));
+        $isDelayed ? $this->startRelay() : $this->addBridge();
+        foreach ($this->unused as $host) {
+            run('ip', 'netns', 'add', $host->name);
+            run('ip', 'link', 'set', $host->name, 'netns', $host->name, 'mtu', self::MTU, 'up');
+            run(...$host->command('ip', 'address', 'add', "$host->address/24", 'dev', $host->name));
+            run(...$host->command('ip', 'link', 'set', 'lo', 'up'));
+        }
+        [$this->pingClient, $this->pingServer] = $this->take(2);
+        $this->pingServer->start(...$this->ping('serve'));
+        $isDelayed && $this->calibrateRelay();
+    }
+
+    /** @return list<NetworkHost> */
+    public function take(int $count): array
+    {
+        return array_splice($this->unused, 0, $count);
+    }
+
+    /** The median time of a TCP round trip between processes of two hosts, in microseconds. */
+    public function roundTrip(): float
+    {
+        return numbers($this->pingClient->command(...$this->ping('measure')))[0];
+    }
+
+    /** @return list<string> */
+    private function ping(string $role): array
+    {
+        return [...php([]), __DIR__ . '/ping.php', $role, $this->pingServer->address];
+    }
+
+    private function addBridge(): void
+    {
+        run('ip', 'link', 'add', 'switch', 'up', 'type', 'bridge');
+        foreach ($this->unused as $host) {
+            run('ip', 'link', 'add', "to-$host->name", 'up', 'mtu', self::MTU, 'master', 'switch', 'type', 'veth', 'peer', 'name', $host->name);
+        }
+    }
+
+    private function startRelay(): void
+    {
+        $links = array_map(static fn(NetworkHost $host): string => "$host->name=$host->address", $this->unused);
+        $command = [...php(['extension' => extension_files('ffi')]), __DIR__ . '/relay.php', ...$links];
+        $this->relay = proc_open($command, [['pipe', 'r'], ['pipe', 'w']], $this->relayPipes);
+        fgets($this->relayPipes[1]) ?: throw new RuntimeException('the relay did not start');
+    }
+
+    /** Shortens the relay's delay by the time that the kernel and the relay take themselves. */
+    private function calibrateRelay(): void
+    {
+        $oneWay = DELAYED_ROUND_TRIP_US / 2;
+        fprintf($this->relayPipes[0], "%d\n", $oneWay);
+        $excess = median([$this->roundTrip(), $this->roundTrip(), $this->roundTrip()]) - DELAYED_ROUND_TRIP_US;
+        fprintf($this->relayPipes[0], "%d\n", max(0, $oneWay - $excess / 2));
+    }
+}

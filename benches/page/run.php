@@ -1,0 +1,45 @@
+<?php
+// Runs one scenario in the namespaces that page.php made, and prints its figures as JSON. Arguments: MODULE SCENARIO ROUNDS
+
+declare(strict_types=1);
+
+require __DIR__ . '/../support.php';
+require __DIR__ . '/scenario.php';
+require __DIR__ . '/network.php';
+require __DIR__ . '/fpm.php';
+require __DIR__ . '/side.php';
+require __DIR__ . '/measure.php';
+
+// Outside those namespaces, this script would change the machine's own mounts and links.
+getmypid() === 1 || throw new LogicException('only benches/page.php may start this script');
+[$module, $scenario, $rounds] = [$argv[1], new Scenario($argv[2]), (int)$argv[3]];
+pcntl_async_signals(true);
+pcntl_signal(SIGALRM, static fn() => throw new RuntimeException('the scenario timed out'), false);
+pcntl_alarm(120 + 20 * $rounds);
+run('mount', '-t', 'tmpfs', '-o', 'mode=755', 'tmpfs', '/run');
+
+$programs = newer_redis_programs() ?: ['Redis' => 'redis-server'];
+$network = new Network($scenario->hosts + count($programs) * ($scenario->hosts + 1), $scenario->isDelayed);
+$sides = [OURS => Side::ours($network, $scenario, $module)];
+foreach ($programs as $name => $program) {
+    $sides[$name] = Side::redis($network, $scenario, $program);
+}
+if ($scenario->isFull) {
+    array_walk($sides, static fn(Side $side) => $side->fillMemory());
+    // Redis' LRU clock ticks once a second, and the page's keys must be younger than the filling.
+    sleep(2);
+}
+array_walk($sides, static fn(Side $side) => $side->warmUp());
+
+$extras = array_keys(EXTRA_PARTS);
+$measurement = new Measurement($sides, $sides[OURS]->hasAllowance() ? $extras : array_values(array_diff($extras, ['allowance'])));
+for ($roundTrips = []; count($roundTrips) < $rounds;) {
+    $roundTrips[] = $network->roundTrip();
+    $measurement->round();
+}
+echo json_encode([
+    'samples' => $measurement->samples,
+    'round_trip' => median($roundTrips),
+    'requests' => array_map(static fn(Side $side): int => $side->requests, $sides),
+    'failures' => array_map(static fn(Side $side): array => $side->failures, $sides),
+], JSON_THROW_ON_ERROR);

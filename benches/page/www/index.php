@@ -1,0 +1,72 @@
+<?php
+// The page. Runs the parts that the query names, and answers with their times and the worker's costs. Times are in microseconds.
+
+declare(strict_types=1);
+
+require __DIR__ . '/stores.php';
+
+/** Reads values, and stores the missing ones as an application would. Returns whether all were there. */
+function read_cached(Store $store, int $count, int $bytes): bool
+{
+    for ($misses = 0, $i = 0; $i < $count; $i++) {
+        if (strlen($store->get("cache:$bytes:$i") ?? '') !== $bytes) {
+            $store->set("cache:$bytes:$i", str_repeat('v', $bytes));
+            $misses++;
+        }
+    }
+    return $misses === 0;
+}
+
+/**
+ * Opens and closes a session. Returns whether it still had its data.
+ *
+ * @param array<string, int> $changes
+ */
+function use_session(int $visitor, array $changes): bool
+{
+    session_id("visitor-$visitor");
+    if (!session_start()) {
+        return false;
+    }
+    $hadData = isset($_SESSION['profile']);
+    $_SESSION['profile'] ??= str_repeat('s', 2_000);
+    $_SESSION = array_replace($_SESSION, $changes);
+    return session_write_close() && $hadData;
+}
+
+/** @param array<string, int> $usage of getrusage() */
+function used_microseconds(array $usage): int
+{
+    return ($usage['ru_utime.tv_sec'] + $usage['ru_stime.tv_sec']) * 1_000_000 + $usage['ru_utime.tv_usec'] + $usage['ru_stime.tv_usec'];
+}
+
+$store = requested_store();
+[$visitor, $number] = [(int)$_GET['visitor'], (int)$_GET['number']];
+[$times, $failed] = [[], []];
+$before = getrusage();
+foreach ($_GET['parts'] ?? [] as $part) {
+    $start = hrtime(true);
+    $succeeded = match ($part) {
+        'limit' => $store->hit("limit:$visitor", 'fixed'),
+        'session' => use_session($visitor, ['last_request' => $number]),
+        'small' => read_cached($store, 20, 100),
+        'large' => read_cached($store, 3, 20_000),
+        'write' => $store->set("fragment:$_GET[fragment]", $number . str_repeat('w', 5_000)),
+        'lock' => $store->lockAndRelease("lock:$number", "token:$number"),
+        'increment' => $store->increment("views:$visitor"),
+        'allowance' => $store->hit("allowance:$visitor", 'allowance'),
+        'unchanged' => use_session($visitor, []),
+    };
+    $times[$part] = (hrtime(true) - $start) / 1e3;
+    if (!$succeeded || $store->isDegraded()) {
+        $failed[] = $part;
+    }
+}
+$after = getrusage();
+echo json_encode([
+    'visitor' => $visitor,
+    'times' => $times,
+    'failed' => $failed,
+    'cpu' => used_microseconds($after) - used_microseconds($before),
+    'wakeups' => $after['ru_nvcsw'] - $before['ru_nvcsw'],
+]);

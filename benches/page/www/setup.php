@@ -1,0 +1,40 @@
+<?php
+// The requests that prepare a measurement.
+
+declare(strict_types=1);
+
+require __DIR__ . '/stores.php';
+
+function is_ready(): bool
+{
+    try {
+        return requested_store()->isReady();
+    } catch (RedisException) {
+        return false;
+    }
+}
+
+function has_allowance(): bool
+{
+    try {
+        requested_store()->hit('probe', 'allowance');
+        return true;
+    } catch (ValueError) {
+        return false;
+    }
+}
+
+/** Writes a megabyte of new cache values, and returns how many were stored. */
+function fill(Store $store): int
+{
+    $write = static fn(): bool => $store->set('filling:' . bin2hex(random_bytes(8)), str_repeat('f', 5_000));
+    return count(array_filter(range(1, 200), $write));
+}
+
+echo json_encode(match ($_GET['action']) {
+    'pid' => getmypid(),
+    'is_ready' => is_ready(),
+    'has_allowance' => has_allowance(),
+    'fill' => fill(requested_store()),
+    'evictions' => requested_store()->evictions(),
+});

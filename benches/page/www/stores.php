@@ -1,0 +1,148 @@
+<?php
+// The page's calls, for ephpm_kv and for phpredis.
+
+declare(strict_types=1);
+
+/** No visitor reaches the limit. */
+const LIMIT = 100_000;
+const WINDOW_SECONDS = 60;
+const LOCK_SECONDS = 10;
+const CACHE_SECONDS = 3600;
+
+interface Store
+{
+    public function hit(string $key, string $policy): bool;
+
+    public function get(string $key): ?string;
+
+    public function set(string $key, string $value): bool;
+
+    public function lockAndRelease(string $key, string $token): bool;
+
+    public function increment(string $key): bool;
+
+    public function isDegraded(): bool;
+
+    public function isReady(): bool;
+
+    public function evictions(): int;
+}
+
+final class OurStore implements Store
+{
+    private const SLOTS = 16_384;
+
+    public function __construct(private int $hosts)
+    {
+    }
+
+    public function hit(string $key, string $policy): bool
+    {
+        return ephpm_ratelimit($key, LIMIT, WINDOW_SECONDS, 1, $policy)['allowed'];
+    }
+
+    public function get(string $key): ?string
+    {
+        return ephpm_kv_get($key);
+    }
+
+    public function set(string $key, string $value): bool
+    {
+        return ephpm_kv_set($key, $value, CACHE_SECONDS);
+    }
+
+    public function lockAndRelease(string $key, string $token): bool
+    {
+        return ephpm_kv_setnx($key, $token, LOCK_SECONDS) && ephpm_kv_cas($key, $token, null);
+    }
+
+    public function increment(string $key): bool
+    {
+        return ephpm_kv_incr($key) !== false;
+    }
+
+    public function isDegraded(): bool
+    {
+        return ephpm_kv_degraded();
+    }
+
+    /** Whether every host has its share of the slots. */
+    public function isReady(): bool
+    {
+        $this->get('first call');
+        $info = ephpm_kv_info();
+        $hasShare = fn(array $member): bool => $member['owner_slots'] > 0.9 * self::SLOTS / $this->hosts;
+        return $this->hosts === 1 || $info['state'] === 'ready' && count(array_filter($info['members'], $hasShare)) === $this->hosts;
+    }
+
+    public function evictions(): int
+    {
+        return ephpm_kv_info()['memory']['cache']['evictions'];
+    }
+}
+
+final class RedisStore implements Store
+{
+    private const HIT = <<<'LUA'
+        local hits = redis.call('incr', KEYS[1])
+        if hits == 1 then redis.call('expire', KEYS[1], ARGV[1]) end
+        return hits
+        LUA;
+    private const RELEASE = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
+
+    private Redis $redis;
+
+    public function __construct(string $address)
+    {
+        $this->redis = new Redis();
+        $this->redis->pconnect($address, 6379, 2.0);
+    }
+
+    /** Both of the measured policies are fixed windows. */
+    public function hit(string $key, string $policy): bool
+    {
+        $hits = $this->redis->eval(self::HIT, [$key, WINDOW_SECONDS], 1);
+        return is_int($hits) && $hits <= LIMIT;
+    }
+
+    public function get(string $key): ?string
+    {
+        $value = $this->redis->get($key);
+        return $value === false ? null : $value;
+    }
+
+    public function set(string $key, string $value): bool
+    {
+        return $this->redis->setex($key, CACHE_SECONDS, $value);
+    }
+
+    public function lockAndRelease(string $key, string $token): bool
+    {
+        return $this->redis->set($key, $token, ['nx', 'ex' => LOCK_SECONDS]) && $this->redis->eval(self::RELEASE, [$key, $token], 1) === 1;
+    }
+
+    public function increment(string $key): bool
+    {
+        return $this->redis->incr($key) !== false;
+    }
+
+    public function isDegraded(): bool
+    {
+        return false;
+    }
+
+    public function isReady(): bool
+    {
+        return $this->redis->ping() === true;
+    }
+
+    public function evictions(): int
+    {
+        return $this->redis->info('stats')['evicted_keys'];
+    }
+}
+
+function requested_store(): Store
+{
+    return isset($_GET['redis']) ? new RedisStore($_GET['redis']) : new OurStore((int)$_GET['hosts']);
+}
