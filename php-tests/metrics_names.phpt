@@ -52,4 +52,4 @@ ephpm_kv_memory_total_bytes gauge
 ephpm_kv_kind_bytes gauge
 ephpm_kv_kind_evictions_total counter
 ephpm_kv_kind_refusals_total counter
-incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full last_copy undo lock_watch request_id refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra cache integers counters locks limits new_sessions sessions tombstones | local remote degraded allowed rejected
+incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full last_copy undo lock_watch request_id refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra allowance cache integers counters locks limits new_sessions sessions tombstones | local remote degraded allowed rejected

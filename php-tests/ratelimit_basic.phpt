@@ -11,7 +11,7 @@ function show(array $said): void
     echo $said["allowed"] ? "yes" : "no", " {$said["remaining"]}/{$said["limit"]}, reset {$about($said["reset_after"])},",
         " retry {$about($said["retry_after"])}", $said["degraded"] ? ", degraded" : "", "\n";
 }
-foreach (["fixed", "sliding", "gcra"] as $policy) {
+foreach (["fixed", "sliding", "gcra", "allowance"] as $policy) {
     echo "$policy\n";
     $hit = fn(int $cost = 1, int $limit = 3) => show(ephpm_ratelimit($policy, $limit, 600, $cost, $policy));
     show(ephpm_ratelimit_peek($policy, 3, 600, $policy));
@@ -77,6 +77,20 @@ no 0/3, reset 600, retry 600
 bool(true)
 bool(false)
 yes 2/3, reset 200, retry 0
+allowance
+yes 3/3, reset 0, retry 0
+yes 2/3, reset 600, retry 0
+yes 0/3, reset 600, retry 0
+no 0/3, reset 600, retry 600
+no 0/3, reset 600, retry 600
+yes 0/3, reset 600, retry 0
+yes 1/3, reset 600, retry 0
+yes 0/3, reset 600, retry 0
+yes 0/4, reset 600, retry 0
+no 0/3, reset 600, retry 600
+bool(true)
+bool(false)
+yes 2/3, reset 600, retry 0
 yes 2/3, reset 200, retry 0
 yes 1/3, reset 600, retry 0
 NULL

@@ -37,10 +37,10 @@ ValueError: ephpm_ratelimit(): Argument #3 ($window) must be greater than 0
 ValueError: ephpm_ratelimit(): Argument #3 ($window) must be greater than 0
 ValueError: ephpm_ratelimit(): Argument #3 ($window) must be finite
 ValueError: ephpm_ratelimit(): Argument #3 ($window) must be at most 315576000 seconds
-ValueError: ephpm_ratelimit(): Argument #5 ($policy) must be "fixed", "sliding" or "gcra"
+ValueError: ephpm_ratelimit(): Argument #5 ($policy) must be "fixed", "sliding", "gcra" or "allowance"
 TypeError: ephpm_ratelimit(): Argument #2 ($limit) must be of type int, string given
 ArgumentCountError: ephpm_ratelimit() expects at least 3 arguments, 2 given
-ephpm_ratelimit_peek(): Argument #4 ($policy) must be "fixed", "sliding" or "gcra"
+ephpm_ratelimit_peek(): Argument #4 ($policy) must be "fixed", "sliding", "gcra" or "allowance"
 bool(false)
 float(315576000)
 int(0)

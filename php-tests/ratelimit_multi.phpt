@@ -54,7 +54,7 @@ ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" has no 
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" limit must be between 1 and 4294967295
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "x" window must be greater than 0
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" has no int as its cost
-ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" policy must be "fixed", "sliding" or "gcra"
+ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" policy must be "fixed", "sliding", "gcra" or "allowance"
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have limits only: "0" key must not be empty
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have 1 to 64 elements
 int(1)

@@ -13,7 +13,7 @@ $once = static function (callable $ask): bool {
     }
     return true;
 };
-foreach (['fixed', 'sliding', 'gcra'] as $policy) {
+foreach (['fixed', 'sliding', 'gcra', 'allowance'] as $policy) {
     $multi = static fn(): bool => ephpm_ratelimit_multi([["multi:$policy", 10, 60, 1, $policy], ["multi:$policy", 20, 3600, 1, $policy]])['allowed'];
     $two = static fn(): bool => ephpm_ratelimit("two:$policy", 20, 3600, 1, $policy)['allowed'] && ephpm_ratelimit("two:$policy", 10, 60, 1, $policy)['allowed'];
     echo "$policy: ", $passed($multi), ' ', $passed($two), ' ', ephpm_ratelimit_peek("multi:$policy", 20, 3600, $policy)['remaining'];
@@ -25,7 +25,7 @@ foreach (['fixed', 'sliding', 'gcra'] as $policy) {
     $three = array_map(static fn(): bool => $once(static fn(): bool => $both()['allowed']), [1, 2, 3]);
     echo '  ', json_encode([$three, $once(static fn(): bool => $both()['rules'][0]['allowed']), $both()['allowed']]), "\n";
 
-    foreach (['fixed', 'sliding', 'gcra'] as $next) {
+    foreach (['fixed', 'sliding', 'gcra', 'allowance'] as $next) {
         $key = "changed:$policy:$next";
         $passed(static fn(): bool => ephpm_ratelimit($key, 5, 3600, 1, $policy)['allowed']);
         $longer = $passed(static fn(): bool => ephpm_ratelimit($key, 8, 7200, 1, $next)['allowed']);
@@ -40,13 +40,22 @@ fixed: 10 10 10 10
   to fixed: [3,false,true]
   to sliding: [3,false,true]
   to gcra: [3,false,true]
+  to allowance: [3,false,true]
 sliding: 10 10 10 10
   [[true,true,true],true,false]
   to fixed: [3,false,true]
   to sliding: [3,false,true]
   to gcra: [3,false,true]
+  to allowance: [3,false,true]
 gcra: 10 10 10 10
   [[true,true,true],true,false]
   to fixed: [3,false,true]
   to sliding: [3,false,true]
   to gcra: [3,false,true]
+  to allowance: [3,false,true]
+allowance: 10 10 10 10
+  [[true,true,true],true,false]
+  to fixed: [3,false,true]
+  to sliding: [3,false,true]
+  to gcra: [3,false,true]
+  to allowance: [3,false,true]

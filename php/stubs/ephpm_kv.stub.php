@@ -338,20 +338,22 @@ function ephpm_kv_forget(array $node_ids): bool {}
  * together allow no more, unless an answer is degraded. A hit that is not allowed is not counted. Limits are apart from the keys
  * of other functions, and ephpm_kv_flush_all() leaves them alone. Only a flood of limits evicts limits, the least used first.
  *
- * @param string $key who or what is limited, 1 to 1,024 bytes. Each policy and window has its own count on it
+ * @param string $key who or what is limited, 1 to 1,024 bytes. Each policy and window has its own count on it,
+ *     but "fixed" and "allowance" share one
  * @param int $limit hits per window, 1 to 4,294,967,295. Another one than before takes effect at once
  * @param int|float $window seconds, greater than 0, at most 315,576,000
  * @param int $cost how many hits this one is worth. 0 is always allowed and counts nothing, less than 0 gives back. More than
  *     $limit is never allowed
  * @param string $policy "fixed": a window begins with the first hit and has room for $limit. "sliding": of the window before,
  *     the part counts that a window ending now would still cover. "gcra": room for one more comes back every $window / $limit
- *     seconds, up to $limit
+ *     seconds, up to $limit. "allowance": as "fixed", but each host of a cluster allows a few hits without a round trip.
+ *     Exactly $limit hits pass; only `remaining` may lag by the other hosts' last hits
  * @return array{allowed: bool, limit: int, remaining: int, reset_after: float, retry_after: float, degraded: bool}
  *     `remaining` is the room that is left. `reset_after`: seconds until the whole limit is there again, if nothing else is
  *     counted. `retry_after`: seconds until the same hit would be allowed, 0 if it is; $window if it never will be.
- *     `degraded`: this host decided alone, without the owner. Hits counted meanwhile are added to the owner's ("fixed"), or
- *     are this host's view only ("sliding", "gcra"). It is also true while this host has evicted limits within `$window`.
- *     On a refusal (memory full) the hit is allowed, and `degraded`
+ *     `degraded`: this host decided alone, without the owner. Hits counted meanwhile are added to the owner's ("fixed",
+ *     "allowance"), or are this host's view only ("sliding", "gcra"). It is also true while this host has evicted limits
+ *     within `$window`. On a refusal (memory full) the hit is allowed, and `degraded`
  * @throws ValueError if an argument is out of its range
  */
 function ephpm_ratelimit(string $key, int $limit, int|float $window, int $cost = 1, string $policy = "fixed"): array {}

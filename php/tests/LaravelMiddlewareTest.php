@@ -30,7 +30,10 @@ final class LaravelMiddlewareTest extends TestCase
 
     public static function middlewares(): array
     {
-        return [[[ThrottleRequests::class]], [[Throttle::class]], [[Throttle::class, 1, 'sliding']], [[Throttle::class, 1, 'gcra']]];
+        return [
+            [[ThrottleRequests::class]], [[Throttle::class]],
+            [[Throttle::class, 1, 'sliding']], [[Throttle::class, 1, 'gcra']], [[Throttle::class, 1, 'allowance']],
+        ];
     }
 
     /** @dataProvider middlewares */
@@ -65,6 +68,16 @@ final class LaravelMiddlewareTest extends TestCase
     {
         $this->assertSame([200, 429], array_map($this->route($middleware, Limit::perHour(9), Limit::perMinute(1)), [200, 200]));
         $this->assertSame([200, 429], array_map($this->route($middleware, Limit::perMinute(0)), [200, 200]));
+    }
+
+    public function testAllowanceDecidesOnlyLimitsWithoutAfter(): void
+    {
+        $allowed = static fn(): int => (int)explode('{policy="allowance",decision="allowed"} ', ephpm_kv_metrics())[1];
+        foreach ([[Limit::perHour(2), 2], [self::notFound(2), 0]] as [$limit, $expected]) {
+            $before = $allowed();
+            $this->assertSame([404, 404, 429], array_map($this->route([Throttle::class, 1, 'allowance'], $limit), [404, 404, 404]));
+            $this->assertSame($expected, $allowed() - $before);
+        }
     }
 
     public function testAnotherStoreKeepsLaravelsMiddleware(): void

@@ -30,6 +30,7 @@ final class LimitRequestsTest extends TestCase
         $forged = ['GET', ['X_Forwarded_For' => '192.0.2.9', 'X-Forwarded-For' => '192.0.2.1']];
         return [
             'status' => [['status' => 503, 'policy' => 'gcra'], array_fill(0, 3, $from('192.0.2.1')), [200, 200, 503]],
+            'allowance' => [['policy' => 'allowance'], array_fill(0, 3, $from('192.0.2.1')), [200, 200, 429]],
             'proxy' => [
                 ['trusted_proxies' => '127.0.0.1', 'exclude' => '192.0.2.9', 'headers' => 0],
                 [...array_map($from, ['192.0.2.1', '192.0.2.9, 192.0.2.1', '192.0.2.2', '192.0.2.9', '192.0.2.9', '192.0.2.9']), $forged],

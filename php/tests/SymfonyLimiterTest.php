@@ -19,6 +19,7 @@ final class SymfonyLimiterTest extends TestCase
         yield 'fixed window' => [['policy' => 'fixed_window', 'interval' => '1 hour'], 3600];
         yield 'sliding window' => [['policy' => 'sliding_window', 'interval' => '1 hour'], 4800];
         yield 'token bucket' => [['policy' => 'token_bucket', 'rate' => ['interval' => '10 minutes', 'amount' => 2]], 300];
+        yield 'allowance' => [['policy' => 'allowance', 'interval' => '1 hour'], 3600];
     }
 
     /**
@@ -45,7 +46,8 @@ final class SymfonyLimiterTest extends TestCase
 
     public function testReservationsQueueAndOthersComeAfterThem(): void
     {
-        foreach (['fixed' => [0, 0, 60, 60, 120, 120], 'gcra' => [0, 0, 30, 60, 90, 120], 'sliding' => [0, 0, 90, 120, 150, 180]] as $policy => $expected) {
+        $times = ['fixed' => [0, 0, 60, 60, 120, 120], 'gcra' => [0, 0, 30, 60, 90, 120], 'sliding' => [0, 0, 90, 120, 150, 180]];
+        foreach ($times + ['allowance' => $times['fixed']] as $policy => $expected) {
             $limiter = new Limiter("queue-$policy", 2, 60, $policy);
             $waits = array_map(static fn(): float => $limiter->reserve()->getWaitDuration(), range(1, 5));
             $refused = $limiter->consume();

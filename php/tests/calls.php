@@ -16,7 +16,7 @@ $ttl = static fn(): int|float => $one(0, 600, 5000.5, 100000, mt_rand(0, 9) ? 60
 $kind = static fn(): ?string => $one(null, null, 'cache', 'limit', 'lock', mt_rand(0, 9) ? null : $one('', 'Lock', 'counter'));
 // Each policy and window has its own keys: a millisecond may decide what a new rule takes over.
 $rule = static function (?string $name = null) use ($one, $key): array {
-    [$name, $window, $policy] = [$name ?? $key(), $one(3600, mt_rand(0, 9) ? 7200.5 : 0), $one('fixed', 'sliding', 'gcra')];
+    [$name, $window, $policy] = [$name ?? $key(), $one(3600, mt_rand(0, 9) ? 7200.5 : 0), $one('fixed', 'sliding', 'gcra', 'allowance')];
     return [
         $name === '' ? '' : "$name $window $policy", $one(3, 7, mt_rand(0, 9) ? 5 : 0), $window,
         $one(1, 1, 1, 2, 0, -1, 5, PHP_INT_MIN, PHP_INT_MAX), $policy,

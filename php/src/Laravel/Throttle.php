@@ -17,7 +17,8 @@ use Symfony\Component\HttpFoundation\Response;
  * of them. A limit with `after()` counts later, and a request has a {@see Place} in it meanwhile.
  *
  * `Throttle::class . ':100,1'` allows 100 requests a minute, `Throttle::class . ':api'` what `RateLimiter::for('api', ...)` says,
- * with its keys and responses. A third argument is the policy: fixed, sliding or gcra. Any other word is a prefix, as in Laravel.
+ * with its keys and responses. A third argument is the policy: fixed, sliding, gcra or allowance.
+ * Any other word is a prefix, as in Laravel.
  */
 final class Throttle
 {
@@ -37,7 +38,7 @@ final class Throttle
         if ($limits === []) {
             return $next($request);
         }
-        [$policy, $name] = in_array($policy, ['fixed', 'sliding', 'gcra'], true) ? [$policy, $limit] : ['fixed', "$limit $policy"];
+        [$policy, $name] = in_array($policy, ['fixed', 'sliding', 'gcra', 'allowance'], true) ? [$policy, $limit] : ['fixed', "$limit $policy"];
         // Two windows must not share a key.
         $name .= $named === null && (float)$minutes !== 1.0 ? "/$minutes" : '';
         [$rules, $afterwards, $places, $repeats] = [[], [], [], []];
@@ -48,10 +49,12 @@ final class Throttle
             $key = Extension::key(RateLimiter::prefixOf($this->limiter) . "laravel:throttle:$name:$repeat:$one->key");
             // With a limit of 0, Laravel lets the first request of a window pass.
             $most = max(1, min(Extension::LIMIT_MAX, (int)$one->maxAttempts));
-            $rules[$index] = [$key, $most, Extension::ttl(max(0.001, $seconds)), 1, $policy];
+            // A place needs an exact `remaining`, and that of "allowance" can lag.
+            $ownPolicy = $policy === 'allowance' && isset($one->afterCallback) ? 'fixed' : $policy;
+            $rules[$index] = [$key, $most, Extension::ttl(max(0.001, $seconds)), 1, $ownPolicy];
             if (isset($one->afterCallback)) {
                 $place = $places[] = new Place($key, $most, $rules[$index][2]);
-                $peeked = @ephpm_ratelimit_peek($key, $most, $rules[$index][2], $policy);
+                $peeked = @ephpm_ratelimit_peek($key, $most, $rules[$index][2], $ownPolicy);
                 $afterwards[$index] = ['allowed' => $place->fitsInto($peeked['remaining'])] + $peeked;
             }
         }

@@ -23,7 +23,7 @@ final class Fault
             'ttl' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
             'window' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),
             'limit' => $value < 1 || $value > 4_294_967_295 ? 'must be between 1 and 4294967295' : null,
-            'policy' => isset(Rule::POLICIES[$value]) ? null : 'must be "fixed", "sliding" or "gcra"',
+            'policy' => isset(Rule::POLICIES[$value]) ? null : 'must be "fixed", "sliding", "gcra" or "allowance"',
             'kind' => $value === null || isset(Kind::NAMED[$value]) ? null : 'must be "cache", "limit", "lock" or null',
             default => null,
         };

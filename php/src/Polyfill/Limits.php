@@ -129,12 +129,11 @@ final class Limits
     private static function count(string $key, Rule $rule, ?Decision $decision): void
     {
         if ($decision !== null) {
-            $policy = array_search($rule::class, Rule::POLICIES, true);
             $said = $decision->allowed ? 'allowed' : 'rejected';
             if (!$decision->allowed) {
-                Clients::refuse($key, [$rule->limit, $rule->window / 1000.0, $policy]);
+                Clients::refuse($key, [$rule->limit, $rule->window / 1000.0, $rule->policy]);
             }
-            Host::here()->metrics->count("ephpm_ratelimit_decisions_total{policy=\"$policy\",decision=\"$said\"}");
+            Host::here()->metrics->count("ephpm_ratelimit_decisions_total{policy=\"$rule->policy\",decision=\"$said\"}");
         }
     }
 }

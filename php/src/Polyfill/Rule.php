@@ -7,16 +7,17 @@ namespace Ephpm\Kv\Polyfill;
 /** So many hits in so long. The arithmetic is that of the extension (ratelimit.rs). */
 abstract class Rule
 {
-    public const POLICIES = ['fixed' => FixedWindow::class, 'sliding' => SlidingWindow::class, 'gcra' => Gcra::class];
+    /** "allowance" differs from "fixed" only in a cluster. Rules of one class and window share their count. */
+    public const POLICIES = ['fixed' => FixedWindow::class, 'sliding' => SlidingWindow::class, 'gcra' => Gcra::class, 'allowance' => FixedWindow::class];
 
     /** @param int $window in milliseconds */
-    final public function __construct(public readonly int $limit, public readonly int $window)
+    final public function __construct(public readonly string $policy, public readonly int $limit, public readonly int $window)
     {
     }
 
     public static function of(string $policy, int $limit, int|float $seconds): self
     {
-        return new (self::POLICIES[$policy])($limit, max(1, (int)round($seconds * 1000)));
+        return new (self::POLICIES[$policy])($policy, $limit, max(1, (int)round($seconds * 1000)));
     }
 
     /**

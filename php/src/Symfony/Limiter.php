@@ -26,7 +26,7 @@ final class Limiter implements LimiterInterface
      * @param string $id    the client or resource
      * @param int $limit    tokens per interval
      * @param float $seconds the interval
-     * @param string $policy as ephpm_ratelimit() has it: fixed, sliding or gcra
+     * @param string $policy as ephpm_ratelimit() has it: fixed, sliding, gcra or allowance
      */
     public function __construct(
         private readonly string $id,
@@ -116,7 +116,8 @@ final class Limiter implements LimiterInterface
 
     private function reservations(float $start, int $taken): Reservations
     {
-        return new Reservations($this->rule['limit'], $this->rule['window'], $this->rule['policy'] === 'fixed', $start, $taken);
+        $isFixed = in_array($this->rule['policy'], ['fixed', 'allowance'], true);
+        return new Reservations($this->rule['limit'], $this->rule['window'], $isFixed, $start, $taken);
     }
 
     private function checkTime(float $time, float $until, int $remaining): void

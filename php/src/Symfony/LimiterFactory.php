@@ -11,6 +11,7 @@ use Symfony\Component\RateLimiter\Policy\NoLimiter;
 /**
  * Makes a limiter for each key, of the settings that Symfony's own factory has: `id`, `policy` (`fixed_window`, `sliding_window`,
  * `no_limit` or `token_bucket`), `limit`, and `interval` (or `rate` for a token bucket: `['interval' => '1 minute', 'amount' => 10]`).
+ * It also has the policy `allowance` of ephpm_ratelimit(), with the settings of `fixed_window`.
  */
 final class LimiterFactory implements Factory
 {
@@ -23,7 +24,9 @@ final class LimiterFactory implements Factory
         if (isset($config['anchor_at'])) {
             throw new \InvalidArgumentException("anchor_at needs Symfony's own factory, with a LimiterStorage.");
         }
-        $policies = ['fixed_window' => 'fixed', 'sliding_window' => 'sliding', 'token_bucket' => 'gcra', 'no_limit' => 'none'];
+        $policies = [
+            'fixed_window' => 'fixed', 'sliding_window' => 'sliding', 'token_bucket' => 'gcra', 'allowance' => 'allowance', 'no_limit' => 'none',
+        ];
         $this->policy = $policies[$config['policy']]
             ?? throw new \InvalidArgumentException("\"$config[policy]\" is no policy: " . implode(', ', array_keys($policies)));
         if ($this->policy === 'gcra') {
