@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_net::cluster::View;
+use kv_net::cluster::{Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
@@ -450,20 +450,21 @@ impl Ownership {
         let contested = !self.inner.lock().contested.is_empty();
         let clients = view.members.iter().filter(|member| contested && member.info.client && !member.is_me);
         for member in self.peers.consulted(view).into_iter().chain(clients) {
-            let synced_to = || self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
-            let Some(synced_to) = member.info.client.then_some(0).or_else(synced_to) else {
+            let synced_to = self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
+            // A joining member sends no batches, and may be waiting for this claim to give it a quorum.
+            if synced_to.is_none() && !member.info.client && member.phase != Phase::Joining {
                 claims.silent.push(member.info.node_id.clone());
                 claims.unsynced.push(member.info.node_id.clone());
                 continue;
-            };
+            }
             let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-            let request = Request::Claim { slots: ranges.to_vec(), synced_to };
+            let request = Request::Claim { slots: ranges.to_vec(), synced_to: synced_to.unwrap_or(0) };
             asked.spawn(async move {
                 let answer = peers.ask(&node_id, request, CLAIM_TIMEOUT).await;
-                (node_id, answer)
+                (node_id, answer, synced_to.is_some())
             });
         }
-        while let Some(Ok((node_id, answer))) = asked.join_next().await {
+        while let Some(Ok((node_id, answer, has_its_keys))) = asked.join_next().await {
             let is_client = view.member(&node_id).is_some_and(|member| member.info.client);
             match answer {
                 Ok(Response::Claimed { term, .. }) if is_client => {
@@ -474,7 +475,7 @@ impl Ownership {
                 Ok(Response::Claimed { term, released, owners }) => {
                     claims.term = claims.term.max(term);
                     claims.others.extend(owners);
-                    claims.released.extend(released.iter().flat_map(slots_of));
+                    claims.released.extend(released.iter().filter(|_| has_its_keys).flat_map(slots_of));
                     claims.answered.push(node_id);
                 }
                 Ok(Response::NotOwner { term, .. }) => {

@@ -306,7 +306,10 @@ impl Router {
             }
             Ok(_) => Err(Unknown(Cause::Disconnected)),
             Err(_) => {
-                self.peers.timed_out(index);
+                // After a wait for the slot, even a quick owner misses the deadline.
+                if started.elapsed() >= self.call_timeout / 3 {
+                    self.peers.timed_out(index);
+                }
                 pending.reply = Some(reply);
                 Err(Unknown(Cause::TimedOut))
             }

@@ -10,7 +10,7 @@ use crate::metrics::Dropped;
 use crate::record::{Key, KeyBuf, KeyState};
 use crate::store::memory::buckets::{Buckets, Found, Stuck, cursor_at, resume};
 use crate::store::memory::item::{Form, is_end_marker};
-use crate::store::memory::layout::{Meta, Shape, shard_of};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::{Drain, Drained, Store, StoreCore};
 
 /// A pass over the hinted groups. It collects the applied request ids at its start and returns them at its end, when it
@@ -71,10 +71,8 @@ impl StoreCore {
                 is_complete = false;
                 continue;
             }
-            // Peers learn of an expired entry only by its tombstone, if it leaves one. A pending share is left to
-            // hinted handoff.
-            let is_share = meta.has(Meta::PENDING) && !entry.shape().has(Shape::DIVERGED);
-            if entry.shape().expired(|| now_ms) && !is_share && locked.needs_tombstone(reference) {
+            // Peers learn of an expired entry only by its tombstone, if it leaves one.
+            if locked.is_due_for_tombstone(reference) {
                 let _ = locked.leave_tombstone(reference);
             }
             let (value, meta, _) =

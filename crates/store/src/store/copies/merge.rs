@@ -21,7 +21,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
-use crate::store::memory::layout::{Meta, Shape, shard_of};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
@@ -444,9 +444,7 @@ impl Locked<'_> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         if let Some(reference) = found {
-            let shape = self.area.checked_entry(reference).shape();
-            let is_over = shape.has(Shape::DIVERGED) && shape.expired(|| self.inner.clock.now_ms());
-            if is_over && self.needs_tombstone(reference) {
+            if self.is_due_for_tombstone(reference) {
                 self.leave_tombstone(reference)?;
             }
         }

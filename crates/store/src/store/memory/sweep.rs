@@ -90,6 +90,13 @@ impl Locked<'_> {
         shortened && self.inner.options.clustered && !lacks_base
     }
 
+    /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff.
+    pub(crate) fn is_due_for_tombstone(&self, reference: u32) -> bool {
+        let entry = self.area.checked_entry(reference);
+        let is_share = entry.meta().has(Meta::PENDING) && !entry.shape().has(Shape::DIVERGED);
+        !is_share && self.needs_tombstone(reference) && entry.shape().expired(|| self.inner.clock.now_ms())
+    }
+
     /// Turns an expired entry into a tombstone that ends older copies elsewhere. The tombstone keeps the (term, stamp),
     /// so every later state also comes after it. A diverged write becomes a diverged delete, so that its base ends too.
     pub(crate) fn leave_tombstone(&mut self, reference: u32) -> Result<(), Fail> {
