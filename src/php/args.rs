@@ -442,7 +442,7 @@ pub fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result
     let limit = limit.ok_or((2, ArgError(c"must be between 1 and 4294967295")))?;
     let window_ms = ttl::milliseconds_positive(window).map_err(|wrong| (3, wrong))?;
     let policy = policy.map_or(Some(Policy::Fixed), Policy::of);
-    let policy = policy.ok_or((5, ArgError(c"must be \"fixed\", \"sliding\" or \"gcra\"")))?;
+    let policy = policy.ok_or((5, ArgError(c"must be \"fixed\", \"sliding\", \"gcra\" or \"allowance\"")))?;
     Ok(Rule { limit, window_ms, policy })
 }
 

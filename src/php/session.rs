@@ -143,6 +143,15 @@ fn reads_and_closes() -> bool {
     }
 }
 
+/// Whether a script calls this handler, through the methods of `SessionHandler`.
+fn is_wrapped() -> bool {
+    // SAFETY: the running frame, if there is one, and its function are live.
+    unsafe {
+        let frame = (*ext_php_rs_executor_globals()).current_execute_data.as_ref();
+        frame.and_then(|frame| frame.func.as_ref()).is_some_and(|function| !function.common.scope.is_null())
+    }
+}
+
 fn is_regenerating() -> bool {
     call_of(b"session_regenerate_id").is_some()
 }
@@ -238,12 +247,14 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
     let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
     handle(|host| {
         let session = opened.of(host, id)?;
+        // PHP closes the session next. A handler that wraps this one may do more under the lock.
+        let is_last = !is_wrapped();
         NEW_ID.set(None);
         if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
             return Ok(true);
         }
         host.run_session(async |calls| {
-            session.write(calls, value, lifetime(ttl)).await?;
+            session.write_then(calls, value, lifetime(ttl), is_last).await?;
             if REGENERATED.take() {
                 // A second access marks the session as in use for eviction, as it was under its old id.
                 session.exists(calls, lifetime(ttl)).await?;
@@ -267,12 +278,7 @@ unsafe extern "C" fn update_timestamp(
         if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
             return Ok(true);
         }
-        host.run_session(async |calls| {
-            if session.exists(calls, lifetime(ttl)).await? == Some(false) {
-                session.write(calls, value, lifetime(ttl)).await?;
-            }
-            Ok(true)
-        })
+        host.run_session(async |calls| session.renew(calls, value, lifetime(ttl)).await.map(|()| true))
     })
 }
 
@@ -309,7 +315,7 @@ unsafe extern "C" fn create_sid(data: Data) -> *mut zend_string {
 
 /// Whether a session with this id exists (`session.use_strict_mode`). If the lookup fails or is inconclusive, the
 /// visitor keeps the id. PHP also checks a new id for collisions here, and then expects a failure.
-unsafe extern "C" fn validate_sid(_data: Data, id: *mut zend_string) -> c_int {
+unsafe extern "C" fn validate_sid(data: Data, id: *mut zend_string) -> c_int {
     const LIFETIME: &CStr = c"session.gc_maxlifetime";
     // SAFETY: as in `read`. The session extension is the caller, so its setting exists.
     let (id, ttl) = unsafe { (bytes_of(id), ffi::zend_ini_long(LIFETIME.as_ptr(), LIFETIME.count_bytes(), 0)) };
@@ -318,6 +324,17 @@ unsafe extern "C" fn validate_sid(_data: Data, id: *mut zend_string) -> c_int {
         if NEW_ID.get() == Some(xxh3_128(id)) {
             return Ok(false);
         }
-        Ok(host.run_session(async |calls| Ok(session.exists(calls, lifetime(ttl)).await?)) != Ok(Some(false)))
+        // SAFETY: `data` points to NULL or to this handler's pointer, which has no other user during the call.
+        let opened = unsafe { (*data).cast::<OpenSession>().as_mut() };
+        let reads_next = call_of(b"session_start").is_some() && !reads_and_closes();
+        let exists = host.run_session(async |calls| {
+            Ok(match opened {
+                Some(OpenSession(open @ None)) if reads_next => {
+                    open.insert(session).check_id(calls, lifetime(ttl)).await?
+                }
+                _ => session.exists(calls, lifetime(ttl)).await?,
+            })
+        });
+        Ok(exists != Ok(Some(false)))
     })
 }

@@ -56,3 +56,104 @@ fn a_direct_call_that_times_out_is_counted_once() {
     }
     cluster.quit();
 }
+
+const MESSAGES: &str = "ephpm_kv_remote_seconds_count";
+
+/// Code that makes its process connect to the owner of `key`.
+fn connect(key: &str) -> String {
+    format!("for ($i = 0; $i < 20; $i++) {{ ephpm_kv_get_fresh('{key}'); }}")
+}
+
+#[test]
+fn writes_reads_and_locks_need_no_node_on_the_callers_host() {
+    let (mut cluster, node) = with_node_processes();
+    let key = cluster.keys_owned_by("host1", "direct", 1).remove(0);
+    let calls = format!(
+        "$k = '{key}'; $long = str_repeat('x', 9000); $token = ephpm_kv_lock_token();
+        $is = fn ($result) => print (int)($result && !ephpm_kv_degraded());
+        $is(ephpm_kv_set($k, $long)); $is(ephpm_kv_get($k) === $long); $is(ephpm_kv_get_fresh($k) === $long);
+        $is(ephpm_kv_expire($k, 50)); $is(ephpm_kv_pttl($k) > 40000); $is(ephpm_kv_del($k)); $is(!ephpm_kv_exists($k));
+        $is(ephpm_kv_setnx($k, $token, 9)); $is(!ephpm_kv_setnx($k, 'other', 9)); $is(ephpm_kv_cas($k, $token, null));"
+    );
+    poll("answers without the node", Duration::from_secs(60), || {
+        cluster.hosts[0].run(&connect(&key));
+        signal(node, libc::SIGSTOP);
+        let results = cluster.hosts[0].run(&calls);
+        signal(node, libc::SIGCONT);
+        if results == "1111111111" {
+            return Ok(());
+        }
+        // After a timeout, and after a change of owners, writes go through the node for a while.
+        std::thread::sleep(Duration::from_secs(4));
+        Err(results)
+    });
+}
+
+#[test]
+fn a_session_takes_two_messages_and_reads_the_write_of_another_host() {
+    for hosts in [3, 5] {
+        let mut cluster = Cluster::new(hosts);
+        let id = (0..).map(|at| format!("v{at}")).find(|it| cluster.hosts[0].owner(it) == "host2").unwrap();
+        cluster.hosts[0].run(&format!("ephpm_kv_set('session:{{{id}}}', 'n|i:0;', 600);"));
+        let mut writes = 0;
+        poll("two messages", Duration::from_secs(30), || {
+            let mut messages = Vec::new();
+            for (host, step) in [(0, 1), (1, 1), (0, 0), (0, 1)] {
+                let (host, before) = (&mut cluster.hosts[host], writes);
+                let sent = host.metric(MESSAGES);
+                let read = host.run(&format!(
+                    "use_sessions(); ini_set('session.use_strict_mode', '1'); session_id('{id}'); session_start(); $n = $_SESSION['n'];
+                    $_SESSION['n'] += {step}; $_SESSION['cart'] = str_repeat('x', 6000); session_write_close(); echo $n;"
+                ));
+                assert_eq!(read, before.to_string());
+                writes += step;
+                messages.push(host.metric(MESSAGES) - sent);
+            }
+            if messages == [2.0; 4] { Ok(()) } else { Err(format!("{messages:?}")) }
+        });
+    }
+}
+
+#[test]
+fn a_direct_lock_ends_with_its_process() {
+    let (mut cluster, _) = with_node_processes();
+    // The node has taken the second lock off the segment's list when its process ends.
+    for (key, held_ms) in cluster.keys_owned_by("host1", "lock", 2).iter().zip([0, 2_500]) {
+        let take = format!(
+            "echo (int)ephpm_kv_setnx('{key}', ephpm_kv_lock_token(), 600); usleep({held_ms} * 1000); echo (int)ephpm_kv_exists('{key}');"
+        );
+        assert_eq!(cluster.hosts[0].run_in_child(&(connect(key) + &take)), "11");
+        poll("a free lock", Duration::from_secs(10), || {
+            let holder = cluster.hosts[1].run(&format!("echo ephpm_kv_get('{key}');"));
+            if holder.is_empty() { Ok(()) } else { Err(holder) }
+        });
+    }
+}
+
+#[test]
+fn a_direct_read_falls_back_to_a_copy_when_the_owner_is_paused() {
+    let (mut cluster, _) = with_node_processes();
+    let key = cluster.keys_owned_by("host1", "read", 1).remove(0);
+    cluster.hosts[0].run(&format!("ephpm_kv_set('{key}', 'kept'); {}", connect(&key)));
+    cluster.hosts[1].stop();
+    assert_eq!(cluster.hosts[0].run(&format!("echo ephpm_kv_get_fresh('{key}'), (int)ephpm_kv_degraded();")), "kept1");
+}
+
+#[test]
+fn a_large_value_that_a_host_reads_often_is_read_there_until_it_changes() {
+    let mut cluster = Cluster::with(5, |spec| _ = spec.ini.insert("replicas".into(), "1".into()));
+    for letter in ['a', 'b'] {
+        let first = cluster.hosts[1].metric(MESSAGES);
+        cluster.hosts[0].run(&format!(
+            "for ($i = 0; $i < 30; $i++) {{ ephpm_kv_set('page' . $i, str_repeat('{letter}', 20000)); }}"
+        ));
+        let host = &mut cluster.hosts[1];
+        poll("reads without a call", Duration::from_secs(10), || {
+            let before = host.metric(MESSAGES);
+
+            let read = host.run("for ($i = 0; $i < 30; $i++) { echo ephpm_kv_get('page' . $i)[19999] ?? '-'; }");
+            if read == letter.to_string().repeat(30) && host.metric(MESSAGES) == before { Ok(()) } else { Err(read) }
+        });
+        assert!(host.metric(MESSAGES) > first, "this host is a replica of all");
+    }
+}

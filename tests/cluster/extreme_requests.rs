@@ -1,7 +1,7 @@
 //! Makes well-formed requests of every kind, whose fields lie at the ends of their types and ranges.
 
 use bytes::Bytes;
-use kv_net::wire::message::{AppliedIds, Batch, Call, Receipt, Request, SlotRange, Wants};
+use kv_net::wire::message::{AppliedIds, Batch, Call, Confirmation, DirectCalls, Receipt, Request, SlotRange, Wants};
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{
@@ -18,7 +18,7 @@ pub struct Extremes {
 }
 
 impl Extremes {
-    pub const KINDS: usize = 28;
+    pub const KINDS: usize = 32;
 
     pub fn new(seed: u64, names: Vec<String>) -> Self {
         Self { random: seed | 1, names }
@@ -188,7 +188,23 @@ impl Extremes {
             }
             24 => Request::Forget(self.list(|it| it.pick(&["", "host2"]).into())),
             25 => Request::Inspect(self.number(), self.bytes()),
-            26 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
+            26 => {
+                let (first, second) = (self.pick(&[0, 1, 2, 4, 7, 8, 9]), self.pick(&[4, 7, 8, 9]));
+                let mut calls = vec![self.call(first)];
+                calls.extend(self.option(|it| Call { key: calls[0].key.clone(), ..it.call(second) }));
+                let confirmation =
+                    self.pick(&[Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller]);
+                Request::Direct(DirectCalls {
+                    calls,
+                    within_ms: self.number() as u32,
+                    reads_unless: self.option(Self::incarnation),
+                    confirmation,
+                })
+            }
+            27 => Request::Confirm(self.key(), self.bounded()),
+            28 => Request::Allowance,
+            29 => Request::Recall(self.option(|it| (it.key(), it.bounded()))),
+            30 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
             _ => Request::Announce { slots: self.slots(), term: self.bounded() },
         }
     }

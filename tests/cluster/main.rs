@@ -3,6 +3,7 @@
 //! They need the module built with `--features testing`: `make test-module`. Sizes are for a small machine;
 //! `EPHPM_KV_TEST_CALLS` and `EPHPM_KV_TEST_SECONDS` make them larger, `EPHPM_KV_SEED` repeats a run.
 
+mod allowance;
 mod anti_entropy;
 mod bad_host;
 mod bad_network_input;

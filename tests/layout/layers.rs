@@ -10,7 +10,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         &[
             &["health", "lease"],
             &["busy", "caller", "inspect", "peers"],
-            &["replicator", "session"],
+            &["direct", "replicator", "session"],
             &["router", "hinted_handoff"],
             &["ownership"],
             &["node"],

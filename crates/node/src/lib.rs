@@ -1,10 +1,12 @@
 //! The background runtime of a host, and the decisions that PHP threads share with it. Nothing here knows PHP.
 //!
 //! [`run`] starts the parts: `router` decides calls, `ownership` moves slots, `replicator` spreads copies, and
-//! `hinted_handoff` delivers what was counted without an owner. PHP threads run [`caller`], [`session`] and [`inspect`].
+//! `hinted_handoff` delivers what was counted without an owner. PHP threads run [`caller`], [`direct`],
+//! [`session`] and [`inspect`].
 
 mod busy;
 pub mod caller;
+pub mod direct;
 mod health;
 mod hinted_handoff;
 pub mod inspect;

@@ -226,7 +226,26 @@ impl Peers {
         inner.indices = indices;
         inner.view = view;
         drop(inner);
+        self.publish_vouching();
         self.changed.notify_waiters();
+    }
+
+    /// Tells the PHP threads which members this host vouches for. Call it before anything follows from a new view.
+    pub fn publish_vouching(&self) {
+        let (view, now_ms, mut generations) = (self.view(), self.since_boot_ms(), [0; MEMBERS_MAX]);
+        for NodeInfo { node_id, generation, .. } in view.members.iter().map(|member| &member.info) {
+            if let Some(index) = self.index_of(node_id)
+                && view.me().phase == Phase::Ready
+                && self.lease().vouches_for(&view, node_id, *generation, now_ms)
+            {
+                generations[usize::from(index)] = *generation;
+            }
+        }
+        for (word, generation) in self.segment.annex().vouches_for.iter().zip(generations) {
+            if word.load(Ordering::Relaxed) != generation {
+                word.store(generation, Ordering::SeqCst);
+            }
+        }
     }
 
     /// A host that comes back with another segment does not own the slots of the old one.
@@ -450,10 +469,7 @@ impl Peers {
 
     /// Resets the timeout count of the member at `index` after a reply.
     pub fn answered(&self, index: u16) {
-        let cell = self.table().member(index);
-        if cell.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
-            cell.timeouts_in_a_row.store(0, Ordering::Relaxed);
-        }
+        self.table().member(index).note_answer();
     }
 
     /// Pings `node_id`; an answer closes its breaker. Returns whether it answered.

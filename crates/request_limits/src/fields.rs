@@ -31,7 +31,7 @@ impl Display for RateLimit<'_> {
         let used = limit.saturating_sub(remaining).max(1);
         let more_ms = match policy {
             _ if !allowed || retry_ms != 0 => retry_ms,
-            Policy::Fixed => reset_ms,
+            Policy::Fixed | Policy::Allowance => reset_ms,
             Policy::Gcra => {
                 reset_ms.saturating_sub((u128::from(used - 1) * u128::from(window_ms) / u128::from(limit)) as u64)
             }

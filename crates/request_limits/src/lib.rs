@@ -59,7 +59,7 @@ impl RequestLimitSettings {
         });
         let identity = shortened(values.collect::<Vec<_>>().join(&b'|'));
         let mut written = format!("{}/{}", rule.limit, rule.window_ms as f64 / 1_000.0);
-        if rule.policy != Policy::Fixed {
+        if rule.plain().policy != Policy::Fixed {
             written = format!("{written} {}", rule.policy.name());
         }
         let suffix = name.map_or(String::new(), |name| format!(" {name}"));

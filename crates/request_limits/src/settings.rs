@@ -186,7 +186,7 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
             |settings, value| put(&mut settings.limit, limit(value));
         "window", "60", "length of the window in seconds", "0.001 to 315576000",
             |settings, value| put(&mut settings.window_ms, seconds(value));
-        "policy", "fixed", "how requests are counted", "fixed, sliding or gcra",
+        "policy", "fixed", "how requests are counted", "fixed, sliding, gcra or allowance",
             |settings, value| put(&mut settings.policy, policy(value));
         "key", "ip", "what identifies a client", "a list of ip, header:NAME and server:NAME",
             |settings, value| put(&mut settings.key, parts(value));

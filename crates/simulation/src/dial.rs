@@ -127,6 +127,9 @@ impl PeerLink for SimulatedLink {
         inner.id_last += 1;
         let (stream, id) = (inner.stream, inner.id_last);
         let mut bytes = BytesMut::new();
+        if let Request::Direct(_) = request {
+            inner.clock_sender = ClockSender::default();
+        }
         inner.clock_sender.stamp(self.me.time.clock_ms(), &mut bytes);
         encode_request(id, request, &mut bytes);
         let (sender, reply) = oneshot::channel();

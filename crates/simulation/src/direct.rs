@@ -1,24 +1,31 @@
 //! PHP threads that ask owners themselves: what `bridge::direct` does over TCP. They live as long as their host's node here.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
 
-use bytes::BytesMut;
 use kv_net::dataplane::link::{Dialer, LinkTarget, PeerLink};
-use kv_net::wire::codec::encode_unanswered;
-use kv_net::wire::message::{Call, Request, Response, Unanswered};
+
+use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer};
+use kv_node::direct::{self, Callee, Detour};
 use kv_node::internals::Node;
 use kv_node::internals::deadline_of;
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause};
 use kv_store::placement;
-use kv_store::segment::table::MemberCell;
+use kv_store::record::RequestId;
+use kv_store::segment::table::{MemberCell, Table};
+use kv_store::store::Store;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::dial::SimulatedDialer;
-use super::host::{Answers, submit};
+use super::host::{Answers, submit, ticket};
 
 /// Most calls on one connection while some of them are under way: an owner remembers as many.
 const TOGETHER_MAX: usize = 64;
@@ -35,6 +42,7 @@ struct Line {
 /// The connections of a host's threads.
 pub struct Lines {
     dialer: SimulatedDialer,
+    exchanges: u64,
     /// By node id and number.
     lines: Arc<Mutex<BTreeMap<(String, u64), Line>>>,
 }
@@ -42,7 +50,7 @@ pub struct Lines {
 impl Lines {
     /// None yet. `dialer` introduces processes, not the node.
     pub fn new(dialer: SimulatedDialer) -> Self {
-        Self { dialer, lines: Arc::default() }
+        Self { dialer, exchanges: 0, lines: Arc::default() }
     }
 
     /// Asks the owner; every second call travels with others, if it can. What the owner does not decide is the node's to decide,
@@ -65,7 +73,7 @@ impl Lines {
         (line.open, line.made) = (line.open + 1, line.made + 1);
         let link = line.link.clone();
         drop(lines);
-        let of = (node_id, member.origin.load(Ordering::Acquire));
+        let owner = callee(table, index);
         let (node, answers, lines) = (node.clone(), answers.clone(), self.lines.clone());
         let sent_ms = node.store.clock().since_boot_ms();
         let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
@@ -77,10 +85,7 @@ impl Lines {
                 lines.lock().remove(&name);
                 drop(link);
                 let reply = estimate(&node.store, &call);
-                let mut message = BytesMut::new();
-                let told = node.segment.hlc(node.store.clock());
-                encode_unanswered(&Unanswered { call, of, stream, id, sent_ms, told }, &mut message);
-                assert!(node.segment.mailbox().leave(&message), "room for a message");
+                direct::leave_unanswered(&node.store, &owner, &call, RequestId { stream, id }, sent_ms);
                 return answers.lock().push((number, Some(reply)));
             };
             if let Some(line) = lines.lock().get_mut(&name) {
@@ -90,6 +95,36 @@ impl Lines {
             let Response::Reply(reply) = response else { return submit(&node, number, call, &answers) };
             keep_answer(&node.store, &call, &reply);
             answers.lock().push((number, Some(reply)));
+        });
+    }
+
+    /// Sends a thread's request, unless the thread has stopped waiting.
+    pub fn exchange(&mut self, node: &Node, shared: Arc<Mutex<Exchange>>) {
+        let mut exchange = shared.lock();
+        let left_ms = exchange.until_ms.saturating_sub(node.store.clock().now_ms());
+        if let Request::Direct(direct) = &mut exchange.request {
+            direct.within_ms = left_ms as u32;
+        }
+        self.exchanges += 1;
+        // An odd number gets a connection of its own.
+        let name = self.line(
+            &exchange.owner.node_id,
+            self.exchanges << 33 | 1,
+            node.segment.table().member(exchange.owner.index),
+        );
+        let link = self.lines.lock()[&name].link.clone();
+        let Some(Ok(in_flight)) = (left_ms != 0).then(|| link.call(&exchange.request)) else {
+            return exchange.response = Some(Err(NotApplied(Cause::Disconnected)));
+        };
+        exchange.sent_as = Some(RequestId { stream: in_flight.stream, id: in_flight.id });
+        let (line, lines, shared, router) =
+            (self.lines.lock().remove(&name), self.lines.clone(), shared.clone(), node.router.clone());
+        tokio::spawn(async move {
+            let answer = timeout_at(Instant::now() + Duration::from_millis(left_ms), in_flight.answer());
+            if let Ok(response) = router.while_open(answer).await {
+                shared.lock().response = Some(response);
+                lines.lock().extend(line.map(|line| (name, line)));
+            }
         });
     }
 
@@ -109,4 +144,47 @@ impl Lines {
         lines.insert(name.clone(), Line { generation, link, open: 0, made: 0 });
         name
     }
+}
+
+fn callee(table: &Table, index: u16) -> Callee {
+    let member = table.member(index);
+    let [origin, generation] = [&member.origin, &member.generation].map(|word| word.load(Ordering::Acquire));
+    Callee { index, node_id: member.node_id.get(), origin, generation }
+}
+
+/// A request of a thread to an owner, and what has become of it.
+pub struct Exchange {
+    owner: Callee,
+    request: Request,
+    until_ms: u64,
+    sent_as: Option<RequestId>,
+    response: Option<CallResult<Response>>,
+}
+
+/// The requests that the threads of a machine have begun.
+pub type Outbox = Arc<Mutex<Vec<Arc<Mutex<Exchange>>>>>;
+
+/// Runs the real steps of direct calls. Its thread polls it, so it stands still with that thread.
+pub async fn ask(store: Store, outbox: Outbox, calls: DirectCalls, timeout_ms: u64) -> Result<Vec<Reply>, Detour> {
+    let (table, clock) = (store.segment().table(), store.clock());
+    let index = direct_owner(table, placement::slot(calls.calls[0].key.as_key().name));
+    let index =
+        index.filter(|_| calls.calls.iter().all(|call| direct::is_possible(&store, call))).ok_or(Detour::Node)?;
+    let (owner, until_ms) = (callee(table, index), clock.now_ms() + deadline_of(timeout_ms).as_millis() as u64);
+    let send = |request| {
+        let exchange =
+            Arc::new(Mutex::new(Exchange { owner: owner.clone(), request, until_ms, sent_as: None, response: None }));
+        outbox.lock().push(exchange.clone());
+        let mut seen_ms = clock.now_ms();
+        poll_fn(move |_| {
+            let Exchange { sent_as, response, .. } = &mut *exchange.lock();
+            // A real connection measures how long a reply has waited for its paused thread.
+            let waited_ms = clock.now_ms() - std::mem::replace(&mut seen_ms, clock.now_ms());
+            response.iter_mut().flatten().for_each(|response| response.shorten_ttls(waited_ms));
+            let timeout = if sent_as.is_some() { Unknown(Cause::TimedOut) } else { NotApplied(Cause::TimedOut) };
+            let result = response.take().or((clock.now_ms() >= until_ms).then_some(Err(timeout)));
+            result.map_or(Poll::Pending, |result| Poll::Ready((sent_as.unwrap_or(ticket(0)), result)))
+        })
+    };
+    direct::ask(&store, &owner, calls, send).await
 }

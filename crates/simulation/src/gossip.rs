@@ -199,7 +199,9 @@ impl Gossips {
         let silent: Vec<HostIndex> = silent.into_iter().filter(|other| !live.contains(other)).collect();
         // As the product greets its seeds.
         let eager = live.is_empty() || talker.said.lock().phase == Phase::Joining;
-        let greeted = (0..self.seeds).filter(|seed| eager && silent.contains(seed));
+        let seeds: Vec<HostIndex> = (0..self.seeds).filter(|seed| silent.contains(seed)).collect();
+        let count = if eager { seeds.len() } else { seeds.len().min(1) };
+        let greeted = (0..count).map(|offset| seeds[((now / self.interval_ms) as usize + offset) % seeds.len()]);
         if !silent.is_empty() && (live.is_empty() || self.random.chance(20)) {
             live.push(*self.random.pick(&silent));
         }

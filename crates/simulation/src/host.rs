@@ -30,7 +30,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
 use super::dial::{SimulatedDialer, State, Time, address_of};
-use super::direct::Lines;
+use super::direct::{Lines, Outbox};
 use super::gossip::{Gossips, SimulatedHandle};
 use super::injection::{FaultyHandler, Injection};
 use super::network::{Arrival, At, ConnId, HostIndex, Life, Network, Packet, Way};
@@ -46,6 +46,7 @@ pub struct Machine {
     pub segment: Arc<Segment>,
     /// What PHP threads work on.
     pub store: Store,
+    pub outbox: Outbox,
     hand: Arc<AtomicU64>,
     /// What the machine's clock shows at the simulation's zero.
     base_ms: u64,
@@ -77,6 +78,7 @@ pub struct Process {
     /// The same for sessions that are to be reconciled.
     pub to_reconcile: Vec<(u64, KeyBuf)>,
     lines: Lines,
+    outbox: Outbox,
     pub answers: Answers,
     /// It does not run until then.
     pub stopped_until: Option<u64>,
@@ -118,7 +120,7 @@ impl Machine {
         let (clock, hand) = Clock::manual(base_ms + now);
         let options = StoreOptions { clustered: true, value_max: 1 << 20 };
         let store = Store::open(segment.clone(), clock, options);
-        Self { segment, store, hand, base_ms }
+        Self { segment, store, hand, outbox: Outbox::default(), base_ms }
     }
 
     /// Its coarse clock.
@@ -230,6 +232,7 @@ impl Host {
             to_reconcile: Vec::new(),
             lines,
             answers: Arc::default(),
+            outbox: machine.outbox.clone(),
             stopped_until: None,
             leaving: None,
             left_at: None,
@@ -292,7 +295,8 @@ impl Host {
 
 impl Process {
     fn run(&mut self, now: u64, end: u64, arrivals: Vec<Arrival>, world: &World) {
-        let Self { runtime, time, node, handler, dialled, served, inbox, to_reconcile, lines, answers, .. } = self;
+        let Self { runtime, time, node, handler, dialled, served, inbox, to_reconcile, lines, outbox, answers, .. } =
+            self;
         let (time, calls) = (*time, std::mem::take(inbox));
         runtime.block_on(async {
             let behind = time.at(now).saturating_duration_since(Instant::now());
@@ -306,6 +310,7 @@ impl Process {
             for (number, call, direct) in calls {
                 if direct { lines.ask(node, number, call, answers) } else { submit(node, number, call, answers) }
             }
+            outbox.lock().drain(..).for_each(|exchange| lines.exchange(node, exchange));
             for (number, key) in to_reconcile.drain(..) {
                 let answers = answers.clone();
                 let reconciled =

@@ -54,6 +54,8 @@ pub enum Injection {
     RewindCounter,
     /// An owner answers a set with the news that its caller owns the slot.
     RedirectToCaller,
+    /// A host answers the recall of a key, and goes on allowing hits.
+    IgnoreRecall,
 }
 
 /// The real handler behind the notes and the fault.
@@ -127,7 +129,7 @@ impl FaultyHandler {
             (Injection::StaleCopy | Injection::Resurrect, Request::Replicate(batch)) => {
                 Ok(Request::Replicate(self.exchange(batch)))
             }
-            (Injection::DropUndo, Request::Undo(..)) => {
+            (Injection::DropUndo, Request::Undo(..)) | (Injection::IgnoreRecall, Request::Recall(Some(_))) => {
                 self.played();
                 Err(Box::new(Response::Done))
             }

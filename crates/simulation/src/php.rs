@@ -1,20 +1,25 @@
 //! PHP threads: one call after the other, decided as `bridge::host` decides.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, Reply};
+use kv_net::wire::message::{Call, DirectCalls, Reply};
 use kv_node::caller::{
     Route, abandon, amount, apply_degraded, estimate, has_moved, role_of_write, route_call, still_holds_lease,
     timeout_ms_of,
 };
+use kv_node::direct::Detour;
+use kv_store::config::Config;
 use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::record::KeyBuf;
 use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole};
 use parking_lot::Mutex;
 
+use super::direct;
 use super::history::{Counted, How, KeyUse, OwnerLog, Record, Ret, Use};
 use super::host::{Host, Machine, ticket};
 use super::injection::Injection;
@@ -33,6 +38,11 @@ enum Doing {
         holds_lease: bool,
         until: u64,
     },
+    /// It asks the owner itself.
+    Asking {
+        record: usize,
+        steps: Pin<Box<dyn Future<Output = Result<Vec<Reply>, Detour>>>>,
+    },
     /// It waits for the node.
     Waiting {
         record: usize,
@@ -44,6 +54,8 @@ enum Doing {
 /// One thread of one host.
 pub struct Thread {
     pub place: HostIndex,
+    /// Its next write goes straight to the owner, if it can.
+    pub is_direct: bool,
     doing: Doing,
     next_at: u64,
     pace_ms: u64,
@@ -74,7 +86,7 @@ pub struct Workload {
 impl Thread {
     pub fn new(place: HostIndex, pace_ms: u64, mut random: Random) -> Self {
         let next_at = random.between(0, 2 * pace_ms);
-        Self { place, doing: Doing::Nothing, next_at, pace_ms, random }
+        Self { place, is_direct: false, doing: Doing::Nothing, next_at, pace_ms, random }
     }
 
     /// Whether a call of it is under way.
@@ -103,13 +115,14 @@ impl Thread {
                     Some(Some(reply)) => self.answered(now, record, How::Asked, &reply, machine, workload),
                     Some(None) => self.not_taken(now, record, machine, workload),
                     None if now >= deadline => {
-                        abandon(&machine.segment, ticket(number), &workload.call(record));
+                        abandon(&machine.store, &Config::default(), ticket(number), &workload.call(record));
                         let reply = estimate(&machine.store, &workload.call(record));
                         self.answered(now, record, How::Undecided, &reply, machine, workload);
                     }
                     None => {}
                 }
             }
+            Doing::Asking { .. } => self.go_on_asking(now, host, workload),
             Doing::Stopped { .. } => {}
         }
     }
@@ -133,6 +146,7 @@ impl Thread {
 
     fn begin(&mut self, now: u64, host: &mut Host, workload: &mut Workload) {
         if let Some((key, op)) = workload.choose(now, &mut self.random) {
+            self.is_direct = !workload.records.len().is_multiple_of(4);
             self.call(now, key, op, host, workload);
         }
     }
@@ -163,7 +177,30 @@ impl Thread {
                 let reply = Reply { outcome: Outcome::Values(vec![Ok(0)]), state: None, degraded: true };
                 self.finish(now, record, How::Inline, &reply, workload);
             }
+            Route::Node if self.is_direct && !matches!(workload.records[record].op, Op::Incr { .. }) => {
+                let call = workload.call(record);
+                let timeout_ms = timeout_ms_of(&Config::default(), &call);
+                let steps = Box::pin(direct::ask(
+                    machine.store.clone(),
+                    machine.outbox.clone(),
+                    DirectCalls::new(vec![call]),
+                    timeout_ms,
+                ));
+                self.doing = Doing::Asking { record, steps };
+                self.go_on_asking(now, host, workload);
+            }
             Route::Node => self.ask(now, record, host, workload),
+        }
+    }
+
+    fn go_on_asking(&mut self, now: u64, host: &mut Host, workload: &mut Workload) {
+        let (Doing::Asking { record, steps }, Some(machine)) = (&mut self.doing, &host.machine) else { return };
+        match (*record, steps.as_mut().poll(&mut Context::from_waker(Waker::noop()))) {
+            (record, Poll::Ready(Ok(replies))) => {
+                self.answered(now, record, How::Asked, &replies[0], machine, workload)
+            }
+            (record, Poll::Ready(Err(_))) => self.ask(now, record, host, workload),
+            (_, Poll::Pending) => {}
         }
     }
 

@@ -25,6 +25,7 @@ use super::random::Random;
 use super::trace::Trace;
 use super::visitors::Visitor;
 
+mod allowance;
 mod deploys;
 mod restarts;
 mod scenes;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, Reply, Request};
+use kv_net::wire::message::{Call, DirectCalls, Reply, Request};
 use kv_node::caller::{self, ReadRoute, apply_degraded, estimate, role_of_write};
 use kv_node::session::{Opening, Session, SessionHost};
 use kv_store::config::Config;
@@ -20,6 +20,7 @@ use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Op, Outcome, Store};
 
+use super::direct::{self, Outbox};
 use super::host::{Host, ticket};
 use super::injection::Injection;
 use super::network::{HostIndex, Life};
@@ -69,6 +70,8 @@ struct Running {
 /// The PHP thread of a request. It decides as `bridge::host` does.
 struct Thread {
     store: Store,
+    /// Set if it asks owners itself.
+    outbox: Option<Outbox>,
     config: Config,
     now: Cell<u64>,
     degraded: Cell<bool>,
@@ -111,6 +114,7 @@ impl Visitor {
         };
         let thread = Rc::new(Thread {
             store: machine.store.clone(),
+            outbox: (self.visits.len() % 4 != 2).then(|| machine.outbox.clone()),
             config: config.clone(),
             now: Cell::new(now),
             degraded: Cell::default(),
@@ -176,7 +180,7 @@ impl Thread {
             let writes = read.map_or(0, |data| data.writes) + 1;
             self.visit.borrow_mut().wrote = Some(Data { writes, request });
             let text = format!("{writes} {request} {}", "x".repeat(padding));
-            if session.write(&*self, text.as_bytes(), TTL_MS).await.is_err() {
+            if session.write_then(&*self, text.as_bytes(), TTL_MS, closes && request % 5 != 4).await.is_err() {
                 self.visit.borrow_mut().wrote = None;
             }
         }
@@ -202,7 +206,7 @@ impl Thread {
         let reply = match self.ask(Request::Call(call.clone())).await {
             Some(reply) => reply.unwrap_or_else(|| apply_degraded(&self.store, call)),
             None => {
-                caller::abandon(self.store.segment(), ticket(self.number.get()), call);
+                caller::abandon(&self.store, &self.config, ticket(self.number.get()), call);
                 estimate(&self.store, call)
             }
         };
@@ -217,7 +221,10 @@ impl Thread {
                 self.degraded.set(!holds_lease);
                 self.store.execute(call.key.as_key(), &call.op, role_of_write(role, holds_lease))
             }
-            _ => self.ask_node(&call).await.outcome,
+            _ => match self.ask_directly(DirectCalls::new(vec![call.clone()])).await {
+                Some(mut replies) => replies.remove(0).outcome,
+                None => self.ask_node(&call).await.outcome,
+            },
         };
         if let Outcome::Refused(refusal) = outcome { Err(refusal) } else { Ok(outcome == Outcome::Done(true)) }
     }
@@ -252,6 +259,17 @@ impl SessionHost for Thread {
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let state = self.get_state(key).await?;
         Ok(state.and_then(|state| if let Body::Bytes(bytes) = state.body { Some(bytes) } else { None }))
+    }
+
+    async fn get_fresh(&self, _: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        unreachable!("every visitor locks its session")
+    }
+
+    async fn ask_directly(&self, calls: DirectCalls) -> Option<Vec<Reply>> {
+        let replies =
+            direct::ask(self.store.clone(), self.outbox.clone()?, calls, self.config.timeout_ms).await.ok()?;
+        self.degraded.set(replies.last()?.degraded);
+        Some(replies)
     }
 
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {

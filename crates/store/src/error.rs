@@ -27,6 +27,10 @@ pub enum Refusal {
     /// Something has overwritten the host segment.
     #[error("the host's shared memory is damaged: reload PHP")]
     Damaged,
+    /// The owner of a limit must recall the other hosts' allowances before it decides. Its node does that, so no script
+    /// gets this refusal.
+    #[error("the limit is reserved for other hosts")]
+    Reserved,
 }
 
 impl Refusal {

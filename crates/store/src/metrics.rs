@@ -115,8 +115,8 @@ pub struct Metrics {
     pub lock_recoveries: AtomicU64,
     /// `ephpm_kv_values_lost_total`
     pub values_lost: AtomicU64,
-    /// Allowed and rejected hits, indexed by policy.
-    limits: [[AtomicU64; DECISIONS.len()]; Policy::ALL.len()],
+    /// Allowed and rejected hits, indexed by policy. Those of "allowance" are in the annex.
+    pub(crate) limits: [[AtomicU64; DECISIONS.len()]; Policy::Allowance as usize],
     /// `ephpm_ratelimit_local_rejections_total`
     pub local_rejections: AtomicU64,
     /// `ephpm_ratelimit_degraded_windows_total`
@@ -174,6 +174,8 @@ pub struct Gauges {
     pub lost_keys: u64,
     /// How often this host was ejected.
     pub ejections: u64,
+    /// By policy: the allowed and the rejected hits.
+    pub decisions: [[u64; 2]; Policy::ALL.len()],
     /// Live members in the view.
     pub members: u64,
     /// Shares that no owner has acknowledged.
@@ -234,16 +236,6 @@ impl Metrics {
         self.refused[plane as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Counts a decision of a rate limit.
-    pub fn decide(&self, policy: Policy, allowed: bool) {
-        self.limits[policy as usize][usize::from(!allowed)].fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Hits that limits have refused, so far.
-    pub fn rejected(&self) -> u64 {
-        self.limits.iter().map(|decisions| decisions[1].load(Ordering::Relaxed)).sum()
-    }
-
     /// The Prometheus text exposition (version 0.0.4).
     pub fn render(&self, gauges: Gauges) -> String {
         let mut out = String::with_capacity(4096);
@@ -287,10 +279,10 @@ impl Metrics {
             let _ = writeln!(out, "ephpm_kv_refused_total{{plane=\"{plane}\"}} {}", load(cell));
         }
         header(&mut out, "ephpm_ratelimit_decisions_total", "counter", "Decisions of rate limits.");
-        for (policy, decisions) in Policy::ALL.iter().zip(&self.limits) {
-            for (cell, decision) in decisions.iter().zip(DECISIONS) {
+        for (policy, decisions) in Policy::ALL.iter().zip(gauges.decisions) {
+            for (count, decision) in decisions.iter().zip(DECISIONS) {
                 let labels = format!("policy=\"{}\",decision=\"{decision}\"", policy.name());
-                let _ = writeln!(out, "ephpm_ratelimit_decisions_total{{{labels}}} {}", load(cell));
+                let _ = writeln!(out, "ephpm_ratelimit_decisions_total{{{labels}}} {count}");
             }
         }
         let seconds = gauges.replication_lag_ms as f64 / 1e3;

@@ -18,15 +18,17 @@ pub enum Policy {
     Sliding = 1,
     /// The generic cell rate algorithm (ITU-T I.371): one hit is refilled every `window / limit`, up to `limit`.
     Gcra = 2,
+    /// A fixed window in which each host may allow a few hits without asking the owner.
+    Allowance = 3,
 }
 
 impl Policy {
     /// Every policy, in the order of its numbers.
-    pub const ALL: [Self; 3] = [Self::Fixed, Self::Sliding, Self::Gcra];
+    pub const ALL: [Self; 4] = [Self::Fixed, Self::Sliding, Self::Gcra, Self::Allowance];
 
     /// The name that scripts use.
     pub fn name(self) -> &'static str {
-        ["fixed", "sliding", "gcra"][self as usize]
+        ["fixed", "sliding", "gcra", "allowance"][self as usize]
     }
 
     /// The policy of a name.
@@ -36,7 +38,7 @@ impl Policy {
 
     /// Whether hits counted without the owner are summed later. The other policies keep only one host's state.
     pub fn adds_up(self) -> bool {
-        self == Self::Fixed
+        matches!(self, Self::Fixed | Self::Allowance)
     }
 
     /// The policy of a number on the wire.
@@ -77,6 +79,9 @@ pub struct Hit {
 impl Hit {
     /// Gives the rule a count on its key, and counts nothing. Release 0.2.0 takes it for a peek.
     pub const ADD_RULE: Self = Self { cost: 0, counts: false };
+
+    /// Changes nothing. Its decision says how much room there is, and for how long.
+    pub const LOOK: Self = Self { cost: 0, counts: true };
 }
 
 /// The result of a hit. Times are milliseconds.
@@ -136,6 +141,24 @@ fn parts_over(amount: u128, by: u128, of: u64) -> u64 {
 }
 
 impl Rule {
+    /// The rule by which the hits are counted. That of "allowance" is the fixed window.
+    pub fn plain(self) -> Self {
+        Self { policy: if self.policy == Policy::Allowance { Policy::Fixed } else { self.policy }, ..self }
+    }
+
+    /// The hits that each of so many `hosts` may have allowed and not reported. It is 0 if the reserve would be more than a
+    /// quarter of the limit.
+    pub fn allowance(&self, hosts: u16) -> u64 {
+        let (hosts, others) = (u64::from(hosts.max(1)), u64::from(hosts.saturating_sub(1)));
+        let hits = (self.limit / (10 * hosts)).clamp(1, 8);
+        if others != 0 && 4 * hits * others <= self.limit { hits } else { 0 }
+    }
+
+    /// The part of the limit that the owner keeps for the allowances of the other hosts.
+    pub fn reserve(&self, hosts: u16) -> u64 {
+        self.allowance(hosts) * u64::from(hosts.saturating_sub(1))
+    }
+
     fn refuse(&self, hit: Hit, remaining: u64, reset_ms: u64, retry_ms: impl FnOnce() -> u64) -> Decision {
         let never = hit.cost.unsigned_abs() > self.limit;
         Decision { allowed: false, remaining, reset_ms, retry_ms: if never { self.window_ms } else { retry_ms() } }
@@ -162,7 +185,7 @@ impl Rule {
     /// returns the new state; `None`: unchanged.
     pub fn weigh(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
         match self.policy {
-            Policy::Fixed => self.decide_fixed(hit, held),
+            Policy::Fixed | Policy::Allowance => self.decide_fixed(hit, held),
             Policy::Sliding => self.decide_sliding(hit, held),
             Policy::Gcra => self.decide_gcra(hit, held),
         }

@@ -263,7 +263,7 @@ pub struct Limited {
 impl Limited {
     /// Whether one of `others` has this key, and another policy or window.
     pub fn shares_key(&self, others: &[Self]) -> bool {
-        let count_of = |call: &Self| (call.rule.policy, call.rule.window_ms);
+        let count_of = |call: &Self| (call.rule.plain().policy, call.rule.window_ms);
         others.iter().any(|other| count_of(other) != count_of(self) && other.key == self.key)
     }
 }

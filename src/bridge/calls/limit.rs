@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_node::caller::{Route, Why, role_of_hit};
+use kv_node::caller::{Route, Why, role_of_hit, spend_allowance};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::placement;
@@ -113,7 +113,7 @@ impl SegmentAccess {
     }
 
     fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
-        self.segment.metrics().decide(rule.policy, decision.allowed);
+        self.segment.decisions(rule.policy)[usize::from(!decision.allowed)].fetch_add(1, Ordering::Relaxed);
         if !decision.allowed {
             self.segment.annex().refusals.record(key, rule, decision, self.store.clock().now_ms());
         }
@@ -126,16 +126,25 @@ impl SegmentAccess {
                 let role = role_of_hit(rule, role, holds_lease);
                 self.sweep();
                 let decision = self.store.limit(key, rule, hit, role);
+                if decision == Err(Refusal::Reserved) {
+                    return self.ask_limit(key, rule, hit, None);
+                }
                 self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decision
             }
-            Route::Node => match self.store.denied(key, rule, hit) {
+            Route::Node => match self
+                .store
+                .denied(key, rule, hit)
+                .or_else(|ask| spend_allowance(&self.store, &self.config, key, rule, hit).ok_or(ask))
+            {
                 Ok(decision) => {
                     self.record(Some(key), OpKind::Limit, true);
-                    self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
+                    if !decision.allowed {
+                        self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
+                    }
                     Ok(decision)
                 }
-                Err(ask) => self.ask_limit(key, rule, hit, ask),
+                Err(ask) => self.ask_limit(key, rule, hit, Some(ask)),
             },
         }
     }
@@ -143,26 +152,26 @@ impl SegmentAccess {
     /// Decides hits on keys of one slot.
     fn limit_slot(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
         let key = calls[0].key.as_key();
-        match self.route(key) {
-            Route::Here(role, holds_lease) => {
-                let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
+        if let Route::Here(role, holds_lease) = self.route(key) {
+            let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
+            if decisions != Err(Refusal::Reserved) {
                 self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
-                decisions
+                return decisions;
             }
-            Route::Node => match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {
-                Outcome::DecidedAll(decisions) if decisions.len() == calls.len() => Ok(decisions),
-                Outcome::Refused(refusal) => Err(refusal),
-                _ => Err(Refusal::NoOwner),
-            },
+        }
+        match self.ask(key, Op::LimitAll(calls.to_vec())).outcome {
+            Outcome::DecidedAll(decisions) if decisions.len() == calls.len() => Ok(decisions),
+            Outcome::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::NoOwner),
         }
     }
 
     /// Has the owner decide a hit, and remembers a no.
-    fn ask_limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, ask: Ask) -> Result<Decision, Refusal> {
+    fn ask_limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, ask: Option<Ask>) -> Result<Decision, Refusal> {
         let reply = self.ask(key, Op::Limit { rule: *rule, hit });
         match reply.outcome {
             Outcome::Decided(decision) => {
-                if !decision.allowed && !reply.degraded {
+                if let Some(ask) = ask.filter(|_| !decision.allowed && !reply.degraded) {
                     let most_ms = if self.segment.table().is_complete() { DENIED_MS } else { DENIED_UNHEARD_MS };
                     self.store.remember_denied(ask, key, rule, hit, &decision, most_ms);
                 } else if hit.cost < 0 {

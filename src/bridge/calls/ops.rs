@@ -16,7 +16,7 @@ use kv_store::kind::Kind;
 use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement;
 use kv_store::reason::Reason;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
@@ -463,6 +463,9 @@ impl SegmentAccess {
         if done.is_ok() && self.has_moved(key, role) {
             return asked(self.ask(key, op()), Some(done?));
         }
+        if self.clustered && holds_lease && done.is_ok() && kind.is_urgent_for(key) {
+            self.segment.ring_for_write();
+        }
         self.record(Some(key), kind, holds_lease && self.still_holds_lease(key, role));
         done
     }
@@ -501,15 +504,29 @@ impl SegmentAccess {
             Some(follower) => follower.backlog.apply(&self.store, &call),
             None => self.ask_owner(&call, begun, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
         };
+        self.record_reply(&call, &reply, deadline);
+        if let (Op::Get { .. }, Some(state @ State { body: Body::Bytes(bytes), .. })) = (&call.op, &reply.state)
+            && !reply.degraded
+            && bytes.len() > self.config.small_value_max as usize
+        {
+            self.store.keep_if_read_often(&KeyState { key: call.key, state: state.clone() });
+        }
+        reply
+    }
+
+    /// Counts a call that another process has answered, or should have answered by `deadline`.
+    pub(crate) fn record_reply(&self, call: &Call, reply: &Reply, deadline: Instant) {
         if reply.degraded {
-            self.explain(Some(key.name), Instant::now() >= node_deadline(deadline, self.config.timeout_ms));
+            self.explain(
+                Some(call.key.as_key().name),
+                Instant::now() >= node_deadline(deadline, self.config.timeout_ms),
+            );
         }
         thread_stats::record(
             self.segment.metrics(),
             call.op.kind(),
             if reply.degraded { Path::Degraded } else { Path::Remote },
         );
-        reply
     }
 
     /// Asks the node, and answers for it when it cannot.
@@ -521,11 +538,13 @@ impl SegmentAccess {
                 let asked =
                     channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
                 if matches!(asked, Err(Unknown(Cause::TimedOut))) {
-                    abandon(&self.segment, ticket, call);
+                    abandon(&self.store, &self.config, ticket, call);
                 }
                 asked
             }
-            None => match self.socket.ask(&Request::Call(call.clone()), deadline) {
+            None => match self.socket.ask_or(&Request::Call(call.clone()), deadline, |ticket| {
+                abandon(&self.store, &self.config, ticket, call)
+            }) {
                 Ok(Response::Reply(reply)) => Ok(reply),
                 // The node is ending: it has decided nothing.
                 Ok(_) => Err(NotApplied(Cause::Rejected)),

@@ -1,10 +1,9 @@
 //! Runs the steps of a session in a PHP thread, and names the holders of scripts' own locks.
 
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_net::wire::message::Request;
+use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::session::{Session, SessionHost, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
@@ -13,6 +12,7 @@ use kv_store::segment::holder::Holder;
 use kv_store::store::{Store, Value};
 
 use crate::bridge::host::{Host, SegmentAccess};
+use crate::bridge::transport::direct::run_blocking;
 
 /// The calls of a session as a PHP thread makes them: each blocks until it has its answer.
 pub struct BlockingCalls<'a> {
@@ -27,10 +27,7 @@ impl Host {
         steps: impl AsyncFnOnce(&BlockingCalls<'_>) -> Result<T, SessionRefusal>,
     ) -> Result<T, SessionRefusal> {
         let calls = BlockingCalls { host: self, access: self.access()? };
-        match std::pin::pin!(steps(&calls)).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(result) => result,
-            Poll::Pending => unreachable!("every call blocks"),
-        }
+        run_blocking(steps(&calls))
     }
 
     /// Reads at the key's owner. During a fault it asks the other members for a session, too.
@@ -96,6 +93,18 @@ impl SessionHost for BlockingCalls<'_> {
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         self.host.get(key, bytes_of)
+    }
+
+    async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        self.host.read(key, true, bytes_of)
+    }
+
+    async fn ask_directly(&self, direct: DirectCalls) -> Option<Vec<Reply>> {
+        let (access, begun, calls) = (self.access, Instant::now(), direct.calls.clone());
+        let deadline = begun + Duration::from_millis(access.config.timeout_ms);
+        let replies = access.ask_directly(direct, begun, deadline).ok()?;
+        calls.iter().zip(&replies).for_each(|(call, reply)| access.record_reply(call, reply, deadline));
+        Some(replies)
     }
 
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {

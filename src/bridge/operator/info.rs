@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use kv_store::kind::Kind;
 use kv_store::metrics::{Gauges, KindUsage};
 use kv_store::placement;
+use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
 use kv_store::segment::table::{NodeState, Owner, SLOTS};
 
@@ -179,6 +180,8 @@ impl Host {
             memory_total_bytes: stats.bytes_total,
             dropped: access.segment.annex().dropped(),
             lost_keys: access.segment.annex().lost_keys.load(Ordering::Relaxed),
+            decisions: Policy::ALL
+                .map(|it| access.segment.decisions(it).each_ref().map(|count| count.load(Ordering::Relaxed))),
             ejections: access.segment.annex().ejections.load(Ordering::Relaxed),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),

@@ -83,7 +83,7 @@ struct CombinedRequest {
 
 impl SegmentAccess {
     /// Has the owner at the other end of `connection` decide `call`. Another thread may ask for this one, or this one for
-    /// others. Requests have to fit into [`REQUEST_MAX`]. If the result is unknown, `sent` gets the request's id.
+    /// others. If the result is unknown, `sent` gets the request's id.
     pub(crate) fn ask_together(
         &self,
         caller: Option<&CellGuard<'_>>,
@@ -101,12 +101,12 @@ impl SegmentAccess {
         let mut request = BytesMut::new();
         encode_request(0, &Request::Call(call.clone()), &mut request);
         if request.len() > REQUEST_MAX {
-            return Err(NotApplied(Cause::TooLarge));
+            return self.ask_alone(connection, call, sent, until);
         }
         let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
         let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
         let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
-        caller.ask(connection.of.1, now_ms + left_ms, &request);
+        caller.ask(connection.owner.origin, now_ms + left_ms, &request);
         spinner.gather(calls, caller);
         // A thread with little time left does not send for others, which may have more.
         let in_time = until.saturating_duration_since(spinner.now) > until.saturating_duration_since(begun) / 2;
@@ -165,7 +165,9 @@ impl SegmentAccess {
     fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Instant) {
         let (calls, started) = (self.segment.calls(), Instant::now());
         let mut frames = Vec::new();
-        caller.take(connection.of.1, self.store.clock().now_ms(), |ticket, request| join(&mut frames, ticket, request));
+        caller.take(connection.owner.origin, self.store.clock().now_ms(), |ticket, request| {
+            join(&mut frames, ticket, request)
+        });
         let (stream, mut id) = (connection.blocking.stream(), connection.blocking.id_last());
         frames.retain_mut(|frame| {
             let wanted = frame.name(calls, stream, id + 1);

@@ -3,19 +3,20 @@
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use kv_net::dataplane::Limits;
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
-use kv_net::wire::codec::encode_unanswered;
-use kv_net::wire::hello::LocalHello;
-use kv_net::wire::message::{Call, Reply, Unanswered};
-use kv_node::caller::{amount, direct_owner, estimate, keep_answer};
+use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
+use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
+use kv_node::caller::{direct_owner, estimate, keep_answer};
+use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS};
 use kv_node::{seals_of, settings_of};
-use kv_store::metrics::Lost;
+use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
 use kv_store::record::RequestId;
+use kv_store::segment::calls::CellGuard;
 use kv_store::segment::table::{MemberCell, Table};
 use kv_store::store::Op;
 
@@ -35,9 +36,6 @@ const CONNECT_PART: u32 = 4;
 
 /// Most connections of one process, however many threads it has: PHP needs descriptors, too.
 const LINKS_MAX: usize = 128;
-
-/// Longest key for a direct call, with its namespace. An unanswered call must fit into the node's mailbox.
-const KEY_MAX: usize = 128;
 
 thread_local! {
     static LINKS: RefCell<Option<OfProcess<DirectLinks>>> = const { RefCell::new(None) };
@@ -68,8 +66,7 @@ struct DirectLink {
 /// To one owner.
 pub(crate) struct OwnerConnection {
     pub(crate) blocking: Blocking,
-    /// The node id and the origin of the owner.
-    pub(crate) of: (String, u64),
+    pub(crate) owner: Callee,
     /// The thread's last cell, which is probably still free.
     pub(crate) cell: usize,
 }
@@ -84,65 +81,123 @@ impl SegmentAccess {
     /// Has the owner decide `call`, which has just `begun`, if this thread may ask it. `None`: nothing was applied, the
     /// node is to be asked.
     pub(crate) fn ask_owner(&self, call: &Call, begun: Instant, deadline: Instant) -> Option<Reply> {
+        if matches!(call.op, Op::Incr { .. } | Op::Limit { .. } | Op::LimitAll(_)) {
+            return self.with_connection(std::slice::from_ref(call), begun, deadline, |connection, cell| {
+                self.count_on(connection, cell, call, deadline)
+            });
+        }
+        let direct = DirectCalls::new(vec![call.clone()]);
+        let for_others = (deadline - begun) / PART_FOR_OTHERS;
+        let is_read = matches!(call.op, Op::Get { .. });
+        match self.ask_directly(direct.clone(), begun, if is_read { deadline - for_others } else { deadline }) {
+            Ok(mut replies) => replies.pop(),
+            Err(Detour::Node) => None,
+            Err(Detour::Replicas) => {
+                let direct = DirectCalls { within_ms: for_others.as_millis() as u32, ..direct };
+                match self.socket.ask(&Request::Direct(direct), deadline) {
+                    Ok(Response::Reply(reply)) => Some(reply),
+                    _ => Some(Reply { state: None, ..estimate(&self.store, call) }),
+                }
+            }
+        }
+    }
+
+    /// Has the owner decide calls that are no increments or hits.
+    pub(crate) fn ask_directly(
+        &self,
+        direct: DirectCalls,
+        begun: Instant,
+        deadline: Instant,
+    ) -> Result<Vec<Reply>, Detour> {
+        let until = node_deadline(deadline, self.config.timeout_ms);
+        let asked = self.with_connection(
+            &direct.calls.clone(),
+            begun,
+            deadline,
+            |OwnerConnection { blocking, owner, .. }, _| {
+                if blocking.version() < DIRECT_SINCE {
+                    return None;
+                }
+                let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
+                let send = |request| {
+                    blocking.stamp_next();
+                    let response = blocking.call(&request, until);
+                    match response {
+                        Ok(Response::Direct(_)) => {
+                            self.segment.table().member(owner.index).note_answer();
+                            self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+                        }
+                        Err(Unknown(_)) => blocking.give_up(),
+                        _ => {}
+                    }
+                    std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
+                };
+                Some(run_blocking(direct::ask(&self.store, owner, DirectCalls { within_ms, ..direct }, send)))
+            },
+        );
+        asked.unwrap_or(Err(Detour::Node))
+    }
+
+    /// Runs `ask` with this thread's connection to the owner of `calls`. `None`: they must go through the node.
+    fn with_connection<T>(
+        &self,
+        calls: &[Call],
+        begun: Instant,
+        deadline: Instant,
+        ask: impl FnOnce(&mut OwnerConnection, Option<&CellGuard<'_>>) -> Option<T>,
+    ) -> Option<T> {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
-        if self.launcher.is_none()
-            || !matches!(call.op, Op::Incr { .. } | Op::Limit { .. })
-            || call.key.as_bytes().len() > KEY_MAX
-        {
+        self.launcher.as_ref()?;
+        let table = self.segment.table();
+        let index = direct_owner(table, placement::slot(calls[0].key.as_key().name))?;
+        if !calls.iter().all(|call| direct::is_possible(&self.store, call)) {
             return None;
         }
-        let table = self.segment.table();
-        let index = direct_owner(table, placement::slot(call.key.as_key().name))?;
         // A thread that is being torn down has no connections any more.
         LINKS
             .try_with(|links| {
                 let mut links = links.try_borrow_mut().ok()?;
                 let link = DirectLinks::link(&mut links, self.segment.origin(), index, table);
-                self.ask_on(link, table.member(index), call, begun, deadline)
+                let connection = self.connection(link, index, begun, deadline)?;
+                // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
+                let cell = self.segment.calls().enter(connection.cell);
+                let result = ask(connection, cell.as_ref());
+                if connection.blocking.is_lost() {
+                    link.rest(Instant::now());
+                } else if result.is_some() {
+                    link.pause = Duration::ZERO;
+                }
+                result
             })
             .ok()?
     }
 
-    fn ask_on(
+    /// Sends an increment or a hit, together with those of other threads.
+    fn count_on(
         &self,
-        link: &mut DirectLink,
-        member: &MemberCell,
+        connection: &mut OwnerConnection,
+        cell: Option<&CellGuard<'_>>,
         call: &Call,
-        begun: Instant,
         deadline: Instant,
     ) -> Option<Reply> {
-        let connection = self.connection(link, member, begun, deadline)?;
-        let sent_ms = self.store.clock().since_boot_ms();
-        let until = node_deadline(deadline, self.config.timeout_ms);
-        let mut sent = None;
-        // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
-        let caller = self.segment.calls().enter(connection.cell);
-        let result = self.ask_together(caller.as_ref(), connection, call, &mut sent, until);
-        let unanswered = sent.map(|request| (request, connection.of.clone()));
-        if connection.blocking.is_lost() {
-            link.rest(Instant::now());
-        } else if result.is_ok() {
-            link.pause = Duration::ZERO;
-        }
-        if let Some((RequestId { stream, id }, of)) = unanswered {
-            let told = self.segment.hlc(self.store.clock());
-            self.leave_unanswered(&Unanswered { call: call.clone(), of, stream, id, sent_ms, told });
+        let (sent_ms, mut sent) = (self.store.clock().since_boot_ms(), None);
+        let result =
+            self.ask_together(cell, connection, call, &mut sent, node_deadline(deadline, self.config.timeout_ms));
+        if let Some(request) = sent {
+            direct::leave_unanswered(&self.store, &connection.owner, call, request, sent_ms);
             return Some(estimate(&self.store, call));
         }
-        drop(caller);
         let reply = result.ok()?;
-        if member.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
-            member.timeouts_in_a_row.store(0, Ordering::Relaxed);
-        }
+        self.segment.table().member(connection.owner.index).note_answer();
         keep_answer(&self.store, call, &reply);
         Some(reply)
     }
 
-    /// The thread's connection to `member`; connects if that is due. `None`: the call must go through the node.
+    /// The thread's connection to the member at `index`; connects if that is due. `None`: the call must go through the node.
     fn connection<'a>(
         &self,
         link: &'a mut DirectLink,
-        member: &MemberCell,
+        index: u16,
         now: Instant,
         deadline: Instant,
     ) -> Option<&'a mut OwnerConnection> {
@@ -158,7 +213,7 @@ impl SegmentAccess {
             if link.calls <= CALLS_FIRST || OPEN.load(Ordering::Relaxed) >= LINKS_MAX {
                 return None;
             }
-            match self.connect(member, deadline.saturating_duration_since(now) / CONNECT_PART)? {
+            match self.connect(index, deadline.saturating_duration_since(now) / CONNECT_PART)? {
                 Ok(connection) => link.connection = Some(connection),
                 Err(error) => {
                     if let ConnectError::Refused(_) = error {
@@ -173,8 +228,9 @@ impl SegmentAccess {
     }
 
     /// `None`: this host or that one is not in the table as it should be.
-    fn connect(&self, member: &MemberCell, timeout: Duration) -> Option<Result<OwnerConnection, ConnectError>> {
+    fn connect(&self, index: u16, timeout: Duration) -> Option<Result<OwnerConnection, ConnectError>> {
         let table = self.segment.table();
+        let member = table.member(index);
         let seals = seals_of(&self.segment, self.config.secret);
         let far = RemoteNode {
             address: member.address.get().parse().ok()?,
@@ -194,17 +250,17 @@ impl SegmentAccess {
         let connected = Blocking::connect_remote(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
             OPEN.fetch_add(1, Ordering::Relaxed);
-            OwnerConnection { blocking, of: (peer.node_id, peer.origin), cell: pid() as usize }
+            let owner = Callee { index, node_id: peer.node_id, origin: peer.origin, generation: peer.generation };
+            OwnerConnection { blocking, owner, cell: pid() as usize }
         }))
     }
+}
 
-    /// Reports an owner's timeout to the node, which resolves an increment later. A hit on a limit is not resolved.
-    fn leave_unanswered(&self, unanswered: &Unanswered) {
-        let mut message = BytesMut::new();
-        encode_unanswered(unanswered, &mut message);
-        if !self.segment.leave_mail(&message) {
-            self.segment.metrics().lose(Lost::Unresolved, amount(&unanswered.call));
-        }
+/// Runs steps that block instead of waiting.
+pub(crate) fn run_blocking<T>(steps: impl Future<Output = T>) -> T {
+    match std::pin::pin!(steps).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("every call blocks"),
     }
 }
 

@@ -9,7 +9,7 @@ use kv_net::dataplane::client_blocking::Blocking;
 use kv_net::dataplane::{Limits, UnixAddr};
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Request, Response};
-use kv_node::caller::abandon;
+
 use kv_node::{calls_address, settings_of};
 use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -59,9 +59,19 @@ impl NodeSocket {
 
     /// Asks the segment's node and waits until `deadline`.
     pub(crate) fn ask(&self, request: &Request, deadline: Instant) -> CallResult<Response> {
+        self.ask_or(request, deadline, drop)
+    }
+
+    /// Like [`Self::ask`]. After a timeout, `abandon` gets the id of the request.
+    pub(crate) fn ask_or(
+        &self,
+        request: &Request,
+        deadline: Instant,
+        abandon: impl FnOnce(RequestId),
+    ) -> CallResult<Response> {
         // A thread that is being torn down has no connection any more: it counts for itself.
         CONNECTION
-            .try_with(|connection| self.ask_on(connection, request, deadline))
+            .try_with(|connection| self.ask_on(connection, request, deadline, abandon))
             .unwrap_or(Err(NotApplied(Cause::Disconnected)))
     }
 
@@ -70,6 +80,7 @@ impl NodeSocket {
         connection: &RefCell<Option<OfProcess<NodeConnection>>>,
         request: &Request,
         deadline: Instant,
+        abandon: impl FnOnce(RequestId),
     ) -> CallResult<Response> {
         let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
         // A missing node refuses at once. A busy one gets the call's whole timeout.
@@ -91,8 +102,8 @@ impl NodeSocket {
             return Err(NotApplied(Cause::Disconnected));
         };
         let result = held.blocking.call(request, deadline);
-        if let (Err(Unknown(Cause::TimedOut)), Request::Call(call)) = (&result, request) {
-            abandon(&self.segment, RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() }, call);
+        if result == Err(Unknown(Cause::TimedOut)) {
+            abandon(RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() });
         }
         result
     }

@@ -103,6 +103,8 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         // once.
         Request::Call(call) if call.writes_session() => call_max / 4,
         Request::Call(_) => call_max,
+        // The age is a difference of rounded times.
+        Request::Direct(direct) => Duration::from_millis(direct.within_ms.saturating_sub(2).into()),
         // It may be a delete.
         Request::Inspect(..) => CHANGE_AGE_MAX,
         Request::Replicate(_) | Request::Handoff(_) | Request::Offer(_) => CHANGE_AGE_MAX,

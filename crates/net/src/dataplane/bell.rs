@@ -3,6 +3,7 @@
 use std::io;
 
 use kv_store::segment::Segment;
+use kv_store::segment::bell::Ring;
 use tokio::net::UnixDatagram;
 
 /// Hears [`Segment::ring`].
@@ -17,7 +18,9 @@ impl Bell {
     }
 
     /// Waits for a ring. Errors: those of `recv`.
-    pub async fn ring(&self) -> io::Result<()> {
-        self.0.recv(&mut [0]).await.map(drop)
+    pub async fn ring(&self) -> io::Result<Ring> {
+        let mut byte = [0];
+        self.0.recv(&mut byte).await?;
+        Ok(if byte == [Ring::Write as u8] { Ring::Write } else { Ring::Work })
     }
 }

@@ -232,6 +232,18 @@ impl Blocking {
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
+    /// Makes the next request carry the time, so that the other host knows its exact age.
+    pub fn stamp_next(&mut self) {
+        if let Some(remote) = &mut self.remote {
+            remote.clock_sender = ClockSender::default();
+        }
+    }
+
+    /// The protocol that the other side speaks.
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
     /// How long the last answered [`Blocking::call`] took.
     pub fn latency(&self) -> Duration {
         self.latency

@@ -29,6 +29,9 @@ impl Response {
         match self {
             Self::Page { copies, .. } => shorten_all(copies, ms),
             Self::Reply(reply) => reply.state.iter_mut().for_each(|state| shorten(state, ms)),
+            Self::Direct(direct) => {
+                direct.replies.iter_mut().flat_map(|(reply, _)| &mut reply.state).for_each(|state| shorten(state, ms))
+            }
             Self::Shares(results) => {
                 for result in results {
                     if let HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) = result {

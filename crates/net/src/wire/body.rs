@@ -118,6 +118,12 @@ impl Reader {
         self.take(len)
     }
 
+    /// Reads a frame within this one.
+    pub(super) fn frame(&mut self) -> Result<Frame, WireError> {
+        let mut inner = Self { kind: self.kind, left: self.blob()? };
+        Ok(Frame { kind: inner.u8()?, id: inner.u64()?, body: inner.left })
+    }
+
     /// Reads a 16-bit length and that many bytes of UTF-8.
     pub(super) fn text(&mut self) -> Result<String, WireError> {
         let len = self.u16()?;

@@ -23,6 +23,8 @@ use super::message::{
     AppliedIds, Batch, Call, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
 
+mod direct;
+
 /// Most copies in a [`Request::Handoff`], and most results in its response. The smallest result
 /// takes one byte on the wire but a hundred in memory.
 pub const SHARES_MAX: usize = 65_536;
@@ -65,6 +67,10 @@ mod kind {
     pub const RECONCILE: u8 = 0x27;
     pub const FORGET: u8 = 0x28;
     pub const INSPECT: u8 = 0x29;
+    pub const DIRECT: u8 = 0x2a;
+    pub const CONFIRM: u8 = 0x2b;
+    pub const ALLOWANCE: u8 = 0x2c;
+    pub const RECALL: u8 = 0x2d;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -80,6 +86,8 @@ mod kind {
     pub const ERROR: u8 = 0x8f;
     pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
     pub const INSPECTED: u8 = 0xa1;
+    pub const DIRECT_REPLIES: u8 = 0xa2;
+    pub const GRANTED: u8 = 0xa3;
 }
 
 /// Appends `request` as a frame.
@@ -135,13 +143,18 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         }),
         Request::Offer(copies) => encode_frame(kind::OFFER, id, out, |out| put_list(out, copies, put_copy)),
         Request::Flush { namespace } => encode_frame(kind::FLUSH, id, out, |out| put_blob(out, namespace)),
-        Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| {
-            put_request_id(out, receipt.request);
-            for write in [receipt.before, receipt.after] {
-                put_incarnation(out, &write.incarnation);
-                out.put_u64_le(write.deleted_at);
-            }
-            put_ttl_and_kind(out, receipt.ttl_ms, receipt.kind);
+        Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| put_receipt(out, receipt)),
+        Request::Direct(direct) => encode_frame(kind::DIRECT, id, out, |out| direct::put_calls(out, direct)),
+        Request::Confirm(key, term) => encode_frame(kind::CONFIRM, id, out, |out| {
+            put_key(out, key);
+            out.put_u64_le(*term);
+        }),
+        Request::Allowance => encode_frame(kind::ALLOWANCE, id, out, |_| ()),
+        Request::Recall(close) => encode_frame(kind::RECALL, id, out, |out| {
+            put_option(out, close.as_ref(), |out, (key, ms)| {
+                put_key(out, key);
+                out.put_u64_le(*ms);
+            });
         }),
         Request::Undo(request, call) => encode_frame(kind::UNDO, id, out, |out| {
             out.put_u64_le(request.stream);
@@ -305,11 +318,11 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list_up_to(SLOTS, 10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
-        kind::RECEIPT => {
-            let (request, before, after) = (request_id(r)?, write_id(r)?, write_id(r)?);
-            let (ttl_ms, kind) = r.ttl_and_kind()?;
-            Request::Receipt(Receipt { request, before, after, ttl_ms, kind })
-        }
+        kind::RECEIPT => Request::Receipt(receipt(r)?),
+        kind::DIRECT => Request::Direct(direct::calls(r)?),
+        kind::CONFIRM => Request::Confirm(r.key()?, r.term()?),
+        kind::ALLOWANCE => Request::Allowance,
+        kind::RECALL => Request::Recall(r.option(|r| Ok((r.key()?, r.ttl()?)))?),
         kind::UNDO => undo(r)?,
         kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
         kind::ABANDON => Request::Abandon(request_id(r)?),
@@ -326,11 +339,9 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
 pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
     match response {
         Response::Pong { vouches } => encode_frame(kind::PONG, id, out, |out| out.put_u8((*vouches).into())),
-        Response::Reply(reply) => encode_frame(kind::REPLY, id, out, |out| {
-            put_outcome(out, &reply.outcome);
-            put_option(out, reply.state.as_ref(), put_state);
-            out.put_u8(reply.degraded.into());
-        }),
+        Response::Reply(reply) => encode_frame(kind::REPLY, id, out, |out| put_reply(out, reply)),
+        Response::Direct(direct) => encode_frame(kind::DIRECT_REPLIES, id, out, |out| direct::put_replies(out, direct)),
+        Response::Granted(hosts) => encode_frame(kind::GRANTED, id, out, |out| out.put_u16_le(*hosts)),
         Response::NotOwner { owner, term } => encode_frame(kind::NOT_OWNER, id, out, |out| {
             put_option(out, owner.as_deref(), put_text);
             out.put_u64_le(*term);
@@ -393,9 +404,9 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
     let r = &mut reader;
     let response = match kind {
         kind::PONG => Response::Pong { vouches: r.flag()? },
-        kind::REPLY => {
-            Response::Reply(Reply { outcome: outcome(r)?, state: r.option(Reader::state)?, degraded: r.flag()? })
-        }
+        kind::REPLY => Response::Reply(reply(r)?),
+        kind::DIRECT_REPLIES => Response::Direct(direct::replies(r)?),
+        kind::GRANTED => Response::Granted(r.u16()?),
         kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.term()? },
         kind::VOIDED => Response::Voided,
         kind::ACKED => acked(r)?,
@@ -425,6 +436,31 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
 
 fn call(key: KeyBuf, op: Op) -> Request {
     Request::Call(Call { key, op })
+}
+
+fn put_reply(out: &mut BytesMut, reply: &Reply) {
+    put_outcome(out, &reply.outcome);
+    put_option(out, reply.state.as_ref(), put_state);
+    out.put_u8(reply.degraded.into());
+}
+
+fn reply(r: &mut Reader) -> Result<Reply, WireError> {
+    Ok(Reply { outcome: outcome(r)?, state: r.option(Reader::state)?, degraded: r.flag()? })
+}
+
+fn put_receipt(out: &mut BytesMut, receipt: &Receipt) {
+    put_request_id(out, receipt.request);
+    for write in [receipt.before, receipt.after] {
+        put_incarnation(out, &write.incarnation);
+        out.put_u64_le(write.deleted_at);
+    }
+    put_ttl_and_kind(out, receipt.ttl_ms, receipt.kind);
+}
+
+fn receipt(r: &mut Reader) -> Result<Receipt, WireError> {
+    let (request, before, after) = (request_id(r)?, write_id(r)?, write_id(r)?);
+    let (ttl_ms, kind) = r.ttl_and_kind()?;
+    Ok(Receipt { request, before, after, ttl_ms, kind })
 }
 
 fn put_request_id(out: &mut BytesMut, request: RequestId) {

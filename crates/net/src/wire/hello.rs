@@ -15,6 +15,9 @@ use super::frame::{Frame, encode_frame};
 /// The protocol this release speaks.
 pub const PROTOCOL: u16 = 2;
 
+/// The first version with direct calls of every kind, and with allowances.
+pub const DIRECT_SINCE: u16 = 2;
+
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = PROTOCOL - 1;
 

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::kind::Kind;
-use kv_store::record::{KeyBuf, KeyState, RequestId, State, WriteId};
+use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, State, WriteId};
 use kv_store::store::{Op, Outcome, Shortage};
 
 /// One operation on one key, ordered by the key's owner.
@@ -21,6 +21,14 @@ impl Call {
     /// Whether it replaces the data of a session.
     pub fn writes_session(&self) -> bool {
         matches!(self.op, Op::Set { .. }) && self.key.as_key().is_session()
+    }
+
+    /// Whether other hosts should read its change at once.
+    pub fn is_urgent(&self) -> bool {
+        match self.op {
+            Op::Limit { hit, .. } => hit.cost < 0,
+            _ => self.op.kind().is_urgent_for(self.key.as_key()),
+        }
     }
 
     /// Whether it waits for a slow owner, because its caller takes a refusal for "taken". The session handler does not:
@@ -40,6 +48,62 @@ pub struct Reply {
     pub state: Option<State>,
     /// Answered without the owner.
     pub degraded: bool,
+}
+
+/// Calls that a PHP process sends straight to the owner of their slot. Each runs only if the one before has answered
+/// `true`. None is an increment or a hit, and at most one is conditional.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectCalls {
+    /// 1 to [`Self::CALLS_MAX`] calls.
+    pub calls: Vec<Call>,
+    /// How long the caller waits, in milliseconds. After that its host may have sent later writes.
+    pub within_ms: u32,
+    /// If set, the last reply brings the bytes of its value, unless they are of this incarnation.
+    pub reads_unless: Option<Incarnation>,
+    /// What a conditional call waits for.
+    pub confirmation: Confirmation,
+}
+
+impl DirectCalls {
+    /// Most calls in one request: a session and its lock.
+    pub const CALLS_MAX: usize = 2;
+
+    /// Calls that read nothing, and whose host may count for the quorum. The sender sets the time.
+    pub fn new(calls: Vec<Call>) -> Self {
+        Self { calls, within_ms: 0, reads_unless: None, confirmation: Confirmation::WithCaller }
+    }
+}
+
+/// Which hosts must have the change of a conditional call before its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// Only the owner. This is for the release of a session that has not changed.
+    OwnerAlone,
+    /// A quorum, by their nodes.
+    Quorum,
+    /// A quorum, of which the caller's host may be a part. It is then the *witness*.
+    WithCaller,
+}
+
+/// How much of another owner's key a host keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keeps {
+    /// The state with its bytes.
+    Whole,
+    /// The state without its bytes.
+    Placeholder,
+    /// Nothing.
+    Nothing,
+}
+
+/// The answer to [`DirectCalls`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectReplies {
+    /// For each call that has run: its reply, and what the caller's host keeps of the state.
+    pub replies: Vec<(Reply, Keeps)>,
+    /// If set, the conditional call has succeeded only when the caller's host has stored the states and vouches for the
+    /// owner. Otherwise that host needs the receipt to undo it.
+    pub to_witness: Option<Receipt>,
 }
 
 /// A PHP process's direct call to the owner that got no reply. The host's node resolves it.
@@ -214,6 +278,16 @@ pub enum Request {
     Forget(Vec<String>),
     /// An encoded `inspect::Query` for the host with this origin. The node of a PHP process passes it on.
     Inspect(u64, Bytes),
+    /// From a PHP process of another host. This variant and all later ones need protocol 2.
+    Direct(DirectCalls),
+    /// From a PHP process that could not be a witness: a quorum of nodes must confirm the key, in this term. Answered with
+    /// Voided if none does.
+    Confirm(KeyBuf, u64),
+    /// Asks for an allowance of the receiver's limits.
+    Allowance,
+    /// The receiver ends its allowance and reports its hits: of this key for so many milliseconds, or of all keys of the
+    /// sender until a new grant. Answered with Voided if some hits have not reached the sender.
+    Recall(Option<(KeyBuf, u64)>),
 }
 
 /// The answer to a [`Request`].
@@ -287,6 +361,10 @@ pub enum Response {
     },
     /// To Inspect: an encoded `inspect::Answer`.
     Inspected(Bytes),
+    /// To Direct.
+    Direct(DirectReplies),
+    /// To Allowance: the number of hosts that the receiver keeps a reserve for, itself included.
+    Granted(u16),
     /// The request could not be understood or served; nothing was applied.
     Error(String),
 }

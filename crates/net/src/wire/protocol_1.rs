@@ -25,6 +25,7 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
     let mut request = request.clone();
     match &mut request {
         Request::Call(call) | Request::Undo(_, call) => {
+            call.op.drop_allowance();
             if let Op::Incr { kind, .. } | Op::Set { kind, .. } | Op::SetNx { kind, .. } | Op::Cas { kind, .. } =
                 &mut call.op
             {

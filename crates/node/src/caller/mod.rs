@@ -18,17 +18,24 @@
 //! [`Why`] names the reason for users.
 
 mod degraded;
+
 mod group;
 mod route;
 mod why;
 
 pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
 pub use group::{Group, part_of};
+use std::sync::atomic::Ordering;
+
+use crate::lease::LEASE_MS;
 use kv_net::wire::message::{Call, Reply, Request};
 use kv_store::config::Config;
 use kv_store::metrics::Dropped;
-use kv_store::record::{KeyState, RequestId};
+use kv_store::placement;
+use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
+use kv_store::record::{Key, KeyState, RequestId};
 use kv_store::segment::Segment;
+use kv_store::store::Op;
 use kv_store::store::Store;
 pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_call, route_read,
@@ -39,6 +46,16 @@ pub use why::Why;
 /// How long the caller of `call` waits for its reply, in milliseconds.
 pub fn timeout_ms_of(config: &Config, call: &Call) -> u64 {
     config.timeout_ms.max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
+}
+
+/// Decides a hit on another host's key without a call, if its policy is "allowance" and this host can.
+pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule, hit: Hit) -> Option<Decision> {
+    if rule.policy != Policy::Allowance {
+        return None;
+    }
+    let owner = direct_owner(store.segment().table(), placement::slot(key.name))?;
+    // A report waits for a tick, and perhaps for the reply to the one before.
+    store.spend_allowance(owner, key, rule, hit, 2 * config.replicate_ms + 10)
 }
 
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
@@ -56,9 +73,19 @@ pub fn can_be_abandoned(call: &Call) -> bool {
 }
 
 /// Tells the node, if necessary, that a PHP thread has stopped waiting for the call with this ticket.
-pub fn abandon(segment: &Segment, ticket: RequestId, call: &Call) {
+pub fn abandon(store: &Store, config: &Config, ticket: RequestId, call: &Call) {
+    note_late_write(store, config, call);
     if can_be_abandoned(call) {
-        leave_for_node(segment, &Request::Abandon(ticket), Dropped::Undo);
+        leave_for_node(store.segment(), &Request::Abandon(ticket), Dropped::Undo);
+    }
+}
+
+/// Sends this host's writes through the node for as long as `call`, which has timed out there, may still be applied. A
+/// node that is paused for longer has lost its lease, which stops direct calls too.
+pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
+    if !matches!(call.op, Op::Get { .. }) {
+        let until_ms = store.clock().now_ms() + 2 * (LEASE_MS + config.timeout_ms);
+        store.segment().annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }
 }
 

@@ -53,7 +53,8 @@ pub fn route_call(table: &Table, call: &Call, now_ms: u64) -> Route {
 /// Index of the owner of `slot`, if a thread may call it directly: the owner is reachable and this host is ready.
 pub fn direct_owner(table: &Table, slot: u16) -> Option<u16> {
     let Owner::Member(index) = table.owner(slot) else { return None };
-    (table.state() == NodeState::Ready && table.member(index).takes_calls()).then_some(index)
+    (table.state() == NodeState::Ready && table.self_index() != Some(index) && table.member(index).takes_calls())
+        .then_some(index)
 }
 
 /// Where a read runs.

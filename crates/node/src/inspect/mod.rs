@@ -108,5 +108,5 @@ fn totals(store: &Store) -> Totals {
     let metrics = store.segment().metrics();
     let [local, remote, degraded] = [Path::Local, Path::Remote, Path::Degraded]
         .map(|path| OpKind::ALL.iter().map(|op| metrics.ops(*op, path)).sum::<u64>());
-    [local + remote + degraded, remote, degraded, metrics.rejected(), store.stats().bytes_used]
+    [local + remote + degraded, remote, degraded, store.segment().rejected(), store.stats().bytes_used]
 }

@@ -107,7 +107,7 @@ impl Follower {
         }
         self.recorder.tick(&self.node, self.gossip.as_ref(), &view, &others).await;
         self.confirm_deaths(&view);
-        self.apply(&view);
+        self.apply(&view).await;
         let has_set = vote.number != 0;
         self.published.publish_vote(self.gossip.as_ref(), vote);
         read_numbers(&self.node, &view, &gossip_state);
@@ -213,15 +213,19 @@ impl Follower {
     }
 
     /// Gives a new view to the node's parts.
-    fn apply(&mut self, view: &Arc<View>) {
+    async fn apply(&mut self, view: &Arc<View>) {
         let (node, before) = (&self.node, self.node.peers.view());
         if view.epoch == before.epoch {
-            return;
+            // A fence may have ended.
+            return node.peers.publish_vouching();
         }
         // Clients come and go with scripts, and must not delay readiness.
         let run = |member: &Member| (member.info.node_id.clone(), member.info.generation);
         if members(view).map(run).ne(members(&before).map(run)) {
             self.settled_since = self.now;
+        }
+        if members(view).map(|it| (run(it), it.phase)).ne(members(&before).map(|it| (run(it), it.phase))) {
+            node.segment.annex().allowances.clear();
         }
         if let Some((peer, _)) = view.too_old.as_ref().filter(|_| before.too_old.is_none()) {
             tracing::error!(peer, "a host of release 0.1.0 is refused: upgrade all hosts to 0.2.0 first");
@@ -231,6 +235,10 @@ impl Follower {
         node.ownership.set_view(view);
         tracing::info!(epoch = view.epoch, members = view.members.len(), joined = view.joined, "new view");
         node.peers.changed.notify_waiters();
+        if view.voters != before.voters && node.ownership.holds_any() {
+            // Only a quorum of the old voters may have a confirmed write. The others need it before they hear of the vote.
+            node.handoff.take(node.replicator.send_all().await.0);
+        }
     }
 
     /// Gives up a voter set that a stopping host has passed on, if no voter is left and enough snapshots are back.

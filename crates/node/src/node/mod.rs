@@ -177,6 +177,7 @@ impl Node {
         self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
             Some(unanswered) => self.router.resolve_unanswered(unanswered),
             None => match request_in(message) {
+                Some(Request::Receipt(receipt)) => self.router.adopt_receipt(receipt),
                 Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
                 Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),
                 _ => tracing::error!("cannot decode a message from a PHP process"),
@@ -256,6 +257,10 @@ impl Node {
     /// News of the link to `node_id`.
     async fn link_news(self: &Arc<Self>, node_id: String, event: PeerEvent) {
         self.end_rest();
+        // A recall may be lost with a connection.
+        self.peers
+            .index_of(&node_id)
+            .inspect(|index| self.segment.annex().allowances.grants[usize::from(*index)].clear());
         match event {
             PeerEvent::Up => {
                 self.replicator.connected(&node_id);

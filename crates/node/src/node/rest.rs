@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_net::dataplane::bell::Bell;
+use kv_store::segment::bell::Ring;
 use tokio::sync::Notify;
 use tokio::time::Interval;
 
@@ -20,9 +21,13 @@ pub(super) struct Rest {
 /// Wakes the node's timers at each ring.
 pub(super) async fn listen(node: Arc<Node>, bell: Bell) {
     node.rest.has_bell.store(true, Ordering::Relaxed);
-    while bell.ring().await.is_ok() {
-        node.segment.set_node_resting(false);
-        node.run_resting_timers();
+    while let Ok(ring) = bell.ring().await {
+        if ring == Ring::Write {
+            node.replicator.hurry();
+        } else {
+            node.segment.set_node_resting(false);
+            node.run_resting_timers();
+        }
     }
     node.rest.has_bell.store(false, Ordering::Relaxed);
 }

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use kv_net::dataplane::{Answer, Handler, Peer};
 use kv_net::wire::message::{Request, Response};
+use kv_store::error::Refusal;
 use kv_store::metrics::Plane;
 use kv_store::record::RequestId;
+use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::Node;
@@ -58,7 +60,19 @@ impl PeerHandler {
                 let (router, served) = (node.router.clone(), node.router.serve(peer, id, &call));
                 to_the_end(async move { router.confirm_served(&call, served).await })
             }
-            Request::Call(call) => Answer::Now(node.router.serve(peer, id, &call).response),
+            Request::Call(call) => match node.router.serve(peer, id, &call).response {
+                Response::Reply(reply) if reply.outcome == Outcome::Refused(Refusal::Reserved) => {
+                    to_the_end(node.router.clone().serve_reserved(call))
+                }
+                response => Answer::Now(response),
+            },
+            Request::Direct(direct) => match node.router.serve_direct(peer, id, direct) {
+                (response, None) => Answer::Now(response),
+                (response, Some(unconfirmed)) => to_the_end(node.router.clone().confirm_direct(response, unconfirmed)),
+            },
+            Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
+            Request::Recall(close) => to_the_end(node.router.clone().serve_recall(peer.clone(), close)),
+            Request::Allowance => to_the_end(grant_allowance(node.clone(), peer.clone())),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
                 let (node, node_id) = (node.clone(), peer.node_id.clone());
@@ -129,6 +143,15 @@ impl PeerHandler {
     }
 }
 
+/// Grants `peer` an allowance, once its copies show which limits are nearly reached.
+async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
+    let Some((hosts, version)) = node.router.reserve_for(&peer).await else { return Response::Voided };
+    let (is_flushed, foreign) = node.replicator.flush_to(&peer.node_id, u64::MAX, node.call_timeout()).await;
+    node.handoff.take(foreign);
+    let is_current = node.segment.annex().allowances.reserve.version() == version && !node.ownership.is_claiming();
+    if is_flushed && is_current { Response::Granted(hosts) } else { Response::Voided }
+}
+
 /// An answer that is worked out in a task of its own: a connection that is lost must not leave slots frozen, or an
 /// operation half decided.
 fn to_the_end(answer: impl Future<Output = Response> + Send + 'static) -> Answer {
@@ -177,6 +200,7 @@ impl Handler for HostHandler {
                     Response::Error("an owner is unreachable".to_string())
                 }
             })),
+            Request::Direct(direct) => Answer::Later(Box::pin(node.router.clone().read_after_timeout(direct))),
             Request::Reconcile(key) => Answer::Later(Box::pin(async move {
                 node.router.clone().reconcile(key, deadline).await;
                 Response::Done

@@ -217,6 +217,8 @@ pub fn forget_predecessor(segment: &Segment) {
     for slot in 0..kv_store::segment::table::SLOTS as u16 {
         table.set_owner(slot, kv_store::segment::table::Owner::Nobody, table.term(slot));
     }
+    segment.annex().allowances.clear();
+    segment.batch_all_writes();
     table.revoke_lease();
     table.set_complete(false, table.copies_dropped());
     segment.annex().snapshot.writing.store(0, Ordering::Release);

@@ -40,6 +40,9 @@ pub(super) const TICK_MS: u64 = 20;
 /// The node may rest after this many ticks of replication without a change or a wake.
 const IDLE_TICKS: u32 = 100;
 
+/// With a longer `ephpm_kv.replicate_ms` the operator wants few batches, so no write gets its own.
+const URGENT_UP_TO_MS: u64 = 10;
+
 /// An interval that skips missed ticks. Timers that start together then stay aligned and share their wakeups.
 pub(super) fn every(period: Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
@@ -74,15 +77,24 @@ async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String
     }
 }
 
-/// Sends buffered increments and replicates changes every `replicate_ms`, and at once when a call waits for a quorum.
+/// Sends buffered increments and replicates changes every `replicate_ms`, and in between when a call asks for it.
 async fn replicate(node: Arc<Node>) {
     let (mut tick, mut idle_ticks) = (every(Duration::from_millis(node.config.replicate_ms)), 0);
     loop {
         tokio::select! {
             biased;
             () = node.next_tick(&mut tick) => {}
-            () = node.replicator.commit_requested() => {}
+            () = node.replicator.pass_requested() => {
+                if !is_joining(&node) {
+                    node.handoff.take(node.replicator.send_requested().await);
+                }
+                continue;
+            }
         }
+        if node.config.replicate_ms <= URGENT_UP_TO_MS {
+            node.segment.begin_tick();
+        }
+        node.router.ask_for_allowances();
         let was_woken = idle_ticks == IDLE_TICKS && !node.segment.is_node_resting();
         idle_ticks = if node.replicator.found_changes() || was_woken { 0 } else { IDLE_TICKS.min(idle_ticks + 1) };
         // The rest begins before this pass, so a change is either found by the pass or rings.
@@ -95,11 +107,10 @@ async fn replicate(node: Arc<Node>) {
         if idle_ticks == 0 {
             node.end_rest();
         }
-        // A joining node has nowhere to send changes. They stay marked in the store.
-        if node.segment.table().state() == NodeState::Joining && node.peers.view().me().phase == Phase::Joining {
+        if is_joining(&node) {
             continue;
         }
-        node.handoff.take(node.replicator.send_for_commits().await);
+        node.handoff.take(node.replicator.send_requested().await);
         loop {
             let (foreign, more) = node.replicator.tick();
             node.handoff.take(foreign);
@@ -109,6 +120,11 @@ async fn replicate(node: Arc<Node>) {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// A joining node has nowhere to send changes. They stay marked in the store.
+fn is_joining(node: &Node) -> bool {
+    node.segment.table().state() == NodeState::Joining && node.peers.view().me().phase == Phase::Joining
 }
 
 /// Drives slot claims and retries hinted handoff.
@@ -161,6 +177,7 @@ async fn housekeep(node: Arc<Node>) {
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
             resend_pending(&node);
             node.store.rescan_buffer();
+            node.router.forget_ended_closes();
             node.segment.calls().forget_dead();
             node.ownership.fetch_missing_values();
         }

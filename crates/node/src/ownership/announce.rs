@@ -185,6 +185,7 @@ impl Ownership {
             }
         }
         if takes_over {
+            self.store.segment().annex().allowances.grants[usize::from(index)].clear();
             self.peers.lease().lift_fences(&peer.node_id, self.peers.since_boot_ms());
         }
         if contested.iter().any(|slot| self.peers.table().owns(*slot)) {

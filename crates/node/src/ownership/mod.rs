@@ -365,6 +365,7 @@ impl Ownership {
     /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
     /// and the node gives up the lease.
     fn note_taken(&self, slots: &[u16], sure: bool) {
+        self.store.segment().annex().allowances.reserve.clear();
         let mut inner = self.inner.lock();
         inner.silent_since = None;
         inner.claimed.clear();
@@ -599,6 +600,9 @@ impl Ownership {
                 return Response::NotOwner { owner: Some(me), term };
             }
         }
+        if !mine.is_empty() && !self.replicator.pause_witnesses() {
+            return Response::NotOwner { owner: Some(me), term };
+        }
         let (owners, gone) = self.other_owners(&peer.node_id, &slots);
         // If one of these owners returns during the takeover, this node must not vouch for it.
         for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
@@ -622,6 +626,8 @@ impl Ownership {
             Some(_) if successor.is_none() && self.closed.load(Ordering::Acquire) => Owner::Frozen,
             Some(index) => Owner::Member(index),
         };
+        // The claimant has reserved nothing for this host in these slots.
+        successor.inspect(|index| self.store.segment().annex().allowances.grants[usize::from(*index)].clear());
         // An announcement may have given some to another owner meanwhile.
         let released: Vec<u16> = mine.into_iter().filter(|slot| table.owner(*slot) == Owner::Frozen).collect();
         for slot in &released {

@@ -1,8 +1,8 @@
 //! Waits until a quorum has a change, so that every later owner will find it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_net::dataplane::Peer;
@@ -10,6 +10,7 @@ use kv_net::wire::message::Batch;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState};
 use kv_store::segment::table::Owner;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -19,12 +20,20 @@ use super::receivers::Receiver;
 /// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
 
+/// A commit first asks only as many peers as it needs. After this time it asks all.
+const ASK_ALL_AFTER: Duration = Duration::from_millis(2);
+
 /// Counts the immediate replication passes that commits have requested, and those that are done.
 #[derive(Default)]
 pub(super) struct Commits {
     asked: AtomicU64,
     made: AtomicU64,
     wanted: Notify,
+    /// The peers that get the next such pass, or whether all do.
+    targets: Mutex<BTreeSet<String>>,
+    is_for_all: AtomicBool,
+    /// The timer of [`Replicator::hurry_soon`] runs.
+    is_soon: AtomicBool,
     /// The slots of the commits that wait, by the pass that each has requested.
     open: watch::Sender<BTreeMap<u64, u16>>,
 }
@@ -39,19 +48,46 @@ impl Drop for OpenCommit<'_> {
 }
 
 impl Replicator {
-    /// Waits until a commit requests a pass before the next tick.
-    pub async fn commit_requested(&self) {
+    /// Requests a pass to all peers before the next tick.
+    pub fn hurry(&self) {
+        self.commits.is_for_all.store(true, Ordering::Relaxed);
+        self.request_pass();
+    }
+
+    /// Like [`Self::hurry`], after about a millisecond.
+    pub fn hurry_soon(self: &Arc<Self>) {
+        if !self.commits.is_soon.swap(true, Ordering::Relaxed) {
+            let replicator = self.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                replicator.commits.is_soon.store(false, Ordering::Relaxed);
+                replicator.hurry();
+            });
+        }
+    }
+
+    /// Returns the number of the pass.
+    fn request_pass(&self) -> u64 {
+        self.commits.wanted.notify_one();
+        self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1
+    }
+
+    /// Waits until a pass is requested before the next tick.
+    pub async fn pass_requested(&self) {
         self.commits.wanted.notified().await;
     }
 
-    /// If a commit is waiting, sends all changes to all peers at once. Returns the same entries as
+    /// If a pass is requested, sends all changes to the peers that it is for. Returns the same entries as
     /// [`Replicator::tick`].
-    pub async fn send_for_commits(self: &Arc<Self>) -> Vec<KeyState> {
+    pub async fn send_requested(self: &Arc<Self>) -> Vec<KeyState> {
         let asked = self.commits.asked.load(Ordering::Acquire);
         if asked == self.commits.made.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let (foreign, all) = self.send_all().await;
+        let (targets, is_for_all) =
+            (std::mem::take(&mut *self.commits.targets.lock()), self.commits.is_for_all.swap(false, Ordering::Relaxed));
+        let (foreign, all) = self.drain_all().await;
+        self.post_waiting_of(|node_id| is_for_all || targets.contains(node_id));
         if all {
             self.commits.made.fetch_max(asked, Ordering::AcqRel);
             self.acked.notify_waiters();
@@ -62,14 +98,14 @@ impl Replicator {
     /// Sends all changes to all peers now. Returns the same entries as [`Replicator::tick`], and whether that were all.
     pub async fn send_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let drained = self.drain_all().await;
-        self.post_all_waiting();
+        self.post_waiting_of(|_| true);
         drained
     }
 
-    fn post_all_waiting(self: &Arc<Self>) {
+    fn post_waiting_of(self: &Arc<Self>, is_wanted: impl Fn(&str) -> bool) {
         let mut inner = self.inner.lock();
         let scope = inner.scope.clone();
-        for (node_id, receiver) in &mut inner.receivers {
+        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(node_id, _)| is_wanted(node_id)) {
             self.post_waiting(&scope, receiver, node_id);
         }
     }
@@ -77,19 +113,20 @@ impl Replicator {
     /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
     /// quorum of the voters must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
     /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
-    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Duration) -> bool {
+    /// A `witness` counts as having them.
+    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Duration, witness: Option<&str>) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
         }
-        let pass = self.commits.asked.fetch_add(1, Ordering::AcqRel) + 1;
-        self.commits.wanted.notify_one();
+        self.choose_targets(placement::slot(key.as_key().name), witness);
+        let pass = self.request_pass();
         self.commits.open.send_modify(|open| _ = open.insert(pass, placement::slot(key.as_key().name)));
         let _open = OpenCommit(&self.commits, pass);
         // The positions before and after each attempt to send the key. One that has arrived is enough.
         let mut attempts: Vec<(u64, u64)> = Vec::new();
         let (mut pause, mut resend_at) = (RESEND_AFTER, Instant::now() + RESEND_AFTER);
-        let is_safe = |&(begun, end): &(u64, u64)| self.is_safe(key.as_key(), begun, end);
+        let is_safe = |&(begun, end): &(u64, u64)| self.is_safe(key.as_key(), begun, end, witness);
         let done = async {
             loop {
                 let acked = self.acked.notified();
@@ -111,7 +148,30 @@ impl Replicator {
                 }
             }
         };
-        tokio::time::timeout_at(Instant::now() + timeout, done).await.is_ok() || attempts.iter().any(is_safe)
+        let (deadline, mut done) = (Instant::now() + timeout, Box::pin(done));
+        if tokio::time::timeout(ASK_ALL_AFTER.min(timeout), &mut done).await.is_ok() {
+            return true;
+        }
+        self.hurry();
+        tokio::time::timeout_at(deadline, done).await.is_ok() || attempts.iter().any(is_safe)
+    }
+
+    /// Chooses the peers that a commit needs, replicas first. Each further one would cost two wake-ups.
+    fn choose_targets(&self, slot: u16, witness: Option<&str>) {
+        let (view, mut chosen) = (self.peers.view(), Vec::new());
+        for node_id in self.likely_holders(slot).into_iter().filter(|it| Some(it.as_str()) != witness) {
+            if !self.peers.table().copies_all() || !self.peers.is_reachable(&node_id) {
+                break;
+            }
+            chosen.push(node_id);
+            if view
+                .voters
+                .is_quorum(|voter| view.is_me(voter) || Some(voter) == witness || chosen.iter().any(|it| it == voter))
+            {
+                return self.commits.targets.lock().extend(chosen);
+            }
+        }
+        self.commits.is_for_all.store(true, Ordering::Relaxed);
     }
 
     /// Whether a peer that takes batches has missed one after position `begun`, or has not vouched for it. That is
@@ -121,7 +181,7 @@ impl Replicator {
     }
 
     /// Sends the current state of `key`, and returns the positions before and after. `None`: there is none to send.
-    fn resend(self: &Arc<Self>, key: &KeyBuf) -> Option<(u64, u64)> {
+    pub fn resend(self: &Arc<Self>, key: &KeyBuf) -> Option<(u64, u64)> {
         let state = self.store.state(key.as_key()).ok()??;
         let is_whole = state.diverged.is_none() && !matches!(state.body, Body::Placeholder { .. });
         if !is_whole || !self.peers.table().holds(placement::slot(key.as_key().name)) {
@@ -129,7 +189,7 @@ impl Replicator {
         }
         let begun = self.position();
         self.send(vec![KeyState { key: key.clone(), state }], Vec::new());
-        self.post_all_waiting();
+        self.post_waiting_of(|_| true);
         Some((begun, self.position()))
     }
 
@@ -153,7 +213,7 @@ impl Replicator {
     }
 
     /// Whether enough members have all batches after position `begun` up to `end`.
-    fn is_safe(&self, key: Key<'_>, begun: u64, end: u64) -> bool {
+    fn is_safe(&self, key: Key<'_>, begun: u64, end: u64, witness: Option<&str>) -> bool {
         let (view, Ok(value)) = (self.peers.view(), self.store.held(key)) else { return false };
         let inner = self.inner.lock();
         let has = |node_id: &str| {
@@ -169,7 +229,8 @@ impl Replicator {
         // If the replicas have changed, a new replica may have received only a placeholder.
         let same_replicas = inner.replicas_since <= begun;
         let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
-        view.voters.is_quorum(|node_id| view.is_me(node_id) || has(node_id)) && (!is_large || is_kept())
+        view.voters.is_quorum(|node_id| view.is_me(node_id) || Some(node_id) == witness || has(node_id))
+            && (!is_large || is_kept())
     }
 
     /// Whether this host's acknowledgement of the batch may count towards `peer`'s quorum. It counts only while this

@@ -15,6 +15,7 @@ mod pages;
 mod receivers;
 mod schedule;
 pub mod scope;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
 use kv_store::record::{Body, KeyState};
 use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
-pub use pages::Keeps;
+
 use parking_lot::Mutex;
 pub use receivers::BATCH_BYTES_MAX;
 use receivers::Receiver;
@@ -86,6 +87,7 @@ pub struct Replicator {
     inner: Mutex<ReplicatorState>,
     acked: Notify,
     commits: commit::Commits,
+    witnesses: Mutex<witness::Witnesses>,
     /// Pages are refused: this host may have to drop its copies.
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
@@ -204,6 +206,7 @@ impl Replicator {
             inner: Mutex::new(inner),
             acked: Notify::new(),
             commits: commit::Commits::default(),
+            witnesses: Mutex::default(),
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
@@ -250,6 +253,9 @@ impl Replicator {
     pub fn tick(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         self.evict_for_peers();
         let step = self.step();
+        self.send_scheduled();
+        self.publish_lag();
+        self.drop_unneeded();
         (step.foreign, !step.ended || step.resumed || step.settled)
     }
 
@@ -296,14 +302,11 @@ impl Replicator {
         if let Some(applied_ids) = applied_ids.filter(|_| all_drained) {
             self.send_applied_ids(applied_ids);
         }
-        self.send_scheduled();
         self.send_positions();
-        self.publish_lag();
-        self.drop_unneeded();
         step
     }
 
-    /// Sends all earlier changes. The number of steps is bounded, so concurrent writers cannot keep it running. Returns
+    /// Queues all earlier changes. The number of steps is bounded, so concurrent writers cannot keep it running. Returns
     /// the same entries as [`Replicator::tick`], and whether all changes were drained.
     async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let (mut foreign, mut begun) = (Vec::new(), false);

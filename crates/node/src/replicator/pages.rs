@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::Phase;
-use kv_net::wire::message::{Response, SlotRange, Wants};
+use kv_net::wire::message::{Keeps, Response, SlotRange, Wants};
 use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
@@ -31,17 +31,6 @@ const SPARE_SESSION_MAX: u32 = 64 * 1024;
 #[derive(Default)]
 pub(super) struct Unneeded(BTreeMap<KeyBuf, (Instant, Held)>);
 
-/// How much of another owner's key this host keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keeps {
-    /// The state with its bytes.
-    Whole,
-    /// The state without its bytes.
-    Placeholder,
-    /// Nothing.
-    Nothing,
-}
-
 impl Replicator {
     /// Serves one page of a pull by `node_id`: the entries in `slots` (empty: all slots). With `owned`, only entries
     /// that this host owns. `wants` applies to all later batches for the peer.
@@ -53,6 +42,7 @@ impl Replicator {
         owned: bool,
         wants: Option<Wants>,
     ) -> Response {
+        self.post_all_receipts();
         if self.closed.load(Ordering::Acquire) {
             return Response::Error("this node was isolated for too long and serves no copies".into());
         }
@@ -103,6 +93,7 @@ impl Replicator {
     /// Returns this host's whole states of `keys`, as many as fit in a page. With `older`, a placeholder is answered
     /// with the value that it replaced here. Errors: Busy, Damaged.
     pub fn fetch(&self, keys: &[KeyBuf], older: bool) -> Result<Response, Refusal> {
+        self.post_all_receipts();
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for (looked_at, key) in keys.iter().enumerate() {
             if bytes >= BATCH_BYTES_MAX {
@@ -140,6 +131,23 @@ impl Replicator {
                 let owner = self.peers.owner_of(slot).unwrap_or_default();
                 if inner.scope.keeps(slot, &owner) { Keeps::Whole } else { Keeps::Placeholder }
             }
+        }
+    }
+
+    /// How much `node_id` keeps of this owner's value of `len` bytes (`None`: a counter or a tombstone).
+    pub fn kept_by(&self, node_id: &str, key: Key<'_>, len: Option<u32>) -> Keeps {
+        let (slot, view, inner) = (placement::slot(key.name), self.peers.view(), self.inner.lock());
+        match inner.receivers.get(node_id).and_then(|receiver| receiver.wants.as_ref()) {
+            Some(Wanted::Slots(set)) if set.contains(slot) => Keeps::Whole,
+            Some(Wanted::Slots(_)) => Keeps::Nothing,
+            None if !inner.scope.copies_all() => Keeps::Nothing,
+            _ if len.is_none_or(|len| !inner.scope.is_large(len as usize) || len <= self.spare_copy_max(key)) => {
+                Keeps::Whole
+            }
+            _ if inner.scope.replicas(slot, &view.me().info.node_id, &BTreeSet::new()).contains(&node_id) => {
+                Keeps::Whole
+            }
+            _ => Keeps::Placeholder,
         }
     }
 

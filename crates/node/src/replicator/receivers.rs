@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::wire::message::{AppliedIds, Batch, Request, Response};
+use kv_net::wire::message::{AppliedIds, Batch, Receipt, Request, Response};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState};
 use kv_store::store::Shortage;
@@ -40,6 +40,8 @@ pub(super) struct Receiver {
     pub unacked: VecDeque<(u64, Instant)>,
     /// Batches that wait for its next scheduled tick.
     pub waiting: Waiting,
+    /// Receipts that wait, too. They leave before the next batch.
+    pub receipts: Vec<Receipt>,
     /// It may have missed a batch. It will be sent this host's position, so that it sees the gap.
     pub behind: bool,
     /// It was sent all of its batches after this position, and had room for them.
@@ -205,6 +207,7 @@ impl Replicator {
     }
 
     pub(super) fn post(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
+        self.post_receipts(receiver, node_id);
         let (position, sent, sent_ms) = (batch.position, Instant::now(), self.peers.since_boot_ms());
         let large = (0..).zip(&batch.copies).filter(|(_, copy)| is_large(scope, copy));
         let large: BTreeMap<u32, KeyBuf> = large.map(|(place, copy)| (place, copy.key.clone())).collect();

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use kv_net::cluster::View;
-use kv_net::wire::message::Batch;
+use kv_net::wire::message::{Batch, Receipt, Request};
 use kv_store::record::KeyBuf;
 use tokio::time::Instant;
 
@@ -29,6 +29,8 @@ const TICKS_MAX: usize = 5;
 pub(super) struct Waiting {
     batches: Vec<(Instant, Batch)>,
     bytes: usize,
+    /// They have data that only replicas get, so they leave at the next tick.
+    is_due: bool,
 }
 
 impl Waiting {
@@ -88,22 +90,21 @@ fn groups(peers: usize) -> usize {
 }
 
 impl Replicator {
-    /// Queues a batch for the receiver's tick, or sends it now if it must not wait.
+    /// Queues a batch for the receiver's tick.
     pub(super) fn schedule(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
         let bytes = batch.copies.iter().map(weight).sum();
-        let at_once = !scope.copies_all() || batch.copies.iter().any(|copy| is_large(scope, copy));
+        let is_due = !scope.copies_all() || batch.copies.iter().any(|copy| is_large(scope, copy));
         if receiver.waiting.bytes + bytes > BATCH_BYTES_MAX {
             self.post_waiting(scope, receiver, node_id);
         }
         receiver.last = batch.position;
         receiver.waiting.add(batch, bytes);
-        if at_once {
-            self.post_waiting(scope, receiver, node_id);
-        }
+        receiver.waiting.is_due |= is_due;
     }
 
     /// Sends one receiver's queue now, regardless of the schedule.
     pub(super) fn post_waiting(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str) {
+        self.post_receipts(receiver, node_id);
         if let Some(batch) = std::mem::take(&mut receiver.waiting).into_batch(Instant::now()) {
             self.post(scope, receiver, node_id, batch);
         }
@@ -115,11 +116,29 @@ impl Replicator {
         let mut inner = self.inner.lock();
         inner.tick = inner.tick.wrapping_add(1);
         let (tick, scope) = (inner.tick, inner.scope.clone());
-        for node_id in due(&view, tick) {
-            if let Some(receiver) = inner.receivers.get_mut(node_id) {
+        let due: Vec<&str> = due(&view, tick).collect();
+        for (node_id, receiver) in &mut inner.receivers {
+            if receiver.waiting.is_due || due.contains(&node_id.as_str()) {
                 self.post_waiting(&scope, receiver, node_id);
             }
         }
+    }
+
+    /// Has `receipt` reach `node_id` before the change that it names.
+    pub fn queue_receipt(&self, node_id: &str, receipt: Receipt) {
+        let mut inner = self.inner.lock();
+        let position = inner.position;
+        inner.receiver(node_id, position).receipts.push(receipt);
+    }
+
+    pub(super) fn post_receipts(&self, receiver: &mut Receiver, node_id: &str) {
+        // An undo sends its receipt again.
+        receiver.receipts.drain(..).for_each(|receipt| _ = self.peers.send(node_id, Request::Receipt(receipt)));
+    }
+
+    /// Sends the receipts now, because changes are about to leave in another way than by a batch.
+    pub(super) fn post_all_receipts(&self) {
+        self.inner.lock().receivers.iter_mut().for_each(|(node_id, receiver)| self.post_receipts(receiver, node_id));
     }
 }
 

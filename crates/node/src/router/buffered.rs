@@ -27,6 +27,9 @@ use crate::inspect::redact;
 /// Time between two checks of whether the node that an earlier node has called is in the table.
 const MEMBER_POLL: Duration = Duration::from_millis(100);
 
+/// Hits that have no result after this time were sent to an owner that is gone.
+const OVERDUE: Duration = Duration::from_secs(2);
+
 /// What an amount waits for.
 enum Waits {
     /// An owner, or a shard that a paused process holds.
@@ -49,6 +52,8 @@ pub(super) struct Deliveries {
 struct Delivery {
     taken_at: Instant,
     amount: u64,
+    /// It is hits of an allowance.
+    is_hits: bool,
     /// The key's owner at that time.
     owner: Owner,
 }
@@ -106,6 +111,28 @@ impl Router {
         }
     }
 
+    /// Sends the hits that this host has allowed on `key` (`None`: on any). Returns whether they are delivered by
+    /// `deadline`. It does not wait for those that a fault has delayed already.
+    pub(super) async fn report_hits(self: &Arc<Self>, key: Option<Key<'_>>, deadline: Instant) -> bool {
+        self.store.rescan_buffer();
+        let waiting =
+            key.map_or_else(|| self.store.take_buffered(|key| key.is_limit()), |key| self.store.take_buffered_of(key));
+        waiting.into_iter().for_each(|buffered| self.deliver(buffered));
+        let begun = Instant::now();
+        let is_awaited = |it: &Delivery| it.is_hits && it.taken_at <= begun && begun - it.taken_at < OVERDUE;
+        loop {
+            let ended = self.deliveries.ended.notified();
+            if !self.deliveries.open.lock().range(places(key)).any(|(_, it)| is_awaited(it)) {
+                return !key.is_some_and(|key| {
+                    self.store.is_pending(key) && !self.peers.table().owns(placement::slot(key.name))
+                });
+            }
+            if tokio::time::timeout_at(deadline, ended).await.is_err() {
+                return false;
+            }
+        }
+    }
+
     /// Sends the amounts that wait for the key of `call`, so that the owner gets them first.
     pub(super) fn send_buffered_before(self: &Arc<Self>, call: &Call) {
         self.store.take_buffered_of(call.key.as_key()).into_iter().for_each(|buffered| self.deliver(buffered));
@@ -155,7 +182,7 @@ impl Router {
         let refusal = result.err()?;
         if refusal != Refusal::Busy && self.deliveries.refused_log.lock().due() {
             let key = redact(Some(&self.store), buffered.key.as_key(), &mut 0);
-            tracing::warn!(key = %key.escape_ascii(), %refusal, "dropped an amount of ephpm_kv_incr_async()");
+            tracing::warn!(key = %key.escape_ascii(), %refusal, "dropped an amount of ephpm_kv_incr_async(), or hits of an allowance");
         }
         (refusal == Refusal::Busy).then_some(Waits::Retry)
     }
@@ -163,7 +190,10 @@ impl Router {
     fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
         let (router, taken_at, name) = (self.clone(), Instant::now(), buffered.key.as_key().name);
         let (place, owner) = ((xxh3_64(name), buffered.reference), self.peers.table().owner(placement::slot(name)));
-        self.deliveries.open.lock().insert(place, Delivery { taken_at, amount: buffered.amount.unsigned_abs(), owner });
+        self.deliveries.open.lock().insert(
+            place,
+            Delivery { taken_at, amount: buffered.amount.unsigned_abs(), is_hits: buffered.rule.is_some(), owner },
+        );
         tokio::spawn(async move {
             let mut next = Some(waits);
             while let Some(waits) = next {
@@ -194,6 +224,7 @@ impl Router {
                 is_ours()?;
                 match result {
                     Ok(Some(reply)) => {
+                        self.close_if_reserved(buffered, &reply.outcome);
                         return self.report(buffered, self.store.finish_buffered(buffered, reply.outcome));
                     }
                     Ok(None) => self.store.free_buffered(buffered),

@@ -37,19 +37,25 @@ impl Router {
         Ok(Begun { request, term, position: self.replicator.position(), before, ttl_ms, kind })
     }
 
-    /// Sends the receipt to the members. Call it right after applying, so that no batch with the change leaves first.
-    pub(super) fn send_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) {
+    /// Queues the receipt for the members, and returns it. Call it right after applying, so that no batch with the change leaves first.
+    pub(super) fn send_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) -> Option<Receipt> {
         if !changes(outcome) || is_unlock(call) {
-            return;
+            return None;
         }
         let (key, Begun { request, before, ttl_ms, kind, .. }) = (call.key.as_key(), begun);
-        let Ok(after) = self.write_id(key) else { return self.store.segment().annex().count_dropped(Dropped::Undo, 1) };
+        let Ok(after) = self.write_id(key) else {
+            self.store.segment().annex().count_dropped(Dropped::Undo, 1);
+            return None;
+        };
         let receipt = Receipt { request, before, after, ttl_ms, kind };
         if receipt.after == WriteId::default() {
-            return;
+            return None;
         }
         self.keep_receipt(receipt, true);
-        self.spread_receipt(call, receipt);
+        for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
+            self.replicator.queue_receipt(node_id, receipt);
+        }
+        Some(receipt)
     }
 
     pub(super) fn spread_receipt(&self, call: &Call, receipt: Receipt) {
@@ -60,13 +66,13 @@ impl Router {
     }
 
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
-    pub(super) async fn confirm(&self, call: &Call, begun: Begun, reply: Reply) -> Reply {
+    pub(super) async fn confirm(&self, call: &Call, begun: Begun, reply: Reply, witness: Option<&str>) -> Reply {
         if !changes(&reply.outcome) {
             return reply;
         }
         let slot = placement::slot(call.key.as_key().name);
         // Wait less than the caller does, so that a refusal still reaches it.
-        let committed = self.replicator.commit(&call.key, begun.position, self.timeout_of(call) * 3 / 4).await;
+        let committed = self.replicator.commit(&call.key, begun.position, self.timeout_of(call) * 3 / 4, witness).await;
         // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, begun.term) {
             return reply;
@@ -76,7 +82,7 @@ impl Router {
         super::refused(call)
     }
 
-    fn owns(&self, slot: u16, term: u64) -> bool {
+    pub(super) fn owns(&self, slot: u16, term: u64) -> bool {
         let table = self.peers.table();
         table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
     }

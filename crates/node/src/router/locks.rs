@@ -12,6 +12,7 @@ use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf};
 use kv_store::segment::holder::{Holder, Process};
+use kv_store::segment::listed_locks::{ListedLock, ListedLocks};
 use kv_store::store::{Op, Outcome, Store};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -32,6 +33,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// If a request waits for a session lock, the holder's host loses it after this much silence plus two call timeouts.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
+
+/// After this time the node frees the cell of a listed lock, and keeps the lock in its own memory.
+const LISTED_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct WatchedLock {
@@ -54,11 +58,19 @@ pub(super) struct Locks {
     orphans: Mutex<BTreeSet<WatchedLock>>,
     /// Locks that a process of this host waits for, and whose holder is being asked.
     wanted: Mutex<BTreeSet<WatchedLock>>,
+    /// By tag: the locks in the segment's list, and since when. Those that could be read are in `taken` too.
+    listed: Mutex<BTreeMap<u64, (Option<WatchedLock>, Instant)>>,
 }
 
 impl Locks {
     pub(super) fn new(store: Store) -> Self {
-        Self { store, taken: Mutex::default(), orphans: Mutex::default(), wanted: Mutex::default() }
+        Self {
+            store,
+            taken: Mutex::default(),
+            orphans: Mutex::default(),
+            wanted: Mutex::default(),
+            listed: Mutex::default(),
+        }
     }
 
     fn remember(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
@@ -73,6 +85,14 @@ impl Locks {
         if let Some(taken) = self.taken.lock().get_mut(&lock.process) {
             taken.locks.retain(|(other, _)| other != lock);
         }
+    }
+
+    /// Forgets a lock, whether or not its process has taken it through the node.
+    fn release(&self, lock: &WatchedLock) {
+        let tag = ListedLocks::tag(&lock.key, &lock.value);
+        self.store.listed_locks().remove(tag);
+        self.listed.lock().remove(&tag);
+        self.forget(lock);
     }
 
     fn is_taken(&self, lock: &WatchedLock) -> bool {
@@ -98,6 +118,26 @@ impl Router {
             value: Bytes::copy_from_slice(value),
             process: holder.process,
         })
+    }
+
+    /// Follows the locks that processes take and release by direct calls.
+    fn read_listed_locks(&self) {
+        let (list, mut listed) = (self.store.listed_locks(), self.locks.listed.lock());
+        let tags: BTreeSet<u64> = list.tags().collect();
+        for tag in &tags {
+            let (watched, _) = listed.entry(*tag).or_insert_with(|| (None, Instant::now()));
+            if watched.is_none()
+                && let Some(ListedLock { key, value, ttl_ms }) = list.get(*tag)
+            {
+                *watched = self.own_lock(&key, &value).inspect(|lock| self.locks.remember(lock.clone(), ttl_ms));
+            }
+        }
+        listed.retain(|tag, (watched, since)| {
+            if !tags.contains(tag) {
+                watched.iter().for_each(|lock| self.locks.forget(lock));
+            }
+            tags.contains(tag) && !(since.elapsed() >= LISTED_MAX && list.remove(*tag))
+        });
     }
 
     /// The lock that `call` asks for, with its TTL.
@@ -128,7 +168,7 @@ impl Router {
             return self.release_session_lock(call);
         }
         let (done, requested_lock) = (reply.outcome == Outcome::Done(true), self.requested_lock(call));
-        self.released_lock(call).iter().for_each(|lock| self.locks.forget(lock));
+        self.released_lock(call).iter().for_each(|lock| self.locks.release(lock));
         let Some((lock, ttl_ms)) = requested_lock else { return };
         if done || call.key.as_key().is_session_lock() {
             self.locks.forget(&lock);
@@ -141,7 +181,7 @@ impl Router {
     pub fn release_session_lock(&self, call: &Call) {
         let lock = self.requested_lock(call).map(|(lock, _)| lock).or_else(|| self.released_lock(call));
         if let Some(lock) = lock.filter(|_| call.key.as_key().is_session_lock()) {
-            self.locks.forget(&lock);
+            self.locks.release(&lock);
             self.locks.orphan(lock);
         }
     }
@@ -188,6 +228,7 @@ impl Router {
     /// start is an orphan, too: the previous node may have known that it was released. So is a session lock of another
     /// segment: the peer that asks does not know yet that this host has restarted.
     pub fn is_orphan(&self, key: &KeyBuf, value: &[u8]) -> bool {
+        self.read_listed_locks();
         let is_session = key.as_key().is_session_lock();
         let is_free = |lock: WatchedLock| !self.locks.is_taken(&lock) && (is_session || lock.process.is_gone());
         self.own_lock(key, value).map_or(is_session, is_free)
@@ -200,6 +241,7 @@ impl Router {
 
     /// Deletes the locks that no process holds any more, where an owner can be reached.
     pub fn release_locks(self: &Arc<Self>) {
+        self.read_listed_locks();
         let now = Instant::now();
         self.locks.taken.lock().retain(|process, ProcessLocks { locks, checked_at }| {
             if now >= *checked_at + CHECK_EVERY {
@@ -227,6 +269,7 @@ impl Router {
 
     /// At shutdown, deletes the locks of processes that have ended or are ending. The next node will not know them.
     pub async fn release_last_locks(self: &Arc<Self>) {
+        self.read_listed_locks();
         let mut ended = std::mem::take(&mut *self.locks.orphans.lock());
         // The last process lets go of the lifeline, and then waits for the node.
         let all_end = self.store.segment().descriptors().is_hung_up();

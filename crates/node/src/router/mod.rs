@@ -3,9 +3,11 @@
 //! Only the router decides a call that has reached it. Exactly one thing happens to an increment: the owner applies it,
 //! this host counts it in its share, or it is counted as lost. See `docs/design/calls.md`.
 
+mod allowance;
 mod buffered;
 mod combine;
 mod confirm;
+mod direct;
 mod locks;
 mod read;
 mod recent;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_net::wire::message::{Call, Keeps, Reply, Request, Response};
 use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
@@ -36,7 +38,7 @@ use crate::caller::{
     timeout_ms_of,
 };
 use crate::peers::Peers;
-use crate::replicator::{Keeps, Replicator};
+use crate::replicator::Replicator;
 
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;
@@ -52,6 +54,7 @@ pub struct Router {
     store: Store,
     peers: Arc<Peers>,
     replicator: Arc<Replicator>,
+    allowances: allowance::Allowances,
     combine: combine::Combiner,
     locks: locks::Locks,
     undos: undo::Undos,
@@ -98,6 +101,7 @@ impl Router {
             peers,
             replicator,
             combine: combine::Combiner::default(),
+            allowances: allowance::Allowances::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
             call_timeout: Duration::from_millis(config.timeout_ms),
@@ -207,7 +211,12 @@ impl Router {
                     };
                     let reply = self.apply_here(&call, term);
                     self.send_receipt(&call, begun, &reply.outcome);
-                    return self.confirm(&call, begun, reply).await;
+                    return self.confirm(&call, begun, reply, None).await;
+                }
+                Target::Here(term) if call.op.has_allowance() => {
+                    if let Some(reply) = self.decide_reserved(&call, term, deadline).await {
+                        return reply;
+                    }
                 }
                 Target::Here(term) => return self.apply_here(&call, term),
                 Target::Peer(index) => {
@@ -251,6 +260,11 @@ impl Router {
         // A change of owners ends the wait; the timeout covers changes without a notification.
         let _ = tokio::time::timeout(OWNER_POLL, self.peers.changed.notified()).await;
         true
+    }
+
+    /// Whether a peer should answer within `timeout`. After another wait, even a quick peer misses the deadline.
+    fn is_fair(&self, timeout: Duration) -> bool {
+        timeout >= self.call_timeout / 3
     }
 
     /// How long the caller of `call` waits.
@@ -306,8 +320,7 @@ impl Router {
             }
             Ok(_) => Err(Unknown(Cause::Disconnected)),
             Err(_) => {
-                // After a wait for the slot, even a quick owner misses the deadline.
-                if started.elapsed() >= self.call_timeout / 3 {
+                if self.is_fair(started.elapsed()) {
                     self.peers.timed_out(index);
                 }
                 pending.reply = Some(reply);
@@ -365,8 +378,20 @@ impl Router {
             return refused(call);
         }
         let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, holds_lease()));
+        self.hurry(call, &outcome);
         let degraded = !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
         Reply { outcome, state: incarnation_state(&self.store, call), degraded }
+    }
+
+    /// Sends the change of `call` before the next tick, if it is urgent and the load allows it.
+    fn hurry(&self, call: &Call, outcome: &Outcome) {
+        let has_changed = !matches!(outcome, Outcome::Done(false) | Outcome::Refused(_));
+        if has_changed && call.is_urgent() && self.store.segment().note_urgent_write() {
+            // Many locks are released within a moment. One batch then does for both changes.
+            let may_be_lock =
+                matches!(call.op, Op::SetNx { .. } | Op::Cas { expected: None, .. } | Op::Cas { new: None, .. });
+            if may_be_lock { self.replicator.hurry_soon() } else { self.replicator.hurry() }
+        }
     }
 
     /// Whether this host still owns the slot in `term` and holds the lease.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_net::wire::message::{Call, DirectCalls, Keeps, Reply, Request, Response};
 use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::placement;
@@ -12,10 +12,7 @@ use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::{REDIRECTS_MAX, Router, Target};
-use crate::replicator::Keeps;
-
-/// One part in this many of a read's time is reserved for asking members other than the owner.
-const PART_FOR_OTHERS: u32 = 4;
+use crate::direct::PART_FOR_OTHERS;
 
 /// Most members that are asked for a key's bytes one after the other.
 const ASKED_MAX: usize = 8;
@@ -57,6 +54,14 @@ impl Router {
                 }
             }
         }
+    }
+
+    /// Goes on with a direct read that the owner has not answered in time.
+    pub async fn read_after_timeout(self: Arc<Self>, direct: DirectCalls) -> Response {
+        let (call, time) = (&direct.calls[0], Duration::from_millis(direct.within_ms.into()).min(self.call_timeout));
+        Response::Reply(
+            self.read_without_owner(call, placement::slot(call.key.as_key().name), Instant::now() + time).await,
+        )
     }
 
     async fn read_at(&self, index: u16, slot: u16, call: &Call, deadline: Instant) -> CallResult<Reply> {

@@ -36,6 +36,13 @@ impl Router {
                 asked.spawn(async move { (peers.ask(&node_id, fetch, timeout).await, peers.index_of(&node_id)) });
             }
         }
+        if let Some(copy) = ours.filter(|copy| copy.state.awaits_replay()) {
+            // The next request may run on a client that reaches no member.
+            for client in self.peers.view().members.iter().filter(|it| it.info.client && !it.is_me).take(NEIGHBOURS_MAX)
+            {
+                let _ = self.peers.send(&client.info.node_id, Request::Offer(vec![copy.clone()]));
+            }
+        }
         while let Some(Ok(answer)) = asked.join_next().await {
             match answer {
                 (Ok(Response::Page { copies, .. }), _) => {

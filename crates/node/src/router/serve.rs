@@ -71,6 +71,7 @@ impl Router {
         let role = super::role_of(&call.op, term, !degraded);
         match self.store.call(call.key.as_key(), &call.op, role, request) {
             Ok((outcome, state)) => {
+                self.hurry(call, &outcome);
                 if let Some(begun) = begun {
                     self.send_receipt(call, begun, &outcome);
                 }
@@ -114,7 +115,7 @@ impl Router {
     /// Returns the response to a conditional operation after it is confirmed or refused.
     pub async fn confirm_served(&self, call: &Call, served: Served) -> Response {
         match (served.response, served.begun) {
-            (Response::Reply(reply), Some(begun)) => Response::Reply(self.confirm(call, begun, reply).await),
+            (Response::Reply(reply), Some(begun)) => Response::Reply(self.confirm(call, begun, reply, None).await),
             (response, _) => response,
         }
     }

@@ -90,6 +90,12 @@ impl Router {
         self.keep_receipt(receipt, false);
     }
 
+    /// Keeps and spreads the receipt of a call that this host could not witness. Its owner may not have sent it.
+    pub fn adopt_receipt(&self, receipt: Receipt) {
+        self.keep_receipt(receipt, true);
+        self.peers.up().iter().for_each(|node_id| _ = self.peers.send(node_id, Request::Receipt(receipt)));
+    }
+
     pub(super) fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
         let kept = KeptReceipt { receipt, since: Instant::now(), is_own };
         self.undos.lists.lock().receipts.insert(receipt.request, kept, 0);
@@ -126,14 +132,18 @@ impl Router {
         }
         self.take_undo(request, call);
         let (call, bytes) = (detached(call), weight(call).max(WAITING_BYTES_MIN) as u32);
-        for member in self.peers.view().members.iter().filter(|member| !member.is_me && !member.info.client) {
+        // The call may have ended because its owner has just left the view.
+        let view = self.peers.view();
+        let mut node_ids = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());
+        node_ids.extend(self.peers.owner_of(placement::slot(call.key.as_key().name)));
+        node_ids.retain(|node_id| view.member(node_id).is_none_or(|member| !member.is_me && !member.info.client));
+        for node_id in node_ids {
             let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else {
                 self.store.segment().annex().count_dropped(Dropped::Undo, 1);
                 continue;
             };
             let store = self.store.clone();
-            let (peers, node_id, undo) =
-                (self.peers.clone(), member.info.node_id.clone(), Request::Undo(request, call.clone()));
+            let (peers, undo) = (self.peers.clone(), Request::Undo(request, call.clone()));
             tokio::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
                 while peers.ask(&node_id, undo.clone(), RETRY_EVERY).await.is_err() {

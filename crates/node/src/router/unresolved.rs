@@ -22,7 +22,7 @@ use kv_store::store::Op;
 use tokio::time::Instant;
 
 use super::{Pending, Router};
-use crate::caller::{amount, estimate};
+use crate::caller::{amount, estimate, note_late_write};
 
 /// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
 const REPLY_FOR: Duration = Duration::from_secs(2);
@@ -39,6 +39,7 @@ impl Router {
     /// Returns an estimate now and resolves the call in the background.
     pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
         let reply = estimate(&self.store, &call);
+        note_late_write(&self.store, &self.config, &call);
         let told = self.store.segment().hlc(self.store.clock());
         self.start_resolving(call, pending, Since { asked_at: Instant::now(), told });
         reply
@@ -56,6 +57,7 @@ impl Router {
         {
             self.peers.timed_out(index);
         }
+
         self.start_resolving(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, told });
     }
 

@@ -4,12 +4,12 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, Request};
+use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply, Request};
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::metrics::Dropped;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
-use kv_store::store::Op;
+use kv_store::store::{Op, Outcome};
 
 use super::SessionHost;
 use crate::caller::leave_for_node;
@@ -82,6 +82,49 @@ impl Lock {
         }
     }
 
+    /// Whether the request has taken the lock so lately that no other can have had the session since.
+    pub fn is_young(&self, host: &impl SessionHost) -> bool {
+        matches!(self.state, LockState::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS)
+    }
+
+    /// Tries once to take the lock, in one message with `direct`. Returns the reply to that call, if it has run.
+    pub async fn take_before(&mut self, host: &impl SessionHost, mut direct: DirectCalls) -> Option<Reply> {
+        if self.is_held() || ttl_ms(host) == 0 {
+            return None;
+        }
+        let (value, since_ms) = (Bytes::from(host.lock_token()), host.now_ms());
+        let op = Op::Cas { expected: None, new: Some(value.clone()), ttl_ms: Some(ttl_ms(host)), kind: None };
+        direct.calls.insert(0, Call { key: self.key.clone(), op });
+        let mut replies = host.ask_directly(direct).await?.into_iter();
+        match replies.next()?.outcome {
+            Outcome::Done(true) => self.state = LockState::Held { value, since_ms },
+            _ => self.unanswered.push(value),
+        }
+        replies.next()
+    }
+
+    /// Writes `session` and releases the lock in one message. `false`: neither has happened. Errors: the write's.
+    pub async fn write_and_release(
+        &mut self,
+        host: &impl SessionHost,
+        session: &KeyBuf,
+        data: &Bytes,
+        ttl_ms: u64,
+    ) -> Result<bool, Refusal> {
+        let LockState::Held { value, .. } = &self.state else { return Ok(false) };
+        let write =
+            Call { key: session.clone(), op: Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None } };
+        let Some(replies) = host.ask_directly(DirectCalls::new(vec![write, self.unlock(value.clone())])).await else {
+            return Ok(false);
+        };
+        replies[0].outcome.clone().into_bool()?;
+        // After any other outcome, the close tries again.
+        if replies.get(1).is_some_and(|reply| reply.outcome == Outcome::Done(true)) {
+            self.state = LockState::Unused;
+        }
+        Ok(true)
+    }
+
     /// Takes a lock that was missed or lost, if it is free now.
     pub async fn try_take(&mut self, host: &impl SessionHost) {
         while self.is_missed() && self.attempt(host).await == Err(Refusal::NoOwner) && wait_for_owner(host).await {}
@@ -117,7 +160,7 @@ impl Lock {
         match &self.state {
             LockState::Unused => false,
             LockState::Missed => host.now_ms() >= read_ms + SAFE_MS,
-            LockState::Held { since_ms, .. } if host.now_ms() < since_ms + SAFE_MS => false,
+            LockState::Held { .. } if self.is_young(host) => false,
             LockState::Held { value, since_ms } => {
                 // This `cas` changes nothing, but the owner's reply refreshes this host's copy.
                 while host.cas(self.key.as_key(), None, None, ttl_ms(host)).await.is_err() {
@@ -140,7 +183,7 @@ impl Lock {
     /// would if the session has no data yet, as during a login.
     pub async fn let_writer_finish(&self, host: &impl SessionHost, session: Key<'_>) {
         let (begun_ms, wait_max_ms) = (host.now_ms(), host.config().session_lock_wait_s * 1_000);
-        while let Ok(Some(held)) = host.get(self.key.as_key()).await
+        while let Ok(Some(held)) = host.get_fresh(self.key.as_key()).await
             && !host.degraded()
             && !is_gone(host, &held)
         {
@@ -155,9 +198,13 @@ impl Lock {
 
     /// Releases the lock if this request still holds it. Returns `false` if the lock was lost or no quorum confirmed
     /// the release. In the latter case the node keeps trying.
-    pub async fn release(&mut self, host: &impl SessionHost) -> bool {
+    pub async fn release(&mut self, host: &impl SessionHost, confirmation: Confirmation) -> bool {
         let LockState::Held { value, .. } = std::mem::replace(&mut self.state, LockState::Unused) else { return true };
-        let released = host.cas(self.key.as_key(), Some(&value), None, ttl_ms(host)).await;
+        let direct = DirectCalls { confirmation, ..DirectCalls::new(vec![self.unlock(value.clone())]) };
+        let released = match host.ask_directly(direct).await.and_then(|mut replies| replies.pop()) {
+            Some(reply) => reply.outcome.into_bool(),
+            None => host.cas(self.key.as_key(), Some(&value), None, ttl_ms(host)).await,
+        };
         if released.is_err() {
             self.leave_to_node(host, value);
         }
@@ -165,8 +212,11 @@ impl Lock {
     }
 
     fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
-        let op = Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None };
-        leave_for_node(host.store().segment(), &Request::Call(Call { key: self.key.clone(), op }), Dropped::LockWatch);
+        leave_for_node(host.store().segment(), &Request::Call(self.unlock(value)), Dropped::LockWatch);
+    }
+
+    fn unlock(&self, value: Bytes) -> Call {
+        Call { key: self.key.clone(), op: Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None } }
     }
 }
 

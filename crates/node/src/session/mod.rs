@@ -4,6 +4,7 @@
 //! The steps are `async` so that the simulation can run them on its own clock. Under PHP each [`SessionHost`] call
 //! blocks.
 
+mod direct;
 mod lock;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ mod tests;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use kv_net::wire::message::{Confirmation, DirectCalls, Reply};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
@@ -32,6 +34,8 @@ pub trait SessionHost {
     fn degraded(&self) -> bool;
     /// The value; `None`: no such key.
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
+    /// Reads as [`Self::get`] does, but at the key's owner.
+    async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
     /// Reads as [`Self::get`] does, and returns the whole state. It is a placeholder if no reachable host has the bytes.
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal>;
     /// Replaces the value.
@@ -44,6 +48,11 @@ pub trait SessionHost {
     async fn del(&self, key: Key<'_>) -> Result<bool, Refusal>;
     /// Has the node exchange a session with the members that it can reach.
     async fn reconcile(&self, key: &KeyBuf);
+    /// Sends calls straight to their owner, in one message. `None`: they must be made one by one.
+    async fn ask_directly(&self, _: DirectCalls) -> Option<Vec<Reply>> {
+        None
+    }
+
     /// Waits.
     async fn sleep(&self, ms: u64);
 
@@ -99,6 +108,10 @@ pub struct Session {
     degraded: bool,
     /// When it was read, in coarse monotonic milliseconds.
     read_ms: Option<u64>,
+    /// [`Session::check_id`] has opened it already.
+    is_read_ahead: bool,
+    /// Whether the request has written it. `None`: PHP has not said yet, and may have destroyed it.
+    has_changed: Option<bool>,
 }
 
 /// The bytes of a session and their version, from one read. While a partition heals, this host's copy may be a
@@ -146,6 +159,8 @@ impl Session {
             degraded: false,
             version: None,
             read_ms: None,
+            is_read_ahead: false,
+            has_changed: None,
         })
     }
 
@@ -164,6 +179,9 @@ impl Session {
     /// wait timed out, the data is unreachable, or the store refused.
     pub async fn open(&mut self, host: &impl SessionHost, opening: Opening) -> Result<(), SessionRefusal> {
         let Opening { ttl_ms, read_only, is_new, strict } = opening;
+        if std::mem::take(&mut self.is_read_ahead) || !read_only && !is_new && self.open_directly(host, ttl_ms).await {
+            return Ok(());
+        }
         let key = self.key.as_key();
         if read_only {
             self.lock.let_writer_finish(host, key).await;
@@ -177,7 +195,7 @@ impl Session {
         (self.data, self.version) = self.read(host, found).await?;
         // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
-            let _ = self.put(host, b"", ttl_ms).await;
+            let _ = self.put(host, b"", ttl_ms, false).await;
         } else if creates && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
             self.data = Some(Bytes::new());
         }
@@ -247,6 +265,17 @@ impl Session {
     /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store
     /// refused.
     pub async fn write(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+        self.write_then(host, data, ttl_ms, false).await
+    }
+
+    /// Like [`Self::write`]. If the write `is_last`, its message may release the lock too.
+    pub async fn write_then(
+        &mut self,
+        host: &impl SessionHost,
+        data: &[u8],
+        ttl_ms: u64,
+        is_last: bool,
+    ) -> Result<(), SessionRefusal> {
         if let Some(read_ms) = self.read_ms
             && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
         {
@@ -258,11 +287,18 @@ impl Session {
             }
             (self.version, self.degraded) = (version, host.degraded());
         }
-        self.put(host, data, ttl_ms).await
+        self.put(host, data, ttl_ms, is_last).await
     }
 
-    async fn put(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
-        let (store, key) = (host.store(), self.key.as_key());
+    async fn put(
+        &mut self,
+        host: &impl SessionHost,
+        data: &[u8],
+        ttl_ms: u64,
+        is_last: bool,
+    ) -> Result<(), SessionRefusal> {
+        self.has_changed = Some(true);
+        let (store, key, data) = (host.store(), self.key.as_key(), Bytes::copy_from_slice(data));
         let held = self.held_version(store)?;
         let mut has_changed = held.is_some() && held != self.version;
         // An owner of an earlier release gives the data another version when it replays it.
@@ -273,22 +309,33 @@ impl Session {
         let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
         let in_doubt = has_rival || self.degraded || self.awaits_replay(store)?;
         match self.version.filter(|_| in_doubt) {
-            Some(read) if store.write_session(key, read, data, ttl_ms)? => {}
+            Some(read) if store.write_session(key, read, &data, ttl_ms)? => {}
             Some(_) => return Err(SessionRefusal::LockLost),
-            None => host.set(key, data, ttl_ms).await?,
+            None if is_last && !in_doubt && self.lock.write_and_release(host, &self.key, &data, ttl_ms).await? => {}
+            None => host.set(key, &data, ttl_ms).await?,
         }
-        (self.data, self.version) =
-            (Some(Bytes::copy_from_slice(data)), self.held_version(store).unwrap_or(self.version));
+        (self.data, self.version) = (Some(data), self.held_version(store).unwrap_or(self.version));
         if in_doubt || host.degraded() {
             host.reconcile(&self.key).await;
         }
         Ok(())
     }
 
+    /// Keeps a session whose data has not changed for `ttl_ms` from now. Errors: those of [`Self::write`].
+    pub async fn renew(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
+        let is_renewed =
+            host.store().options().clustered && self.lock.is_young(host) && !self.degraded && !self.data().is_empty();
+        if !is_renewed && self.exists(host, ttl_ms).await? == Some(false) {
+            self.write(host, data, ttl_ms).await?;
+        }
+        self.has_changed.get_or_insert(false);
+        Ok(())
+    }
+
     /// Empties a session that was ended, but that a request wrote back at that moment.
     pub async fn discard(&mut self, host: &impl SessionHost) -> Result<(), Refusal> {
         if !self.data().is_empty() {
-            (self.data, self.version) = (None, None);
+            (self.data, self.version, self.has_changed) = (None, None, Some(true));
             self.destroy(host).await?;
         }
         Ok(())
@@ -307,7 +354,9 @@ impl Session {
 
     /// Releases the lock. A quorum that confirms the release also has the preceding write.
     pub async fn close(mut self, host: &impl SessionHost) {
-        if !self.lock.release(host).await {
+        let confirmation =
+            if self.has_changed == Some(false) { Confirmation::OwnerAlone } else { Confirmation::Quorum };
+        if !self.lock.release(host, confirmation).await {
             host.reconcile(&self.key).await;
         }
     }

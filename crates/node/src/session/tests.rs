@@ -41,6 +41,10 @@ impl SessionHost for Client {
         Ok(self.get_state(key).await?.and_then(Data::of).map(|data| data.bytes))
     }
 
+    async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        self.get(key).await
+    }
+
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         self.owner.state(key)
     }

@@ -9,6 +9,8 @@ use kv_store::store::{WriteRole, counter_value};
 use super::super::history::Ret;
 use super::*;
 
+mod direct;
+
 /// Three hosts, and places for three more. The run has one key, and no calls but those of the scene.
 struct Deploy {
     run: Run,
@@ -236,6 +238,37 @@ fn released_slots_get_an_owner_although_their_claimant_begins_to_leave() {
         deploy.pass_until_it_holds(successor, slot);
         deploy.pass_until_it_holds(third, slot);
         deploy.assert_heals();
+    }
+}
+
+/// Needs a claim that asks a joining member, although that one has sent no batch.
+#[test]
+fn a_joining_host_delays_no_takeover() {
+    let takeover_ms = |has_joiner: bool| {
+        let mut deploy = Deploy::new(1);
+        let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
+        if has_joiner {
+            // It stays joining, because it cannot pull.
+            deploy.cut(third, 3, false);
+            deploy.run.play(Fault::Start(3));
+        }
+        deploy.run.play(Fault::KillHost(owner));
+        deploy.pass_until_it_holds(successor, deploy.run.workload.keys[0].slot);
+        deploy.run.now
+    };
+    assert!(takeover_ms(true) < takeover_ms(false) + 500);
+}
+
+/// Needs an undo that goes to members outside the view.
+#[test]
+fn a_lock_is_undone_if_its_call_ends_because_the_owner_leaves_the_view() {
+    for mut deploy in (1..=3).map(Deploy::new) {
+        let [owner, caller, third] = deploy.order[..] else { panic!("three hosts") };
+        deploy.run.play(Fault::Cut { lines: vec![(owner, caller), (third, caller)], data: true, gossip: true });
+        deploy.run.pass(700);
+        assert!(!deploy.lock(caller));
+        deploy.assert_heals();
+        assert!(deploy.lock(third));
     }
 }
 

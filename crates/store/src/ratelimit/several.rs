@@ -51,7 +51,7 @@ impl Count {
         };
         let hits = |units: u128| u64::try_from(units.div_ceil(window.into())).unwrap_or(u64::MAX);
         match self.policy {
-            Policy::Fixed => (second, window.saturating_sub(self.left_ms)),
+            Policy::Fixed | Policy::Allowance => (second, window.saturating_sub(self.left_ms)),
             Policy::Sliding => {
                 let used = Buckets::of(self.held(), window).map_or(0, |buckets| buckets.used(window));
                 (hits(used), (2 * window).saturating_sub(self.left_ms))
@@ -102,6 +102,7 @@ impl Counts {
 
     /// Decides a hit by `rule`. Also returns the key's new state; `None`: unchanged.
     pub fn decide(mut self, rule: &Rule, hit: Hit) -> (Decision, Option<StoredState>) {
+        let rule = &rule.plain();
         let own = self.0.iter().position(|count| count.is_of(rule)).map(|at| self.0.remove(at));
         let carried = if own.is_none() { self.carried_to(rule, hit) } else { None };
         let held = own.as_ref().and_then(Count::held).or(carried.as_ref().map(|(state, left)| (&state[..], *left)));

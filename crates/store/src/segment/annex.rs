@@ -3,7 +3,9 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use super::allowances::Allowances;
 use super::lineage::LineageCell;
+
 use super::position::ClusterPosition;
 use super::published::{KeptText, Text};
 use super::refusals::Refusals;
@@ -84,6 +86,15 @@ pub struct Annex {
     pub vote: KeptText<28_000>,
     /// The identity of the cluster, and its latest start from snapshots.
     pub lineage: LineageCell,
+    /// The writes since the last tick of replication that asked to be sent at once, and how many of them may.
+    pub(super) urgent_writes: AtomicU32,
+    pub(super) urgent_writes_max: AtomicU32,
+    /// Until when a write that has timed out in the node may still reach its owner. No direct write may overtake it.
+    pub late_writes_until_ms: AtomicU64,
+    /// By index of the table: the generation of that member that this host vouches for; 0: none.
+    pub vouches_for: [AtomicU64; MEMBERS_MAX],
+    /// The state of the policy "allowance".
+    pub allowances: Allowances,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -1,4 +1,4 @@
-//! Wakes a node that rests. See `docs/design/processes.md`.
+//! Wakes a node that rests, or that should send a write at once. See `docs/design/processes.md`.
 //!
 //! The bell is a datagram socket, because the node's runtime cannot wait for a futex. Its name is no secret: a needless
 //! ring costs one pass.
@@ -6,9 +6,21 @@
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::Segment;
+
+/// Most writes of one tick that get a batch of their own.
+const URGENT_WRITES_MAX: u32 = 16;
+
+/// Why a thread rings. It is the only byte of the datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ring {
+    /// There is work for the next tick.
+    Work,
+    /// A write should be sent now.
+    Write,
+}
 
 impl Segment {
     /// Where the node listens. Errors: none on Linux.
@@ -45,11 +57,40 @@ impl Segment {
     #[cold]
     fn ring_once(&self) {
         if self.annex().node_rests.swap(0, SeqCst) != 0 {
-            // After a failure the node finds the work at its next slow tick.
-            let _ = UnixDatagram::unbound().and_then(|socket| {
-                socket.set_nonblocking(true)?;
-                socket.send_to_addr(&[0], &self.bell_address()?)
-            });
+            self.send_ring(Ring::Work);
         }
+    }
+
+    /// Counts a write that other hosts should read soon. Returns whether the load allows a batch of its own.
+    pub fn note_urgent_write(&self) -> bool {
+        let (count, max) = (&self.annex().urgent_writes, self.annex().urgent_writes_max.load(Relaxed));
+        // Under load this is one load of a word that stays the same.
+        count.load(Relaxed) <= URGENT_WRITES_MAX && count.fetch_add(1, Relaxed) < max
+    }
+
+    /// Has the node send a write of this thread at once, if the load allows it.
+    pub fn ring_for_write(&self) {
+        if self.note_urgent_write() {
+            self.send_ring(Ring::Write);
+        }
+    }
+
+    /// Begins a tick of replication. After a busy tick, all writes wait for the next.
+    pub fn begin_tick(&self) {
+        let was_busy = self.annex().urgent_writes.swap(0, Relaxed) > URGENT_WRITES_MAX;
+        self.annex().urgent_writes_max.store(if was_busy { 0 } else { URGENT_WRITES_MAX }, Relaxed);
+    }
+
+    /// Makes all writes wait for a tick, until [`Self::begin_tick`].
+    pub fn batch_all_writes(&self) {
+        self.annex().urgent_writes_max.store(0, Relaxed);
+    }
+
+    fn send_ring(&self, ring: Ring) {
+        // After a failure the node finds the work at its next tick.
+        let _ = UnixDatagram::unbound().and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            socket.send_to_addr(&[ring as u8], &self.bell_address()?)
+        });
     }
 }

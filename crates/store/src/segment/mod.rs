@@ -1,13 +1,15 @@
 //! The host segment: the memory that all PHP processes of one host share.
 
+pub mod allowances;
 pub mod annex;
-mod bell;
+pub mod bell;
 pub mod calls;
 pub mod cgroup;
 pub mod damage;
 pub mod descriptors;
 pub mod holder;
 pub mod lineage;
+pub mod listed_locks;
 pub mod mailbox;
 pub mod mutex;
 pub mod position;
@@ -34,6 +36,7 @@ use table::Table;
 use crate::clock::Clock;
 use crate::error::SetupError;
 use crate::metrics::Metrics;
+use crate::ratelimit::Policy;
 
 /// Says that a mapping is a host segment.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
@@ -334,6 +337,17 @@ impl Segment {
     /// Its descriptors.
     pub fn descriptors(&self) -> &Descriptors {
         &self.descriptors
+    }
+
+    /// The numbers of allowed and of rejected hits of a policy.
+    #[inline]
+    pub fn decisions(&self, policy: Policy) -> &[AtomicU64; 2] {
+        self.metrics().limits.get(policy as usize).unwrap_or(&self.annex().allowances.decisions)
+    }
+
+    /// Hits that limits have refused, so far.
+    pub fn rejected(&self) -> u64 {
+        Policy::ALL.iter().map(|policy| self.decisions(*policy)[1].load(Ordering::Relaxed)).sum()
     }
 
     /// Coarse monotonic milliseconds of the next sweep by a process without a node.

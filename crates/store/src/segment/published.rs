@@ -11,6 +11,13 @@ pub struct Bytes<const N: usize> {
     bytes: [AtomicU8; N],
 }
 
+#[cfg(test)]
+impl<const N: usize> Default for Bytes<N> {
+    fn default() -> Self {
+        Self { sequence: 0.into(), len: 0.into(), bytes: [0; N].map(AtomicU8::new) }
+    }
+}
+
 impl<const N: usize> Bytes<N> {
     /// Replaces the bytes, truncated to fit. It erases the previous ones.
     pub fn set(&self, bytes: &[u8]) {

@@ -192,6 +192,13 @@ impl MemberCell {
         matches!(self.presence.load(Ordering::Acquire), 1 | 2)
     }
 
+    /// Ends its series of timeouts.
+    pub fn note_answer(&self) {
+        if self.timeouts_in_a_row.load(Ordering::Relaxed) != 0 {
+            self.timeouts_in_a_row.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Whether calls to it are sent: it is in the view and its breaker is closed.
     pub fn takes_calls(&self) -> bool {
         self.is_present() && self.breaker_open.load(Ordering::Relaxed) == 0

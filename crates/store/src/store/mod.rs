@@ -39,6 +39,7 @@ use crate::error::{Refusal, SetupError};
 pub use crate::record::RequestId;
 use crate::record::{Incarnation, KeyState, State};
 use crate::segment::Segment;
+use crate::segment::listed_locks::ListedLocks;
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
 /// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).
@@ -267,6 +268,11 @@ impl Store {
     #[inline]
     pub fn segment(&self) -> &Arc<Segment> {
         self.inner.area.segment()
+    }
+
+    /// The locks that this host's processes have taken by direct calls.
+    pub fn listed_locks(&self) -> ListedLocks<'_> {
+        self.inner.area.listed_locks()
     }
 
     /// The clock.

@@ -251,3 +251,15 @@ fn a_whole_copy_over_a_placeholder_that_was_held_up_brings_its_bytes_and_its_exp
     assert_eq!(to.apply_copy(&whole, true), Applied::Stored);
     assert_eq!((to.ttl(KEY), to.held(KEY).unwrap().map(|held| held.whole)), (Ok(Ttl::Ms(58_500)), Some(true)));
 }
+
+#[test]
+fn an_expired_write_keeps_an_older_counter_out_before_it_is_swept() {
+    let ((store, hand), (other, _)) = (owner(), host());
+    other.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
+    store.incr(KEY, 1, None, OWNER).unwrap();
+    store.del(KEY, OWNER).unwrap();
+    store.set(KEY, b"205", Some(300), OWNER).unwrap();
+    hand.fetch_add(400, Ordering::Relaxed);
+    assert_eq!(store.apply_copy(&copy(&other), true), Applied::Stale);
+    assert!(copy(&store).state.is_tombstone());
+}

@@ -251,10 +251,10 @@ fn a_flood_frees_no_client_from_its_limit() {
                 .filter(|(client, policy)| host.hit(client, *policy).unwrap())
                 .count()
         };
-        assert_eq!(passed(3), 60 * 3);
+        assert_eq!(passed(3), 80 * 3);
         assert!(!host.store.has_evicted_limit_within(1 << 40));
         assert_eq!(host.flood(Kind::Limit), 0);
-        assert_eq!(passed(5), 60 * 2, "clients that had come again");
+        assert_eq!(passed(5), 80 * 2, "clients that had come again");
         // Nothing takes the changes now, as if the node were stopped.
         (0..100_000).for_each(|number| host.write(Kind::Limit, &format!("bot {number}")).unwrap());
         assert_eq!(passed(1), 0);

@@ -114,7 +114,7 @@ impl Definition for Gcra {
 fn definition(rule: &Rule) -> Box<dyn Definition> {
     let (window, limit) = (i128::from(rule.window_ms), i128::from(rule.limit));
     match rule.policy {
-        Policy::Fixed => Box::new(Fixed { window, begun: None, hits: 0 }),
+        Policy::Fixed | Policy::Allowance => Box::new(Fixed { window, begun: None, hits: 0 }),
         Policy::Sliding => Box::new(Sliding { window, begun: 0, hits: Vec::new() }),
         Policy::Gcra => Box::new(Gcra { window, limit, arrival: 0 }),
     }
@@ -153,7 +153,7 @@ fn play(store: &Store, hand: &std::sync::atomic::AtomicU64, policy: Policy, seed
             || said.reset_ms > 0 && defined.used(after(said.reset_ms - 1)).0 == 0
         {
             // A fixed window stays when everything in it was given back.
-            if !(policy == Policy::Fixed && used == 0) {
+            if !(policy.adds_up() && used == 0) {
                 return Err(format!("{}: reset at another time", context()));
             }
         }

@@ -12,9 +12,10 @@ use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
 use super::super::protocol_1::{request_for, response_for};
 use super::*;
+use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::INSPECT;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::RECALL;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -123,6 +124,29 @@ fn arb_op() -> impl Strategy<Value = Op> {
     ]
 }
 
+fn arb_direct_calls() -> impl Strategy<Value = DirectCalls> {
+    let op = arb_op()
+        .prop_map(|op| if matches!(op, Op::Incr { .. } | Op::Limit { .. } | Op::LimitAll(_)) { Op::Del } else { op });
+    (arb_key(), op, 1..=2_usize, any::<u32>(), proptest::option::of(arb_incarnation()), 0..3_usize).prop_map(
+        |(key, op, count, within_ms, reads_unless, mode)| {
+            let calls = [op, Op::Expire { ttl_ms: None }].map(|op| Call { key: key.clone(), op })[..count].to_vec();
+            let confirmation = [Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller][mode];
+            DirectCalls { calls, within_ms, reads_unless, confirmation }
+        },
+    )
+}
+
+fn arb_direct_replies() -> impl Strategy<Value = DirectReplies> {
+    (arb_state(), 0..3_usize, any::<bool>()).prop_map(|(state, count, is_witness)| {
+        let (request, write) = (RequestId { stream: state.stamp, id: 1 }, state.write_id());
+        let receipt =
+            Receipt { request, before: WriteId::default(), after: write, ttl_ms: state.ttl_ms, kind: state.kind };
+        let reply = Reply { outcome: Outcome::Done(true), state: Some(state), degraded: false };
+        let keeps = [Keeps::Whole, Keeps::Placeholder, Keeps::Nothing][count - usize::from(is_witness && count != 0)];
+        DirectReplies { replies: vec![(reply, keeps); count], to_witness: is_witness.then_some(receipt) }
+    })
+}
+
 fn arb_request() -> impl Strategy<Value = Request> {
     let wants = prop_oneof![Just(Wants::All), arb_slots().prop_map(Wants::Slots)];
     let applied = (any::<u64>(), vec(any::<u64>(), 0..5)).prop_map(|(stream, ids)| AppliedIds { stream, ids });
@@ -159,6 +183,10 @@ fn arb_request() -> impl Strategy<Value = Request> {
         arb_key().prop_map(Request::Reconcile),
         vec("[a-z:0-9]{1,20}", 0..4).prop_map(Request::Forget),
         (any::<u64>(), arb_bytes(40)).prop_map(|(origin, query)| Request::Inspect(origin, query)),
+        arb_direct_calls().prop_map(Request::Direct),
+        (arb_key(), arb_number()).prop_map(|(key, term)| Request::Confirm(key, term)),
+        Just(Request::Allowance),
+        proptest::option::of((arb_key(), arb_number())).prop_map(Request::Recall),
     ]
 }
 
@@ -183,6 +211,8 @@ fn arb_response() -> impl Strategy<Value = Response> {
         any::<bool>().prop_map(|vouches| Response::Pong { vouches }),
         (outcome, option::of(arb_state()), any::<bool>())
             .prop_map(|(outcome, state, degraded)| Response::Reply(Reply { outcome, state, degraded })),
+        arb_direct_replies().prop_map(Response::Direct),
+        any::<u16>().prop_map(Response::Granted),
         (option::of(".{0,20}"), arb_number()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         Just(Response::Voided),
         ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
@@ -267,6 +297,8 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_1_gets_no_kind_and_no_shortage(request in arb_request(), response in arb_response()) {
+        // These go only to peers of protocol 2.
+        prop_assume!(!matches!(request, Request::Direct(_)) && !matches!(response, Response::Direct(_)));
         let shown = format!("{:?} {:?}", request_for(1, &request), response_for(1, &response));
         prop_assert!(!shown.contains("kind: Some") && !shown.contains("shortage: Some"), "{}", shown);
         prop_assert!(!shown.contains("forgotten_delete") || shown.contains("forgotten_delete: 0 "), "{}", shown);
@@ -319,8 +351,7 @@ fn all_256_types_are_known_or_refused() {
         );
         let known = RESPONSES.contains(&kind)
             || kind == kind::ERROR
-            || kind == kind::WAS_CONNECTED_REPLY
-            || kind == kind::INSPECTED;
+            || (kind::WAS_CONNECTED_REPLY..=kind::GRANTED).contains(&kind);
         assert_eq!(
             decode_response(frame) == unknown.map(|()| (0, Response::Pong { vouches: true })),
             !known,

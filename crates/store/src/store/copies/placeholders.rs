@@ -3,8 +3,9 @@
 use crate::error::Refusal;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
 use crate::store::memory::buckets::{Buckets, Found, GROUP};
-use crate::store::memory::item::{Content, Form};
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::change::Change;
 use crate::store::ops::kinds::Write;
@@ -55,6 +56,23 @@ impl Locked<'_> {
 }
 
 impl Store {
+    /// Completes the placeholder of `copy` with its bytes, if this host reads the key often. It takes only free memory. In
+    /// a memory that is more than half full, only the values that are read most get it.
+    pub fn keep_if_read_often(&self, copy: &KeyState) {
+        let (key, uses_min) = (copy.key.as_key(), if self.is_half_empty() { 2 } else { Meta::USES_MAX });
+        let hash = self.inner.area.hash(key);
+        let is_wanted = |item: Item| {
+            matches!(item.form, Form::Placeholder(_))
+                && item.incarnation == copy.state.incarnation
+                && item.uses >= uses_min
+        };
+        // Without the bytes, the next read asks again.
+        let _ = self.attempt_for(hash, Room::Free, |locked| {
+            let wanted = locked.find(key, hash).is_some_and(|reference| is_wanted(locked.load(reference)));
+            wanted.then(|| locked.apply(copy, hash, true, false)).transpose()
+        });
+    }
+
     /// Turns the value into a placeholder, unless it has changed or diverged. Returns whether it is a placeholder now.
     pub fn drop_bytes(&self, held: &Held) -> bool {
         let key = held.key.as_key();

@@ -20,6 +20,7 @@ use crate::error::SetupError;
 use crate::kind::Kind;
 use crate::record::{Incarnation, Key};
 use crate::segment::Segment;
+use crate::segment::listed_locks::{ListedLocks, LockCell};
 use crate::segment::mutex::RobustMutex;
 use crate::store::ops::denied::DeniedCell as Denied;
 
@@ -245,6 +246,9 @@ pub(crate) struct Area {
     pub process_stream_count: usize,
     denied: usize,
     denied_mask: u64,
+    closed: usize,
+    listed_locks: usize,
+    listed_lock_count: usize,
     sets: usize,
     /// Words of one bucket set, with its summary.
     set_words: usize,
@@ -281,7 +285,9 @@ impl Area {
         let process_stream_count = 16 * stream_count;
         let denied = (process_streams + process_stream_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
         let denied_count = (memory / 16_384).next_power_of_two();
-        let sets = denied + denied_count * size_of::<Denied>();
+        let closed = denied + denied_count * size_of::<Denied>();
+        let (listed_locks, listed_lock_count) = (closed + 2 * denied_count * 8, (memory >> 19).clamp(8, 512));
+        let sets = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
         let groups = SHARDS * per_shard / GROUP;
         let set_words = groups + groups / 64;
         let edges = sets + SETS * set_words * 8;
@@ -304,6 +310,9 @@ impl Area {
             process_stream_count,
             denied,
             denied_mask: denied_count as u64 - 1,
+            closed,
+            listed_locks,
+            listed_lock_count,
             sets,
             set_words,
             edges,
@@ -354,6 +363,12 @@ impl Area {
         // belongs to a checked reference; so it lies in the mapping, aligned. T is atomics and locks only, for which
         // any content is valid.
         unsafe { self.base.add(offset).cast::<T>().as_ref() }
+    }
+
+    #[inline]
+    fn slice_at<T>(&self, offset: usize, len: usize) -> &[T] {
+        // SAFETY: as in `at`. The layout has `len` items there.
+        unsafe { std::slice::from_raw_parts(self.base.add(offset).cast().as_ptr(), len) }
     }
 
     #[inline]
@@ -413,13 +428,22 @@ impl Area {
         self.at(self.denied + (hash & self.denied_mask) as usize * size_of::<Denied>())
     }
 
+    /// Until when this host has no allowance for the keys with this `hash`, in coarse monotonic milliseconds.
+    pub fn closed_until(&self, hash: u64) -> &AtomicU64 {
+        self.at(self.closed + (hash & (2 * self.denied_mask + 1)) as usize * 8)
+    }
+
+    pub fn listed_locks(&self) -> ListedLocks<'_> {
+        let (at, count) = (self.listed_locks, self.listed_lock_count);
+        ListedLocks { tags: self.slice_at(at, count), cells: self.slice_at(at + 8 * count, count) }
+    }
+
     /// One of the [`SETS`] bucket sets.
     #[inline]
     pub fn bucket_set(&self, index: usize) -> BucketSet<'_> {
         debug_assert!(index < SETS);
         let offset = self.sets + index * self.set_words * 8;
-        // SAFETY: the layout has `set_words` atomic words there.
-        let words = unsafe { std::slice::from_raw_parts(self.base.add(offset).cast().as_ptr(), self.set_words) };
+        let words: &[AtomicU64] = self.slice_at(offset, self.set_words);
         let (groups, summary) = words.split_at(self.bucket_count() / GROUP);
         BucketSet { groups, summary }
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::Refusal;
 use crate::metrics::Lost;
+use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{Key, KeyBuf, PROCESS_STREAM};
 use crate::segment::annex::BufferStatus;
 use crate::store::memory::layout::{BUFFER_CELL, ENTRY_HEAD, EntryRef, Meta, SHAPE, Shape, pair};
@@ -40,6 +41,9 @@ const STREAM: usize = 4;
 const ORIGIN: usize = 5;
 const NODE: usize = 6;
 
+/// In the cell of a limit, the TTL is the window, and has only so many bits. The others hold the limit, as far as it fits.
+const WINDOW_BITS: u32 = WINDOW_MS_MAX.ilog2() + 1;
+
 /// The values of [`BufferStatus::activity`] after 0.
 const QUIET: u32 = 1;
 const NEWS: u32 = 2;
@@ -56,12 +60,19 @@ pub struct Buffered {
     pub amount: i64,
     /// The TTL of a new counter, in milliseconds.
     pub ttl_ms: Option<u64>,
+    /// Set if the amount is hits that this host has allowed by that rule.
+    pub rule: Option<Rule>,
 }
 
 impl Buffered {
-    /// The increment.
+    /// The increment. Hits that were allowed count whatever the limit is.
     pub fn op(&self) -> Op {
-        Op::Incr { deltas: vec![self.amount], ttl_ms: self.ttl_ms, kind: None }
+        match self.rule {
+            Some(rule) => {
+                Op::Limit { rule: Rule { limit: LIMIT_MAX, ..rule }, hit: Hit { cost: self.amount, counts: true } }
+            }
+            None => Op::Incr { deltas: vec![self.amount], ttl_ms: self.ttl_ms, kind: None },
+        }
     }
 }
 
@@ -74,6 +85,10 @@ pub struct SentAs {
     pub origin: u64,
     /// A hash of the called node's id.
     pub node: u64,
+}
+
+fn word_of(rule: &Rule) -> u64 {
+    rule.limit.min(u64::MAX >> WINDOW_BITS) << WINDOW_BITS | rule.window_ms
 }
 
 /// The part of a key's hash that its cell holds.
@@ -161,6 +176,30 @@ impl Store {
         false
     }
 
+    /// Like [`Self::buffer`], for a hit that this host allows by `rule`.
+    pub(super) fn buffer_hit(&self, key: Key<'_>, rule: &Rule, cost: i64) -> bool {
+        self.buffer(key, cost, Some(word_of(rule)))
+    }
+
+    /// The cells with an amount for `key` that waits or is on its way.
+    fn cells_of<'a>(&'a self, key: Key<'a>) -> impl Iterator<Item = EntryRef<'a>> {
+        let hash = self.inner.area.hash(key);
+        let has_tag = move |Meta(state)| state & PHASE >= OPEN && (state >> 32) as u32 == tag_of(hash);
+        self.cells_for(hash).map(|(_, cell)| cell).filter(move |cell| has_tag(cell.meta()) && cell.key_is(key))
+    }
+
+    /// Whether an amount for `key` waits or is on its way.
+    pub fn is_buffered(&self, key: Key<'_>) -> bool {
+        self.buffer_status().activity.load(Acquire) != 0 && self.cells_of(key).next().is_some()
+    }
+
+    /// The hits on `key` that its owner has not confirmed. `None`: some are of another rule.
+    pub(super) fn unreported_hits(&self, key: Key<'_>, rule: &Rule) -> Option<u64> {
+        self.cells_of(key)
+            .map(|cell| (cell.words[TTL].load(Relaxed) == word_of(rule)).then(|| cell.halves().0.unsigned_abs()))
+            .sum()
+    }
+
     /// Fills the cell that this thread has claimed in the state `free`.
     #[cold]
     fn open_cell(&self, (reference, free): (u32, u64), key: Key<'_>, hash: u64, by: i64, ttl_ms: u64) {
@@ -181,8 +220,14 @@ impl Store {
         let mut bytes = Vec::new();
         let namespace_len = self.inner.area.read_key(reference, &mut bytes);
         let (namespace, name) = bytes.split_at(namespace_len);
-        let ttl_ms = Some(self.inner.area.word(reference, TTL).load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
-        Buffered { reference, state: state & !ENDED, key: KeyBuf::new(Key { namespace, name }), amount, ttl_ms }
+        let (key, word) = (Key { namespace, name }, self.inner.area.word(reference, TTL).load(Relaxed));
+        let rule = key.is_limit().then_some(Rule {
+            limit: word >> WINDOW_BITS,
+            window_ms: word % (1 << WINDOW_BITS),
+            policy: Policy::Fixed,
+        });
+        let ttl_ms = Some(rule.map_or(word, |rule| rule.window_ms)).filter(|ttl_ms| *ttl_ms != 0);
+        Buffered { reference, state: state & !ENDED, key: KeyBuf::new(key), amount, ttl_ms, rule }
     }
 
     /// Takes `cell` if it is open and its key `is_wanted`. Later calls for that key open another.
@@ -288,7 +333,7 @@ impl Store {
 
     /// Takes the outcome of an amount's increment. Errors: as for [`Self::apply_buffered`].
     pub fn finish_buffered(&self, buffered: &Buffered, outcome: Outcome) -> Result<(), Refusal> {
-        let result = outcome.into_int().map(drop);
+        let result = if let Outcome::Decided(_) = outcome { Ok(()) } else { outcome.into_int().map(drop) };
         match result {
             Ok(()) => self.free_buffered(buffered),
             Err(Refusal::Busy) => self.note_sent(buffered, None),

@@ -21,6 +21,10 @@ fn uses_after(decision: &Decision) -> u64 {
 impl Locked<'_> {
     /// Returns the decision of `rule`, and the entry if the hit was counted.
     pub fn limit(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(Decision, Option<u32>), Fail> {
+        if rule.policy == Policy::Allowance {
+            self.keep_reserve(change, rule, hit)?;
+            return self.limit(change, &rule.plain(), hit);
+        }
         let (found, now_ms) = self.open(change);
         // The first hit of a client is no sign that it will come again.
         let known = found.as_ref().filter(|(_, item)| item.is_live(now_ms)).map(|(reference, _)| *reference);
@@ -101,10 +105,10 @@ impl Store {
     }
 
     /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull,
-    /// Busy.
+    /// Busy, Reserved.
     #[inline]
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
-        if rule.policy == Policy::Fixed {
+        if rule.policy == Policy::Fixed || rule.policy == Policy::Allowance && !self.options().clustered {
             let mut decision = None;
             let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |entry, count, left_ms| {
                 entry.window_ms().filter(|window_ms| *window_ms == rule.window_ms)?;

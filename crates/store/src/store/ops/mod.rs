@@ -1,5 +1,6 @@
 //! What callers do with a key: each operation, with or without the lock of its shard. Start with `op`.
 
+mod allowance;
 pub(super) mod applied;
 pub(super) mod buffer;
 pub(super) mod change;

@@ -7,7 +7,7 @@ use crate::error::NoReply::NotApplied;
 use crate::error::{CallResult, Cause, Refusal};
 use crate::kind::Kind;
 use crate::metrics::OpKind;
-use crate::ratelimit::{Decision, Hit, Rule};
+use crate::ratelimit::{Decision, Hit, Policy, Rule};
 use crate::record::{Key, Limited, RequestId, State};
 use crate::store::memory::layout::shard_of;
 use crate::store::memory::shard::Locked;
@@ -132,6 +132,32 @@ impl Op {
         }
     }
 
+    /// The value that it stores if it succeeds.
+    pub fn written(&self) -> Option<&Bytes> {
+        match self {
+            Self::Set { value, .. } | Self::SetNx { value, .. } | Self::Cas { new: Some(value), .. } => Some(value),
+            _ => None,
+        }
+    }
+
+    /// Whether it has a rule of the policy "allowance".
+    pub fn has_allowance(&self) -> bool {
+        match self {
+            Self::Limit { rule, .. } => rule.policy == Policy::Allowance,
+            Self::LimitAll(calls) => calls.iter().any(|call| call.rule.policy == Policy::Allowance),
+            _ => false,
+        }
+    }
+
+    /// Replaces its rules by their [plain](Rule::plain) ones, for which an owner keeps no reserve.
+    pub fn drop_allowance(&mut self) {
+        match self {
+            Self::Limit { rule, .. } => *rule = rule.plain(),
+            Self::LimitAll(calls) => calls.iter_mut().for_each(|call| call.rule = call.rule.plain()),
+            _ => {}
+        }
+    }
+
     /// Its label in `ephpm_kv_ops_total`.
     pub fn kind(&self) -> OpKind {
         match self {
@@ -145,6 +171,15 @@ impl Op {
             Self::Cas { .. } => OpKind::Cas,
             Self::Limit { .. } | Self::LimitAll(_) => OpKind::Limit,
         }
+    }
+}
+
+impl OpKind {
+    /// Whether other hosts should read such a change of `key` at once. Sessions are read at their owners, and counts
+    /// change too often.
+    pub fn is_urgent_for(self, key: Key<'_>) -> bool {
+        let writes = matches!(self, Self::Set | Self::SetNx | Self::Cas | Self::Append | Self::Expire);
+        self == Self::Del || writes && !key.is_session() && !key.is_session_lock()
     }
 }
 
@@ -242,12 +277,12 @@ impl Store {
         key: Key<'_>,
         op: &Op,
         role: WriteRole,
-        request: RequestId,
+        request: impl Into<Option<RequestId>>,
     ) -> CallResult<(Outcome, Option<State>)> {
         if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
             return Ok((self.execute(key, op, role), None));
         }
-        let change = Change { request: Some(request), ..self.change(key, role) };
+        let change = Change { request: request.into(), ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
             let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;
             let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());

@@ -1,0 +1,54 @@
+//! Encodes and decodes direct calls and their replies.
+
+use bytes::{BufMut, BytesMut};
+
+use super::{decode_request, encode_call, kind, put_receipt, put_reply, receipt, reply};
+use crate::wire::WireError;
+use crate::wire::body::{Reader, put_incarnation, put_list, put_option};
+use crate::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Keeps, Request};
+
+pub(super) fn put_calls(out: &mut BytesMut, direct: &DirectCalls) {
+    put_list(out, &direct.calls, |out, call| encode_call(0, call, out));
+    out.put_u32_le(direct.within_ms);
+    put_option(out, direct.reads_unless.as_ref(), put_incarnation);
+    out.put_u8(direct.confirmation as u8);
+}
+
+pub(super) fn calls(r: &mut Reader) -> Result<DirectCalls, WireError> {
+    let calls = r.list_up_to(DirectCalls::CALLS_MAX, 1, call)?;
+    if calls.is_empty() || calls.iter().filter(|call| call.op.is_conditional()).count() > 1 {
+        return Err(r.invalid("list of calls"));
+    }
+    let (within_ms, reads_unless) = (r.u32()?, r.option(Reader::incarnation)?);
+    let confirmation = one_of(r, &[Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller])?;
+    Ok(DirectCalls { calls, within_ms, reads_unless, confirmation })
+}
+
+fn call(r: &mut Reader) -> Result<Call, WireError> {
+    let frame = r.frame()?;
+    let is_direct = matches!(
+        frame.kind,
+        kind::SET | kind::DEL | kind::EXPIRE | kind::GET | kind::SET_NX | kind::CAS | kind::APPEND
+    );
+    match is_direct.then(|| decode_request(frame)) {
+        Some(Ok((0, Request::Call(call)))) => Ok(call),
+        _ => Err(r.invalid("direct call")),
+    }
+}
+
+pub(super) fn put_replies(out: &mut BytesMut, direct: &DirectReplies) {
+    put_list(out, &direct.replies, |out, (reply, keeps)| {
+        put_reply(out, reply);
+        out.put_u8(*keeps as u8);
+    });
+    put_option(out, direct.to_witness.as_ref(), put_receipt);
+}
+
+pub(super) fn replies(r: &mut Reader) -> Result<DirectReplies, WireError> {
+    let one = |r: &mut Reader| Ok((reply(r)?, one_of(r, &[Keeps::Whole, Keeps::Placeholder, Keeps::Nothing])?));
+    Ok(DirectReplies { replies: r.list_up_to(DirectCalls::CALLS_MAX, 1, one)?, to_witness: r.option(receipt)? })
+}
+
+fn one_of<T: Copy>(r: &mut Reader, all: &[T]) -> Result<T, WireError> {
+    all.get(usize::from(r.u8()?)).copied().ok_or_else(|| r.invalid("flag"))
+}

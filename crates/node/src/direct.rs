@@ -1,0 +1,234 @@
+//! The caller's side of direct calls, except for increments and hits. See `docs/design/direct.md`.
+//!
+//! The steps are `async` so that the simulation can run them. Under PHP each request blocks.
+
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use bytes::{Bytes, BytesMut};
+use kv_net::wire::codec::encode_unanswered;
+use kv_net::wire::message::{Call, DirectCalls, DirectReplies, Keeps, Receipt, Reply, Request, Response, Unanswered};
+use kv_store::error::CallResult;
+use kv_store::error::NoReply::Unknown;
+use kv_store::metrics::{Dropped, Lost};
+use kv_store::placement;
+use kv_store::record::{Body, KeyState, RequestId};
+use kv_store::segment::holder::Holder;
+use kv_store::segment::listed_locks::ListedLocks;
+use kv_store::segment::mailbox::MESSAGE_MAX;
+use kv_store::segment::table::{NODE_ID_LEN_MAX, Owner};
+use kv_store::store::{Applied, Op, Outcome, Store};
+
+use crate::caller::{amount, estimate, leave_for_node};
+
+/// One part in this many of a read's time is reserved for asking members other than the owner.
+pub const PART_FOR_OTHERS: u32 = 4;
+
+/// Most bytes of the key and the values of a call that the node may have to resolve or undo. The rest of a message in
+/// the mailbox is the owner's name and fixed fields.
+const MAILED_MAX: usize = MESSAGE_MAX - NODE_ID_LEN_MAX - 90;
+
+/// The node at the other end of a direct connection.
+#[derive(Clone, Debug)]
+pub struct Callee {
+    /// Its index in the table.
+    pub index: u16,
+    /// Its node id.
+    pub node_id: String,
+    /// Its segment.
+    pub origin: u64,
+    /// Its generation.
+    pub generation: u64,
+}
+
+/// Why direct calls have no replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detour {
+    /// They are safe to repeat, and the node must decide them.
+    Node,
+    /// The owner has not answered a read in time. The node can still ask other members.
+    Replicas,
+}
+
+/// Whether `call` may go straight to its owner, as far as this host's state says.
+pub fn is_possible(store: &Store, call: &Call) -> bool {
+    let (key, now_ms) = (call.key.as_key(), store.clock().now_ms());
+    let fits = |values: usize| call.key.as_bytes().len() + values <= MAILED_MAX;
+    let is_mailable = match &call.op {
+        Op::Limit { .. } if call.op.has_allowance() => return fits(0) && !store.is_buffered(key),
+        Op::Incr { .. } | Op::Limit { .. } => return fits(0),
+        Op::LimitAll(_) => return !store.is_buffered(key),
+        Op::SetNx { value, .. } => fits(value.len()),
+        Op::Cas { expected, new, .. } => fits(expected.iter().chain(new).map(Bytes::len).sum()),
+        // Only the node can keep the bytes that the placeholder of a longer value replaces.
+        Op::Append { .. } => false,
+        Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => true,
+    };
+    // The node sends buffered increments before a later call.
+    is_mailable
+        && store.segment().table().holds_lease(now_ms)
+        && now_ms >= store.segment().annex().late_writes_until_ms.load(Relaxed)
+        && !store.is_buffered(key)
+}
+
+/// Has the owner decide `direct`, and stores the states that it returns. `send` makes one request, and also returns its
+/// id. If a write gets no answer, its reply is degraded.
+pub async fn ask<F>(
+    store: &Store,
+    owner: &Callee,
+    direct: DirectCalls,
+    mut send: impl FnMut(Request) -> F,
+) -> Result<Vec<Reply>, Detour>
+where
+    F: Future<Output = (RequestId, CallResult<Response>)>,
+{
+    let calls = direct.calls.clone();
+    let at = calls.iter().position(|call| call.op.is_conditional()).unwrap_or(0);
+    let lock = LockChange::begin(store, &calls[at])?;
+    let sent_ms = store.clock().since_boot_ms();
+    let (request, response) = send(Request::Direct(direct)).await;
+    let mut replies = match response {
+        Ok(Response::Direct(answer)) if (1..=calls.len()).contains(&answer.replies.len()) => {
+            let receipt = answer.to_witness;
+            let (mut replies, is_kept) = keep_states(store, &calls, answer);
+            if let Some(receipt) = receipt {
+                let term = replies.get(at).and_then(|reply| reply.state.as_ref()).map_or(0, |state| state.term);
+                if !(is_kept && vouches(store, owner, &calls[at], term))
+                    && send(Request::Confirm(calls[at].key.clone(), term)).await.1 != Ok(Response::Done)
+                {
+                    replies.truncate(at);
+                    replies.push(withdraw(store, owner, &calls[at], receipt, sent_ms));
+                }
+            }
+            let is_repeatable = matches!(calls[0].op, Op::Expire { .. }) || replies[0].outcome == Outcome::Done(false);
+            if !is_kept && is_repeatable { Err(Detour::Node) } else { Ok(replies) }
+        }
+        Err(Unknown(_)) => {
+            leave_unanswered(store, owner, &calls[at], request, sent_ms);
+            let is_read = matches!(calls[0].op, Op::Get { .. });
+            if is_read {
+                Err(Detour::Replicas)
+            } else {
+                Ok(calls[..=at].iter().map(|call| estimate(store, call)).collect())
+            }
+        }
+        _ => Err(Detour::Node),
+    };
+    if lock.end(store, &calls[at], replies.as_ref().ok().and_then(|replies| replies.get(at))) {
+        // The node checks whether the holder is alive.
+        replies = Err(Detour::Node);
+    }
+    replies
+}
+
+/// Read your writes. Returns the replies, and whether this host has all of their states that it should.
+fn keep_states(store: &Store, calls: &[Call], answer: DirectReplies) -> (Vec<Reply>, bool) {
+    let (is_witness, mut is_kept) = (answer.to_witness.is_some(), true);
+    let replies = answer.replies.into_iter().zip(calls).map(|((reply, keeps), call)| {
+        is_kept &= keep_state(store, call, &reply, if is_witness { Keeps::Whole } else { keeps });
+        reply
+    });
+    (replies.collect(), is_kept)
+}
+
+fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
+    let is_wanted = keeps != Keeps::Nothing && !matches!(call.op, Op::Get { .. });
+    let Some(mut state) = reply.state.clone().filter(|_| is_wanted) else { return true };
+    if let Some(len) = state.byte_len() {
+        if let Some(value) = call.op.written().filter(|_| reply.outcome == Outcome::Done(true)) {
+            state.body = Body::Bytes(value.clone());
+        }
+        let has_bytes = matches!(state.body, Body::Bytes(_));
+        if !has_bytes || keeps == Keeps::Placeholder {
+            // Only the node can keep bytes that a placeholder replaces.
+            match store.held(call.key.as_key()) {
+                Ok(held) if held.as_ref().is_none_or(|it| !it.whole || it.incarnation == state.incarnation) => {
+                    state.body = Body::Placeholder { len }
+                }
+                _ if has_bytes => {}
+                _ => return false,
+            }
+        }
+    }
+    matches!(store.apply_copy(&KeyState { key: call.key.clone(), state }, true), Applied::Stored | Applied::Stale)
+}
+
+/// Whether this host would object to a takeover of the call's slot. The state is stored first, and the node stops
+/// vouching before it serves a takeover. So either that finds the state, or this returns `false`.
+fn vouches(store: &Store, owner: &Callee, call: &Call, term: u64) -> bool {
+    std::sync::atomic::fence(SeqCst);
+    store.segment().annex().vouches_for[usize::from(owner.index)].load(SeqCst) == owner.generation
+        && store.segment().table().ownership(placement::slot(call.key.as_key().name))
+            == (Owner::Member(owner.index), term)
+}
+
+/// Has the node undo a call that no quorum has confirmed, and returns its refusal.
+fn withdraw(store: &Store, owner: &Callee, call: &Call, receipt: Receipt, sent_ms: u64) -> Reply {
+    leave_for_node(store.segment(), &Request::Receipt(receipt), Dropped::Undo);
+    leave_unanswered(store, owner, call, receipt.request, sent_ms);
+    estimate(store, call)
+}
+
+/// Reports an owner's timeout to the node, which resolves an increment and undoes a conditional call. `sent_ms` is in
+/// milliseconds since boot.
+pub fn leave_unanswered(store: &Store, owner: &Callee, call: &Call, RequestId { stream, id }: RequestId, sent_ms: u64) {
+    let (segment, mut message) = (store.segment(), BytesMut::new());
+    let needs_node = call.op.is_conditional() || matches!(call.op, Op::Incr { .. });
+    let mailed =
+        Call { key: call.key.clone(), op: if needs_node { call.op.clone() } else { Op::Get { bytes: false } } };
+    let (of, told) = ((owner.node_id.clone(), owner.origin), segment.hlc(store.clock()));
+    encode_unanswered(&Unanswered { call: mailed, of, stream, id, sent_ms, told }, &mut message);
+    if !segment.leave_mail(&message) {
+        segment.metrics().lose(Lost::Unresolved, amount(call));
+        segment.annex().count_dropped(Dropped::Undo, call.op.is_conditional().into());
+    }
+}
+
+/// What a call does to a lock that ends with a process of this host. The number is the lock's tag.
+#[derive(Clone, Copy)]
+enum LockChange {
+    None,
+    Takes(u64),
+    Releases(u64),
+}
+
+impl LockChange {
+    /// Lists the lock before the call, because another host may ask about it before the reply is here.
+    fn begin(store: &Store, call: &Call) -> Result<Self, Detour> {
+        let list = store.listed_locks();
+        let (old, ttl_ms) = match &call.op {
+            Op::SetNx { ttl_ms, .. } => (None, *ttl_ms),
+            Op::Cas { expected, ttl_ms, .. } => (expected.as_ref(), *ttl_ms),
+            _ => return Ok(Self::None),
+        };
+        let is_own = |value: &&Bytes| Holder::parse(value).is_some_and(|holder| holder.is_of(store.segment().origin()));
+        match (old.filter(is_own).map(|old| ListedLocks::tag(&call.key, old)), call.op.written().filter(is_own)) {
+            (None, None) => Ok(Self::None),
+            (None, Some(new)) if list.add(&call.key, new, ttl_ms) => {
+                store.segment().ring();
+                Ok(Self::Takes(ListedLocks::tag(&call.key, new)))
+            }
+            (Some(tag), None) if list.tags().any(|listed| listed == tag) => Ok(Self::Releases(tag)),
+            _ => Err(Detour::Node),
+        }
+    }
+
+    /// Updates the list after the call. Returns whether the lock has another holder.
+    fn end(self, store: &Store, call: &Call, reply: Option<&Reply>) -> bool {
+        let outcome = reply.map(|reply| &reply.outcome);
+        match (self, outcome) {
+            (Self::Takes(_), Some(Outcome::Done(true))) => {}
+            (Self::Takes(tag), _) | (Self::Releases(tag), Some(Outcome::Done(_))) => {
+                _ = store.listed_locks().remove(tag)
+            }
+            _ => {}
+        }
+        if matches!(self, Self::Takes(_))
+            && reply.is_some_and(|reply| reply.degraded)
+            && call.key.as_key().is_session_lock()
+        {
+            // The undo may miss a copy. The node deletes such a lock until an owner has answered.
+            leave_for_node(store.segment(), &Request::Call(call.clone()), Dropped::LockWatch);
+        }
+        matches!((self, outcome), (Self::Takes(_), Some(Outcome::Done(false))))
+    }
+}

@@ -1,0 +1,270 @@
+//! The node's part of the policy "allowance": an owner grants and recalls, and the other hosts ask and report. See
+//! `docs/design/allowance.md`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::{Member, Phase};
+use kv_net::dataplane::Peer;
+use kv_net::wire::hello::DIRECT_SINCE;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_store::error::Refusal;
+use kv_store::placement;
+use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule};
+use kv_store::record::KeyBuf;
+use kv_store::segment::allowances::HostCount;
+use kv_store::segment::table::Owner;
+use kv_store::store::{Buffered, Op, Outcome, WriteRole};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Router;
+
+/// Time between two requests for allowances, and the timeout of each.
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// Most closed keys that an owner remembers. A key that it has forgotten costs another recall.
+const CLOSED_MAX: usize = 100_000;
+
+/// A close covers its window although the coarse clock shows up to so many milliseconds more.
+const CLOCK_STEP_MS: u64 = 12;
+
+#[derive(Default)]
+struct ClosedKey {
+    /// Until when all hosts have closed it.
+    until: Mutex<Option<Instant>>,
+    /// The hits that need a recall wait for one, under this lock.
+    recalling: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Allowances {
+    /// Held while this owner sets its reserve up.
+    reserving: tokio::sync::Mutex<()>,
+    /// The members that the reserve is for.
+    holders: Mutex<Vec<String>>,
+    closed: Mutex<BTreeMap<KeyBuf, Arc<ClosedKey>>>,
+    asked_at: Mutex<Option<Instant>>,
+}
+
+impl Router {
+    fn reserve(&self) -> &HostCount {
+        &self.store.segment().annex().allowances.reserve
+    }
+
+    fn grant(&self, index: u16) -> &HostCount {
+        &self.store.segment().annex().allowances.grants[usize::from(index)]
+    }
+
+    /// An owner waits less for a recall than its caller does for the reply.
+    fn recall_deadline(&self) -> Instant {
+        Instant::now() + self.call_timeout * 3 / 4
+    }
+
+    /// Decides hits as their owner in `term`, after a recall if they need one. If a host does not answer that, the reply
+    /// is degraded. `None`: the slot has moved, and nothing was counted.
+    pub(super) async fn decide_reserved(self: &Arc<Self>, call: &Call, term: u64, deadline: Instant) -> Option<Reply> {
+        let (deadline, mut is_exact) = (deadline.min(self.recall_deadline()), true);
+        loop {
+            if self.peers.table().own_term(placement::slot(call.key.as_key().name)) != Some(term) {
+                return None;
+            }
+            let reply = self.apply_here(call, term);
+            if reply.outcome != Outcome::Refused(Refusal::Reserved) {
+                return Some(reply);
+            }
+            let open = self.open_key(call, term);
+            if !is_exact || self.reserve().get().is_some() && open.is_none() {
+                let mut call = call.clone();
+                call.op.drop_allowance();
+                let reply = self.apply_here(&call, term);
+                return Some(Reply { degraded: reply.degraded || !is_exact, ..reply });
+            }
+            is_exact = Instant::now() < deadline
+                && match open.filter(|_| self.reserve().get().is_some()) {
+                    Some((key, ms)) => self.close(key, ms, deadline).await,
+                    None => self.set_up_reserve(deadline).await,
+                };
+        }
+    }
+
+    /// Answers a peer's hits that need a recall.
+    pub async fn serve_reserved(self: Arc<Self>, call: Call) -> Response {
+        let term = self.peers.table().term(placement::slot(call.key.as_key().name));
+        match self.decide_reserved(&call, term, self.recall_deadline()).await {
+            Some(reply) => {
+                Response::Reply(Reply { state: self.store.state(call.key.as_key()).ok().flatten(), ..reply })
+            }
+            None => Response::NotOwner { owner: None, term },
+        }
+    }
+
+    /// A key of `call` that is not closed until the end of its window, and the milliseconds to close it for.
+    fn open_key(&self, call: &Call, term: u64) -> Option<(KeyBuf, u64)> {
+        let open = |key: &KeyBuf, rule: &Rule| {
+            let look = self.store.limit(key.as_key(), &rule.plain(), Hit::LOOK, WriteRole::Owner { term });
+            let (left_ms, spare_ms) = match look.map_or(0, |decision| decision.reset_ms) {
+                // The window begins only after the recall.
+                0 => (rule.window_ms, self.config.timeout_ms),
+                left_ms => (left_ms, 0),
+            };
+            let until = self.allowances.closed.lock().get(key).and_then(|closed| *closed.until.lock());
+            let is_open =
+                rule.policy == Policy::Allowance && until < Some(Instant::now() + Duration::from_millis(left_ms));
+            is_open.then(|| (key.clone(), left_ms + spare_ms + CLOCK_STEP_MS))
+        };
+        match &call.op {
+            Op::Limit { rule, .. } => open(&call.key, rule),
+            Op::LimitAll(calls) => calls.iter().find_map(|it| open(&it.key, &it.rule)),
+            _ => None,
+        }
+    }
+
+    /// Has all hosts close `key` for `ms` milliseconds and report their hits. Returns whether they did.
+    async fn close(&self, key: KeyBuf, ms: u64, deadline: Instant) -> bool {
+        let holders = self.allowances.holders.lock().clone();
+        let closed = self.allowances.closed.lock().entry(key.clone()).or_default().clone();
+        let before = *closed.until.lock();
+        let Ok(_recalling) = tokio::time::timeout_at(deadline, closed.recalling.lock()).await else { return false };
+        if *closed.until.lock() != before {
+            return true;
+        }
+        let end = Instant::now() + Duration::from_millis(ms);
+        let is_closed = self.recall(&holders, Some((key, ms)), deadline).await;
+        *closed.until.lock() = before.max(is_closed.then_some(end));
+        is_closed
+    }
+
+    /// Frees the memory of closes that have ended.
+    pub fn forget_ended_closes(&self) {
+        let mut closed = self.allowances.closed.lock();
+        let has_room = closed.len() <= CLOSED_MAX;
+        closed.retain(|_, key| Arc::strong_count(key) > 1 || has_room && *key.until.lock() > Some(Instant::now()));
+    }
+
+    /// Recalls the allowances that were granted for other members or slots. Returns whether all hosts have answered.
+    async fn set_up_reserve(self: &Arc<Self>, deadline: Instant) -> bool {
+        let Ok(_reserving) = tokio::time::timeout_at(deadline, self.allowances.reserving.lock()).await else {
+            return false;
+        };
+        let (version, view) = (self.reserve().version(), self.peers.view());
+        if self.reserve().get().is_some() {
+            return true;
+        }
+        let others = || view.members.iter().filter(|it| !it.is_me && !it.info.client);
+        let in_phase = |phase| -> Vec<String> {
+            others().filter(|it| it.phase == phase && knows_allowances(it)).map(|it| it.info.node_id.clone()).collect()
+        };
+        let is_recalled = self.store.await_deciding_threads().is_ok()
+            && self.report_hits(None, deadline).await
+            && self.recall(&[Phase::Ready, Phase::Leaving].map(in_phase).concat(), None, deadline).await;
+        if is_recalled {
+            // An owner of an earlier release could take slots over, and would recall nothing.
+            let grants = self.peers.table().copies_all() && others().all(knows_allowances);
+            let holders = if grants { in_phase(Phase::Ready) } else { Vec::new() };
+            self.allowances.closed.lock().clear();
+            self.reserve().set(version, holders.len() as u16 + 1);
+            *self.allowances.holders.lock() = holders;
+        }
+        is_recalled
+    }
+
+    async fn recall(&self, node_ids: &[String], close: Option<(KeyBuf, u64)>, deadline: Instant) -> bool {
+        let (mut asked, timeout) = (JoinSet::new(), deadline.saturating_duration_since(Instant::now()));
+        let blames = self.is_fair(timeout);
+        for node_id in node_ids.iter().cloned() {
+            let (peers, request) = (self.peers.clone(), Request::Recall(close.clone()));
+            asked.spawn(async move {
+                let Some(index) = peers.index_of(&node_id).filter(|_| peers.is_reachable(&node_id)) else {
+                    return false;
+                };
+                let answer = peers.ask(&node_id, request, timeout).await;
+                if answer.is_ok() {
+                    peers.answered(index)
+                } else if blames {
+                    peers.timed_out(index)
+                }
+                answer == Ok(Response::Done)
+            });
+        }
+        asked.join_all().await.into_iter().all(|has_answered| has_answered)
+    }
+
+    /// The number of hosts in the reserve, and its version. `None`: `peer` cannot have an allowance yet.
+    pub async fn reserve_for(self: &Arc<Self>, peer: &Peer) -> Option<(u16, u32)> {
+        self.set_up_reserve(self.recall_deadline()).await;
+        let is_holder = self.peers.is_member(peer) && self.allowances.holders.lock().contains(&peer.node_id);
+        Some((self.reserve().get().filter(|hosts| *hosts == 1 || is_holder)?, self.reserve().version()))
+    }
+
+    /// Asks the owners for the allowances that this host lacks, if a hit has wanted one.
+    pub fn ask_for_allowances(self: &Arc<Self>) {
+        let (is_wanted, mut asked_at) =
+            (&self.store.segment().annex().allowances.is_wanted, self.allowances.asked_at.lock());
+        if asked_at.is_some_and(|at| at.elapsed() < ASK_EVERY) || is_wanted.swap(0, Ordering::Relaxed) == 0 {
+            return;
+        }
+        *asked_at = Some(Instant::now());
+        let view = self.peers.view();
+        for owner in
+            view.owners_eligible().into_iter().filter(|it| !it.is_me && !view.me().info.client && knows_allowances(it))
+        {
+            let (router, node_id) = (self.clone(), owner.info.node_id.clone());
+            let Some(index) = self.peers.index_of(&node_id).filter(|index| self.grant(*index).get().is_none()) else {
+                continue;
+            };
+            tokio::spawn(async move {
+                // The first request may cause a recall, which outdates its answer.
+                for _ in 0..2 {
+                    let version = router.grant(index).version();
+                    if router.grant(index).get().is_none()
+                        && let Ok(Response::Granted(hosts)) =
+                            router.peers.ask(&node_id, Request::Allowance, ASK_EVERY).await
+                    {
+                        router.grant(index).set(version, hosts);
+                    }
+                }
+            });
+        }
+    }
+
+    /// Ends this host's allowance of a key, or of all keys of `peer`, and reports its hits.
+    pub async fn serve_recall(self: Arc<Self>, peer: Peer, close: Option<(KeyBuf, u64)>) -> Response {
+        let ended = match &close {
+            Some((key, ms)) => self.store.close_allowance(key.as_key(), *ms),
+            None => {
+                self.peers.index_of(&peer.node_id).inspect(|index| self.grant(*index).clear());
+                self.store.await_deciding_threads()
+            }
+        };
+        let key = close.as_ref().map(|(key, _)| key.as_key());
+        if ended.is_ok() && self.report_hits(key, self.recall_deadline()).await {
+            Response::Done
+        } else {
+            Response::Voided
+        }
+    }
+
+    /// Closes a key if the reply to its report shows that only the reserve is left. The copy shows that too, but may be
+    /// evicted, or end a moment before the owner's window.
+    pub(super) fn close_if_reserved(&self, reported: &Buffered, outcome: &Outcome) {
+        let key = reported.key.as_key();
+        if let (Some(rule), Outcome::Decided(decision)) = (reported.rule, outcome)
+            && let Owner::Member(index) = self.peers.table().owner(placement::slot(key.name))
+            && self
+                .grant(index)
+                .get()
+                .is_some_and(|hosts| LIMIT_MAX.saturating_sub(decision.remaining) + rule.reserve(hosts) >= rule.limit)
+        {
+            // A thread that is paused in the shard still finds these hits in the buffer.
+            let _ = self.store.close_allowance(key, decision.reset_ms.min(rule.window_ms));
+        }
+    }
+}
+
+fn knows_allowances(member: &Member) -> bool {
+    member.info.protocol >= DIRECT_SINCE
+}

@@ -1,0 +1,131 @@
+//! The owner's side of direct calls. See `docs/design/direct.md`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Receipt, Reply, Response};
+use kv_store::error::Refusal;
+use kv_store::placement;
+use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State, WriteId};
+use kv_store::store::{Op, Outcome, WriteRole};
+
+use super::confirm::{Begun, changes};
+use super::{Router, is_unlock};
+
+/// A conditional call that is applied, and needs the acknowledgements of nodes.
+pub struct Unconfirmed {
+    call: Call,
+    begun: Begun,
+    /// The index of its reply.
+    at: usize,
+    witness: Option<String>,
+}
+
+impl Router {
+    /// Applies the calls of another host's PHP process. Unless this host owns their slot under the lease, the answer is
+    /// `NotOwner`, and the caller's node decides them.
+    pub fn serve_direct(&self, peer: &Peer, id: u64, direct: DirectCalls) -> (Response, Option<Unconfirmed>) {
+        let DirectCalls { calls, reads_unless, confirmation, .. } = direct;
+        let slot = placement::slot(calls[0].key.as_key().name);
+        let (term, request) = (self.peers.table().term(slot), RequestId { stream: peer.stream, id });
+        let is_elsewhere = |call: &Call| placement::slot(call.key.as_key().name) != slot || self.lacks_bytes(call);
+        if !self.still_holds_lease(slot, term) || calls.iter().any(is_elsewhere) {
+            return (Response::NotOwner { owner: None, term }, None);
+        }
+        let (mut answer, mut unconfirmed) = (DirectReplies { replies: Vec::new(), to_witness: None }, None);
+        for (at, call) in calls.iter().enumerate() {
+            let begun = call.op.is_conditional().then(|| self.begin(request, call, term)).transpose();
+            let (mut reply, begun) =
+                begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(call, term), begun));
+            if let Some(begun) = begun.filter(|_| changes(&reply.outcome)) {
+                let receipt = self.send_receipt(call, begun, &reply.outcome);
+                let len = reply.state.as_ref().map(|state| state.byte_len().unwrap_or(0) as usize);
+                let has_witness = confirmation == Confirmation::WithCaller
+                    && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
+                answer.to_witness = has_witness.then(|| receipt.unwrap_or(without_undo(request)));
+                let view = self.peers.view();
+                let is_confirmed = confirmation == Confirmation::OwnerAlone && is_unlock(call)
+                    || has_witness && view.voters.is_quorum(|voter| view.is_me(voter) || voter == peer.node_id);
+                unconfirmed = (!is_confirmed).then(|| Unconfirmed {
+                    call: call.clone(),
+                    begun,
+                    at,
+                    witness: has_witness.then(|| peer.node_id.clone()),
+                });
+            }
+            self.choose_bytes(call, &mut reply, reads_unless.filter(|_| at + 1 == calls.len()));
+            let keeps = self.replicator.kept_by(
+                &peer.node_id,
+                call.key.as_key(),
+                reply.state.as_ref().and_then(State::byte_len),
+            );
+            let goes_on = reply.outcome == Outcome::Done(true);
+            answer.replies.push((reply, keeps));
+            if !goes_on {
+                break;
+            }
+        }
+        (Response::Direct(answer), unconfirmed)
+    }
+
+    fn apply_direct(&self, call: &Call, term: u64) -> Reply {
+        if matches!(call.op, Op::Get { .. }) {
+            return self.read_as_owner(call);
+        }
+        // No host asks for the result of these calls, so their ids are not recorded.
+        let called = self.store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
+        let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
+        self.hurry(call, &outcome);
+        // This process may have been paused meanwhile. A quorum decides that for a conditional call.
+        let degraded =
+            !call.op.is_conditional() && !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
+        Reply { outcome, state, degraded }
+    }
+
+    /// Leaves out the bytes that the caller has, and adds those that it reads.
+    fn choose_bytes(&self, call: &Call, reply: &mut Reply, reads_unless: Option<Incarnation>) {
+        let Some((len, state)) = reply.state.as_mut().and_then(|state| Some((state.byte_len()?, state))) else {
+            return;
+        };
+        if reply.outcome == Outcome::Done(true) && call.op.written().is_some()
+            || reads_unless == Some(state.incarnation)
+        {
+            state.body = Body::Placeholder { len };
+        } else if reads_unless.is_some()
+            && matches!(state.body, Body::Placeholder { .. })
+            && let Ok(Some(whole)) = self.store.state(call.key.as_key())
+        {
+            *state = whole;
+        }
+    }
+
+    /// Returns `response` when its conditional call is confirmed. Otherwise it ends with the refusal of that call.
+    pub async fn confirm_direct(self: Arc<Self>, mut response: Response, unconfirmed: Unconfirmed) -> Response {
+        let Unconfirmed { call, begun, at, witness } = unconfirmed;
+        if let Response::Direct(DirectReplies { replies, to_witness }) = &mut response {
+            replies[at].0 = self.confirm(&call, begun, replies[at].0.clone(), witness.as_deref()).await;
+            if !changes(&replies[at].0.outcome) {
+                replies.truncate(at + 1);
+                *to_witness = None;
+            }
+        }
+        response
+    }
+
+    /// Has a quorum of nodes confirm `key`, because the caller's host could not be its witness.
+    pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: u64) -> Response {
+        let (slot, begun) = (placement::slot(key.as_key().name), self.replicator.position());
+        let timeout = self.call_timeout.max(Duration::from_millis(self.config.conditional_timeout_ms));
+        let is_confirmed = self.owns(slot, term)
+            && self.replicator.resend(&key).is_some()
+            && self.replicator.commit(&key, begun, timeout, None).await
+            && self.owns(slot, term);
+        if is_confirmed { Response::Done } else { Response::Voided }
+    }
+}
+
+/// The receipt of a call that is never undone.
+fn without_undo(request: RequestId) -> Receipt {
+    Receipt { request, before: WriteId::default(), after: WriteId::default(), ttl_ms: None, kind: None }
+}

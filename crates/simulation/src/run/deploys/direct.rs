@@ -1,0 +1,129 @@
+//! Direct calls at the worst moment.
+
+use super::*;
+
+fn lock() -> Op {
+    Op::SetNx { value: Bytes::from("direct"), ttl_ms: None, kind: Some(Kind::Lock) }
+}
+
+fn set(value: &'static str) -> Op {
+    Op::Set { value: Bytes::from(value), ttl_ms: None, kind: None }
+}
+
+impl Deploy {
+    /// Three hosts. The last of the order has a direct connection to the owner.
+    fn connected(seed: u64) -> (Self, [HostIndex; 3]) {
+        let mut deploy = Self::new(seed);
+        let order = [0, 1, 2].map(|at| deploy.order[at]);
+        deploy.begin(order[2], Op::Del);
+        deploy.run.pass(100);
+        (deploy, order)
+    }
+
+    fn begin(&mut self, place: HostIndex, op: Op) {
+        let mut thread = Thread::new(place, 1, Random::new(0));
+        thread.is_direct = true;
+        thread.call(self.run.now, 0, op, &mut self.run.hosts[place], &mut self.run.workload);
+        self.run.threads.push(thread);
+    }
+
+    /// Whether the call of this number succeeds.
+    fn succeeds(&mut self, record: usize) -> bool {
+        while self.run.workload.records[record].is_open() {
+            self.run.step();
+        }
+        self.run.workload.records[record].ret == Ret::Done(true)
+    }
+
+    fn has(&self, place: HostIndex, value: &str) -> bool {
+        let state = self.machine(place).store.state(self.run.workload.keys[0].key.as_key()).unwrap();
+        state.is_some_and(|state| state.body == Body::Bytes(value.to_owned().into()))
+    }
+
+    /// Lets the owner grant a lock, and nothing but the reply leave it. Returns the thread, which has not read that yet.
+    fn grant_unreplicated(&mut self, [owner, _, caller]: [HostIndex; 3]) -> Thread {
+        self.begin(caller, lock());
+        let thread = self.run.threads.pop().expect("the caller");
+        while !self.has(owner, "direct") {
+            self.machine(owner).segment.batch_all_writes();
+            self.run.step();
+            // The node finds no change, as if its next tick had not come yet.
+            self.machine(owner).store.drain(10, &mut Default::default());
+        }
+        self.run.pass(10);
+        thread
+    }
+}
+
+/// Runs `scene` with the seeds in which no batch has carried the lock.
+fn with_unreplicated_lock(scene: impl Fn(Deploy, [HostIndex; 3], Thread)) {
+    let mut played = 0;
+    for (mut deploy, order) in (1..=12).map(Deploy::connected) {
+        let thread = deploy.grant_unreplicated(order);
+        if !deploy.has(order[1], "direct") && !deploy.has(order[2], "direct") {
+            scene(deploy, order, thread);
+            played += 1;
+        }
+    }
+    assert!(played >= 3, "only {played} seeds");
+}
+
+/// Needs a witness that stores the state.
+#[test]
+fn a_lock_that_only_its_caller_has_survives_the_owner() {
+    with_unreplicated_lock(|mut deploy, [owner, successor, _], thread| {
+        deploy.run.play(Fault::KillHost(owner));
+        deploy.run.threads.push(thread);
+        assert!(deploy.succeeds(1));
+        deploy.pass_until_it_holds(successor, deploy.run.workload.keys[0].slot);
+        assert!(deploy.has(successor, "direct"));
+    });
+}
+
+/// Needs a witness that checks whether its host still vouches.
+#[test]
+fn a_caller_that_is_paused_over_a_takeover_gets_no_lock() {
+    with_unreplicated_lock(|mut deploy, [owner, successor, caller], thread| {
+        deploy.run.play(Fault::KillHost(owner));
+        deploy.run.pass(4_000);
+        assert!(deploy.lock(successor));
+        deploy.run.threads.push(thread);
+        assert!(!deploy.succeeds(1));
+        deploy.run.pass(500);
+        assert!(deploy.has(caller, &format!("n{successor}")));
+    });
+}
+
+/// Needs the confirmation by nodes, for a caller that cannot store the state.
+#[test]
+fn a_caller_with_a_busy_store_gets_its_lock() {
+    with_unreplicated_lock(|mut deploy, [_, successor, caller], thread| {
+        deploy.run.play(Fault::PauseInShards { place: caller, keys: 0..1 });
+        deploy.run.threads.push(thread);
+        assert!(deploy.succeeds(1) && deploy.has(successor, "direct"));
+    });
+}
+
+/// Needs the time limit in a direct call.
+#[test]
+fn a_write_that_has_timed_out_does_not_overwrite_a_later_one() {
+    for (mut deploy, [owner, other, caller]) in (1..=3).map(Deploy::connected) {
+        deploy.run.world.network.lock().slow(caller, owner, (90, 90));
+        deploy.begin(caller, set("red"));
+        assert!(deploy.succeeds(1) && deploy.run.workload.records[1].degraded);
+        deploy.begin(other, set("blue"));
+        deploy.run.pass(1_000);
+        assert!([owner, other, caller].iter().all(|place| deploy.has(*place, "blue")));
+    }
+}
+
+#[test]
+fn a_write_reaches_a_third_host_as_soon_as_its_reply_reaches_the_caller() {
+    let (mut deploy, [owner, other, caller]) = Deploy::connected(1);
+    [other, caller].iter().for_each(|place| deploy.run.world.network.lock().slow(owner, *place, (2, 2)));
+    for (round, value) in ["red", "blue"].repeat(10).into_iter().enumerate() {
+        deploy.begin(caller, set(value));
+        assert!(deploy.succeeds(round + 1) && deploy.has(other, value), "round {round}");
+        deploy.run.pass(round as u64);
+    }
+}

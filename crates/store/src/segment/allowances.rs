@@ -1,0 +1,57 @@
+//! What a node publishes about the policy "allowance". See `docs/design/allowance.md`.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+use super::table::MEMBERS_MAX;
+
+/// The number of hosts that an owner keeps a reserve for, itself included. It has a version, so that a late answer
+/// cannot undo [`Self::clear`].
+#[repr(C)]
+pub struct HostCount(AtomicU32);
+
+/// The bits of the number.
+const HOSTS: u32 = 0x3ff;
+
+impl HostCount {
+    /// The number; `None`: it is not agreed.
+    #[inline]
+    pub fn get(&self) -> Option<u16> {
+        Some((self.0.load(SeqCst) & HOSTS) as u16).filter(|hosts| *hosts != 0)
+    }
+
+    /// Ends the agreement.
+    pub fn clear(&self) {
+        let _ = self.0.fetch_update(SeqCst, SeqCst, |word| Some((word | HOSTS).wrapping_add(1)));
+    }
+
+    /// A number that each [`Self::clear`] changes.
+    pub fn version(&self) -> u32 {
+        self.0.load(SeqCst) & !HOSTS
+    }
+
+    /// Sets the number, unless it is set or `version` is outdated.
+    pub fn set(&self, version: u32, hosts: u16) {
+        let _ = self.0.compare_exchange(version, version | u32::from(hosts) & HOSTS, SeqCst, SeqCst);
+    }
+}
+
+/// Zero means that no host has an allowance.
+#[repr(C)]
+pub struct Allowances {
+    /// For this host's own keys.
+    pub reserve: HostCount,
+    /// For the keys of the member at each index of the table, as that member has granted it.
+    pub grants: [HostCount; MEMBERS_MAX],
+    /// 1 if a hit has found no grant since the node last looked.
+    pub is_wanted: AtomicU32,
+    /// Allowed and rejected hits. The metrics in the header have no room for this policy.
+    pub decisions: [AtomicU64; 2],
+}
+
+impl Allowances {
+    /// Ends the reserve and all grants.
+    pub fn clear(&self) {
+        self.grants.iter().chain([&self.reserve]).for_each(HostCount::clear);
+    }
+}

@@ -1,0 +1,90 @@
+//! The store's part of the policy "allowance": an owner keeps a reserve, and the other hosts spend it. Their hits wait
+//! in the increment buffer. See `docs/design/allowance.md`.
+//!
+//! Both happen under the lock of the key's shard. So the node can wait for the threads that have not seen a recall.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::change::Change;
+use crate::error::Refusal;
+use crate::ratelimit::{Decision, Hit, Rule};
+use crate::record::Key;
+use crate::store::memory::item::Form;
+use crate::store::memory::layout::{Meta, SHARDS, shard_of};
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store, WriteRole};
+
+/// A close lasts this much longer than asked, in milliseconds, and a thousandth. Clocks are coarse, and drift.
+const CLOSE_MARGIN_MS: u64 = 20;
+
+impl Locked<'_> {
+    /// Errors: Reserved, if the answer to `hit` depends on hits that other hosts have not reported.
+    pub(super) fn keep_reserve(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(), Fail> {
+        let segment = self.area.segment();
+        let is_authority = change.role != WriteRole::Degraded && segment.table().holds_lease(self.inner.clock.now_ms());
+        if !self.inner.options.clustered || !is_authority || hit.cost == 0 {
+            return Ok(());
+        }
+        let hosts = segment.annex().allowances.reserve.get().ok_or(Refusal::Reserved)?;
+        let (room, cost) = (self.limit(change, &rule.plain(), Hit::LOOK)?.0.remaining, hit.cost.unsigned_abs());
+        let depends = match rule.reserve(hosts) {
+            0 => false,
+            _ if hit.cost < 0 => cost > rule.limit - room,
+            reserve => cost <= room && room - cost < reserve,
+        };
+        if depends { Err(Refusal::Reserved.into()) } else { Ok(()) }
+    }
+}
+
+impl Store {
+    /// Decides a hit on a key of the member at index `owner`, if this host can: it allows the hit from its allowance, or
+    /// refuses it because the copy has no room. `report_ms`: the time in which a hit reaches the owner.
+    pub fn spend_allowance(&self, owner: u16, key: Key<'_>, rule: &Rule, hit: Hit, report_ms: u64) -> Option<Decision> {
+        let (hash, table, allowances) =
+            (self.inner.area.hash(key), self.segment().table(), &self.segment().annex().allowances);
+        let decide = |locked: &mut Locked<'_>| {
+            let now_ms = self.clock().now_ms();
+            if hit.cost <= 0 || !table.is_complete() || !table.holds_lease(now_ms) {
+                return None;
+            }
+            let item = locked.find(key, hash).map(|at| locked.load(at)).filter(|item| item.is_live(now_ms));
+            let left_ms = item.as_ref().map(|item| item.expires_at.saturating_sub(now_ms));
+            // A hit at the end of a window would count in the next.
+            let fits = (report_ms..=rule.window_ms).contains(&left_ms.unwrap_or(rule.window_ms));
+            if !fits || item.as_ref().is_some_and(|item| item.form != Form::Counter || item.has(Meta::PENDING)) {
+                return None;
+            }
+            let count = item.map_or(0, |item| item.total(self.inner.origin()));
+            let (decision, _) = rule.count(hit, count, left_ms);
+            if !decision.allowed {
+                return Some(decision);
+            }
+            let Some(hosts) = allowances.grants[usize::from(owner)].get() else {
+                allowances.is_wanted.store(1, Relaxed);
+                return None;
+            };
+            let unreported = self.unreported_hits(key, rule)?;
+            let is_open = now_ms >= self.inner.area.closed_until(hash).load(Relaxed)
+                && count < (rule.limit - rule.reserve(hosts)) as i64;
+            let may_allow = is_open && unreported + hit.cost as u64 <= rule.allowance(hosts);
+            let decision = Decision { remaining: decision.remaining.saturating_sub(unreported), ..decision };
+            (may_allow && (!hit.counts || self.buffer_hit(key, rule, hit.cost))).then_some(decision)
+        };
+        self.run(hash, |locked| Ok(decide(locked))).ok()?
+    }
+
+    /// Ends this host's allowance for `key`, for at least `ms` milliseconds. Errors: Busy, Damaged.
+    pub fn close_allowance(&self, key: Key<'_>, ms: u64) -> Result<(), Refusal> {
+        let hash = self.inner.area.hash(key);
+        self.inner
+            .area
+            .closed_until(hash)
+            .fetch_max(self.clock().now_ms() + ms + ms / 1_000 + CLOSE_MARGIN_MS, Relaxed);
+        self.inner.lock(shard_of(hash)).map(drop)
+    }
+
+    /// Waits for the threads that are deciding a hit by a reserve or a grant that has just ended. Errors: Busy, Damaged.
+    pub fn await_deciding_threads(&self) -> Result<(), Refusal> {
+        (0..SHARDS).try_for_each(|shard| self.inner.lock(shard).map(drop))
+    }
+}

@@ -1,0 +1,106 @@
+//! The policy "allowance": hosts allow hits without the owner, and exactly the limit passes.
+
+use std::time::Duration;
+
+use support::cluster::Cluster;
+use support::host::Host;
+use support::{now_ns, poll};
+
+const REMOTE: &str = r#"ephpm_kv_ops_total{op="ratelimit",path="remote"}"#;
+
+/// Starts hosts, and waits until each has an allowance of every owner.
+fn granted(hosts: usize) -> Cluster {
+    let mut cluster = Cluster::new(hosts);
+    for host in &mut cluster.hosts {
+        poll("first hits without a call", Duration::from_secs(30), || {
+            let before = host.metric(REMOTE);
+            host.run("for ($i = 0; $i < 100; $i++) { ephpm_ratelimit(uniqid('', true), 100, 5, 1, 'allowance'); }");
+            let calls = host.metric(REMOTE) - before;
+            if calls == 0.0 { Ok(()) } else { Err(format!("{calls} calls")) }
+        });
+    }
+    cluster
+}
+
+/// Runs `code` on all hosts at once, and adds up the numbers that they print.
+fn sums(cluster: &mut Cluster, code: &str) -> Vec<u64> {
+    let code = format!("usleep(max(0, intdiv({} - hrtime(true), 1000))); {code}", now_ns() + 100_000_000);
+    let numbers =
+        |host: &mut Host| -> Vec<u64> { host.run(&code).split(' ').map(|word| word.parse().expect(word)).collect() };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = cluster.hosts.iter_mut().map(|host| scope.spawn(|| numbers(host))).collect();
+        let lists = threads.into_iter().map(|thread| thread.join().unwrap());
+        lists.reduce(|sums, list| sums.iter().zip(list).map(|(sum, one)| sum + one).collect()).unwrap()
+    })
+}
+
+fn exactly_the_limit_passes(hosts: usize) {
+    let mut cluster = granted(hosts);
+    for (limit, pause_us) in [(5, 0), (60, 0), (60, 8_000), (300, 0), (300, 2_000)] {
+        // A host goes on with a key until it is refused, so a refusal with room left shows too.
+        let code = format!(
+            "$allowed = array_fill(0, 20, 0); $open = range(0, 19); $degraded = 0;
+            for (; $open; usleep({pause_us})) {{ foreach ($open as $i) {{
+                $said = ephpm_ratelimit('{limit}:{pause_us}:' . $i, {limit}, 3600, 1, 'allowance');
+                if ($said['allowed']) {{ $allowed[$i]++; }} else {{ unset($open[$i]); }}
+                $degraded += (int)($said['degraded'] || !$said['allowed'] && $said['remaining'] !== 0);
+            }} }}
+            echo implode(' ', $allowed), ' ', $degraded;"
+        );
+        assert_eq!(sums(&mut cluster, &code), [vec![limit; 20], vec![0]].concat(), "a pause of {pause_us} us");
+    }
+}
+
+#[test]
+fn exactly_the_limit_passes_on_three_hosts() {
+    exactly_the_limit_passes(3);
+}
+
+#[test]
+fn exactly_the_limit_passes_on_ten_hosts() {
+    exactly_the_limit_passes(10);
+}
+
+#[test]
+fn each_window_allows_the_limit_again() {
+    let mut cluster = granted(3);
+    let code = "for ($n = 0; ephpm_ratelimit('window', 90, 3, 1, 'allowance')['allowed']; $n++); echo $n;";
+    for window in 0..3 {
+        assert_eq!(sums(&mut cluster, code), [90], "window {window}");
+        poll("the end of the window", Duration::from_secs(10), || {
+            let room = sums(&mut cluster, "echo ephpm_ratelimit_peek('window', 90, 3, 'allowance')['remaining'];");
+            if room == [270] { Ok(()) } else { Err(format!("{room:?}")) }
+        });
+    }
+}
+
+#[test]
+fn a_large_cost_and_a_refund_see_the_hits_of_other_hosts() {
+    let mut cluster = granted(3);
+    for key in (0..12).map(|at| format!("key{at}")) {
+        let mut hit = |host: usize, name: &str, cost: i64| {
+            cluster.hosts[host]
+                .run(&format!("echo (int)ephpm_ratelimit('{name}{key}', 90, 60, {cost}, 'allowance')['allowed'];"))
+                == "1"
+        };
+        assert_eq!(
+            [hit(0, "a", 2), hit(1, "a", 89), hit(1, "a", 88), hit(2, "a", 1)],
+            [true, false, true, false],
+            "{key}"
+        );
+        assert_eq!(
+            [hit(0, "b", 2), hit(1, "b", -2), hit(1, "b", 90), hit(2, "b", 1)],
+            [true, true, true, false],
+            "{key}"
+        );
+    }
+}
+
+#[test]
+fn an_answer_that_needs_the_reserve_of_a_silent_host_is_degraded() {
+    let mut cluster = granted(3);
+    let key = cluster.keys_owned_by("host0", "silent", 1).remove(0);
+    let hit = |cost| format!("echo (int)ephpm_ratelimit('{key}', 90, 60, {cost}, 'allowance')['degraded'];");
+    cluster.hosts[2].stop();
+    assert_eq!(cluster.hosts[0].run(&(hit(84) + &hit(1))), "01");
+}
