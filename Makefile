@@ -27,7 +27,7 @@ MODULE := modules/ephpm_kv.so
 .NOTPARALLEL:
 .PHONY: all setup setup-test setup-bench demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
-	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-wait lint soak dist deb packages clean
+	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-allowance bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -152,6 +152,10 @@ bench-snapshot: $(MODULE)
 # Lists and deletes by prefix among a million keys on three hosts, and times increments meanwhile.
 bench-keys: $(MODULE)
 	@php -n benches/keys.php $(CURDIR)/$(MODULE)
+
+# Counts the hits of a limit that wait for another host, with and without allowances. About two minutes.
+bench-allowance: $(MODULE)
+	@php -n benches/allowance.php $(CURDIR)/$(MODULE)
 
 # Wakes 201 waiting processes on three hosts, 10,000 times.
 bench-wait: $(MODULE)

@@ -68,14 +68,14 @@ function await(array $hosts, string $condition): void
 
 /**
  * @param array<string, string|int> $settings
- * @return list<Host> three members, each with its slots
+ * @return list<Host> members, each with its slots
  */
-function start_cluster(array $settings): array
+function start_cluster(array $settings, int $count = 3): array
 {
-    $addresses = array_map(static fn(): string => '127.0.0.1:' . free_port(), range(1, 3));
+    $addresses = array_map(static fn(): string => '127.0.0.1:' . free_port(), range(1, $count));
     $settings += ['ephpm_kv.role' => 'member', 'ephpm_kv.join' => implode(',', $addresses), 'ephpm_kv.log_level' => 'error', 'memory_limit' => -1];
     $hosts = array_map(static fn(string $bind): Host => new Host($settings + ['ephpm_kv.bind' => $bind]), $addresses);
-    await($hosts, 'count(array_filter(ephpm_kv_info()["members"], fn($it) => abs($it["owner_slots"] - 5461) < 400)) === 3');
+    await($hosts, 'count(array_filter(ephpm_kv_info()["members"], fn($it) => abs($it["owner_slots"] - ' . intdiv(16_384, $count) . ") < 400)) === $count");
     return $hosts;
 }
 
