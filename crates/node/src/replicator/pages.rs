@@ -72,18 +72,18 @@ impl Replicator {
         let wanted = (!slots.is_empty()).then(|| SlotSet::of(slots));
         let takes_spares =
             self.peers.view().member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
-        let whole_max = |key: Key<'_>, slot: u16| match owned {
-            true if whole || scope.replicas(slot, &me, &no_room).contains(&node_id) => u32::MAX,
-            true if takes_spares => scope.small_value_max().max(self.spare_copy_max(key)),
-            // A node that collects copies fetches the missing bytes later, from one host.
-            _ => scope.small_value_max(),
+        // A node that collects copies fetches the missing bytes later, from one host.
+        let needs_bytes = |key: Key<'_>, len: u32| {
+            let is_replica = || scope.replicas(placement::slot(key.name), &me, &no_room).contains(&node_id);
+            owned && (whole || is_replica() || takes_spares && len <= self.spare_copy_max(key))
         };
-        let page = self.store.scan_up_to(cursor, BATCH_BYTES_MAX, &|key| {
+        let whole_max = |key: Key<'_>| {
             let slot = placement::slot(key.name);
             let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot))
                 && (!owned || self.peers.table().holds(slot));
-            asked.then(|| whole_max(key, slot))
-        });
+            asked.then(|| scope.small_value_max())
+        };
+        let page = self.store.scan_with(cursor, BATCH_BYTES_MAX, &whole_max, &needs_bytes);
         if let Ok((_, None)) = page {
             self.owe_applied_ids(node_id);
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::Refusal;
 use crate::metrics::Dropped;
-use crate::record::{Key, KeyBuf, KeyState};
+use crate::record::{Body, Key, KeyBuf, KeyState, State};
 use crate::store::memory::buckets::{Buckets, Found, Stuck, cursor_at, resume};
 use crate::store::memory::item::{Form, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
@@ -232,6 +232,17 @@ impl Store {
         max_bytes: usize,
         whole_max: &dyn Fn(Key<'_>) -> Option<u32>,
     ) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
+        self.scan_with(cursor, max_bytes, whole_max, &|_, _| false)
+    }
+
+    /// Like [`Self::scan_up_to`], but a longer value stays whole if `needs_bytes` accepts its key and length.
+    pub fn scan_with(
+        &self,
+        cursor: u64,
+        max_bytes: usize,
+        whole_max: &dyn Fn(Key<'_>) -> Option<u32>,
+        needs_bytes: &dyn Fn(Key<'_>, u32) -> bool,
+    ) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
         const ENTRIES_PER_CALL: usize = 4_096;
         let (mut copies, mut bytes, mut seen) = (Vec::new(), 0, 0);
         let (first, first_in) = resume(cursor);
@@ -249,7 +260,8 @@ impl Store {
                 let state = self.state_up_to(key.as_key(), whole_max)?;
                 // A new owner would adopt a diverged placeholder, and the writer may have replaced its bytes by then.
                 let is_diverged = state.as_ref().and_then(|it| it.diverged).is_some_and(|write| write.sets);
-                if let Some(state) = if is_diverged { self.state(key.as_key())? } else { state } {
+                let is_needed = matches!(state, Some(State { body: Body::Placeholder { len }, .. }) if needs_bytes(key.as_key(), len));
+                if let Some(state) = if is_diverged || is_needed { self.state(key.as_key())? } else { state } {
                     bytes += 128 + key.as_bytes().len() + size_of_body(&state.body);
                     copies.push(KeyState { key, state });
                 }
@@ -262,17 +274,20 @@ impl Store {
     /// Busy, Damaged.
     pub(crate) fn keys_of(&self, group: usize, first: u32) -> Result<Vec<(u32, KeyBuf)>, Refusal> {
         let locked = self.inner.lock_group(group)?;
-        let key_of = |reference| {
-            let mut bytes = Vec::new();
-            let namespace_len = self.inner.area.read_key(reference, &mut bytes);
-            Some((reference, KeyBuf::from_parts(bytes.into(), namespace_len)?))
-        };
-        Ok(locked.group_from(group, first).into_iter().filter_map(key_of).collect())
+        // The keys share one buffer, because most callers skip most of them.
+        let references = locked.group_from(group, first);
+        let (mut all, mut one) = (bytes::BytesMut::with_capacity(32 * references.len()), Vec::new());
+        let mut keys = Vec::with_capacity(references.len());
+        for reference in references {
+            let namespace_len = self.inner.area.read_key(reference, &mut one);
+            all.extend_from_slice(&one);
+            keys.extend(KeyBuf::from_parts(all.split().freeze(), namespace_len).map(|key| (reference, key)));
+        }
+        Ok(keys)
     }
 }
 
-fn size_of_body(body: &crate::record::Body) -> usize {
-    use crate::record::Body;
+fn size_of_body(body: &Body) -> usize {
     match body {
         Body::Counter(shares) | Body::Tombstone(shares) => shares.len() * 40,
         Body::Bytes(bytes) => bytes.len(),

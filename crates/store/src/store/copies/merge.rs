@@ -443,10 +443,8 @@ impl Locked<'_> {
     pub fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
-        if let Some(reference) = found {
-            if self.is_due_for_tombstone(reference) {
-                self.leave_tombstone(reference)?;
-            }
+        if let Some(reference) = found.filter(|reference| self.is_due_for_tombstone(*reference)) {
+            self.leave_tombstone(reference)?;
         }
         let local = found.map(|reference| {
             self.pin(reference);
