@@ -124,7 +124,9 @@ where
 fn keep_states(store: &Store, calls: &[Call], answer: DirectReplies) -> (Vec<Reply>, bool) {
     let (is_witness, mut is_kept) = (answer.to_witness.is_some(), true);
     let replies = answer.replies.into_iter().zip(calls).map(|((reply, keeps), call)| {
-        is_kept &= keep_state(store, call, &reply, if is_witness { Keeps::Whole } else { keeps });
+        // The witness of a later release must have the session too.
+        let is_needed = is_witness || keeps == Keeps::Placeholder && call.writes_session();
+        is_kept &= keep_state(store, call, &reply, if is_needed { Keeps::Whole } else { keeps });
         reply
     });
     (replies.collect(), is_kept)

@@ -175,8 +175,8 @@ impl Router {
     async fn recall(&self, node_ids: &[String], close: Option<(KeyBuf, u64)>, deadline: Instant) -> bool {
         let (mut asked, timeout) = (JoinSet::new(), deadline.saturating_duration_since(Instant::now()));
         let blames = self.is_fair(timeout);
-        for node_id in node_ids.iter().cloned() {
-            let (peers, request) = (self.peers.clone(), Request::Recall(close.clone()));
+        for node_id in node_ids {
+            let (peers, node_id, request) = (self.peers.clone(), node_id.clone(), Request::Recall(close.clone()));
             asked.spawn(async move {
                 let Some(index) = peers.index_of(&node_id).filter(|_| peers.is_reachable(&node_id)) else {
                     return false;
