@@ -157,3 +157,20 @@ fn a_large_value_that_a_host_reads_often_is_read_there_until_it_changes() {
         assert!(host.metric(MESSAGES) > first, "this host is a replica of all");
     }
 }
+
+/// A request that finds the lock taken repeats its attempt through the node, with the same value.
+#[test]
+fn requests_that_contend_for_a_session_lose_no_write() {
+    let mut cluster = Cluster::new(4);
+    cluster.hosts[0].run("ephpm_kv_set('session:{busy}', 'n|i:0;', 600);");
+    let code = "use_sessions(); session_id('busy');
+        for ($writes = 0, $end = microtime(true) + 8; microtime(true) < $end; usleep(mt_rand(0, 1500))) {
+            session_start(); $_SESSION['n']++; usleep(mt_rand(0, 600)); $writes += (int)session_write_close();
+        }
+        echo $writes;";
+    let writes: u64 = std::thread::scope(|scope| {
+        let threads: Vec<_> = cluster.hosts.iter_mut().map(|host| scope.spawn(|| host.run(code))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap().parse::<u64>().unwrap()).sum()
+    });
+    assert_eq!(cluster.hosts[0].run("echo ephpm_kv_get_fresh('session:{busy}');"), format!("n|i:{writes};"));
+}

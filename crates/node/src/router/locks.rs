@@ -129,7 +129,11 @@ impl Router {
             if watched.is_none()
                 && let Some(ListedLock { key, value, ttl_ms }) = list.get(*tag)
             {
-                *watched = self.own_lock(&key, &value).inspect(|lock| self.locks.remember(lock.clone(), ttl_ms));
+                // A process may try again for a lock that it holds.
+                *watched = self
+                    .own_lock(&key, &value)
+                    .filter(|lock| !self.locks.is_taken(lock))
+                    .inspect(|lock| self.locks.remember(lock.clone(), ttl_ms));
             }
         }
         listed.retain(|tag, (watched, since)| {
@@ -157,7 +161,10 @@ impl Router {
     /// Tracks a session lock before the call that takes it. Another host may see the lock and ask about it before the
     /// reply arrives here.
     pub(super) fn expect_lock(&self, call: &Call) {
-        if let Some((lock, ttl_ms)) = self.requested_lock(call).filter(|_| call.key.as_key().is_session_lock()) {
+        let Some((lock, ttl_ms)) = self.requested_lock(call) else { return };
+        // The process may have tried this value directly. That entry must end now, or its end would take this one along.
+        self.read_listed_locks();
+        if call.key.as_key().is_session_lock() {
             self.locks.remember(lock, ttl_ms);
         }
     }
