@@ -104,3 +104,13 @@ fn an_answer_that_needs_the_reserve_of_a_silent_host_is_degraded() {
     cluster.hosts[2].stop();
     assert_eq!(cluster.hosts[0].run(&(hit(84) + &hit(1))), "01");
 }
+
+#[test]
+fn a_reset_ends_the_hits_that_other_hosts_have_not_reported() {
+    let mut cluster = granted(3);
+    for key in (0..18).map(|at| format!("key{at}")) {
+        let hit = |cost| format!("echo (int)ephpm_ratelimit('{key}', 90, 60, {cost}, 'allowance')['allowed'];");
+        cluster.hosts.iter_mut().for_each(|host| assert_eq!(host.run(&hit(1)), "1"));
+        assert_eq!(cluster.hosts[0].run(&format!("ephpm_ratelimit_reset('{key}'); {}", hit(90))), "1", "{key}");
+    }
+}

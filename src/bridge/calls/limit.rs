@@ -83,10 +83,10 @@ impl Host {
 
     /// Resets the limit of a key. Returns whether it had a count.
     pub fn reset_limit(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        let was_there = self.del(key);
-        if let Ok(access) = self.access() {
-            access.store.forget_denied(key);
-        }
+        let access = self.access()?;
+        let needs_recall = access.store.resets_allowances(key, &Op::Del) && access.holds_lease();
+        let was_there = if needs_recall { access.ask(key, Op::Del).outcome.into_bool() } else { self.del(key) };
+        access.store.forget_denied(key);
         was_there
     }
 }

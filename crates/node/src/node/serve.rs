@@ -60,6 +60,9 @@ impl PeerHandler {
                 let (router, served) = (node.router.clone(), node.router.serve(peer, id, &call));
                 to_the_end(async move { router.confirm_served(&call, served).await })
             }
+            Request::Call(call) if node.store.resets_allowances(call.key.as_key(), &call.op) => {
+                to_the_end(node.router.clone().serve_reserved(call))
+            }
             Request::Call(call) => match node.router.serve(peer, id, &call).response {
                 Response::Reply(reply) if reply.outcome == Outcome::Refused(Refusal::Reserved) => {
                     to_the_end(node.router.clone().serve_reserved(call))

@@ -64,10 +64,15 @@ impl Router {
         Instant::now() + self.call_timeout * 3 / 4
     }
 
-    /// Decides hits as their owner in `term`, after a recall if they need one. If a host does not answer that, the reply
-    /// is degraded. `None`: the slot has moved, and nothing was counted.
+    /// Decides hits or a reset as the owner in `term`, after a recall if they need one. If a host does not answer that, a
+    /// hit is degraded. `None`: the slot has moved, and nothing was counted.
     pub(super) async fn decide_reserved(self: &Arc<Self>, call: &Call, term: u64, deadline: Instant) -> Option<Reply> {
         let (deadline, mut is_exact) = (deadline.min(self.recall_deadline()), true);
+        if call.op == Op::Del {
+            // The hits of a host that does not answer count after the reset.
+            let holders = self.allowances.holders.lock().clone();
+            self.recall(&holders, Some((call.key.clone(), 0)), deadline).await;
+        }
         loop {
             if self.peers.table().own_term(placement::slot(call.key.as_key().name)) != Some(term) {
                 return None;
@@ -91,7 +96,7 @@ impl Router {
         }
     }
 
-    /// Answers a peer's hits that need a recall.
+    /// Answers a peer's call that needs a recall.
     pub async fn serve_reserved(self: Arc<Self>, call: Call) -> Response {
         let term = self.peers.table().term(placement::slot(call.key.as_key().name));
         match self.decide_reserved(&call, term, self.recall_deadline()).await {

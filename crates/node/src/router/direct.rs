@@ -29,8 +29,12 @@ impl Router {
         let DirectCalls { calls, reads_unless, confirmation, .. } = direct;
         let slot = placement::slot(calls[0].key.as_key().name);
         let (term, request) = (self.peers.table().term(slot), RequestId { stream: peer.stream, id });
-        let is_elsewhere = |call: &Call| placement::slot(call.key.as_key().name) != slot || self.lacks_bytes(call);
-        if !self.still_holds_lease(slot, term) || calls.iter().any(is_elsewhere) {
+        let needs_node = |call: &Call| {
+            placement::slot(call.key.as_key().name) != slot
+                || self.lacks_bytes(call)
+                || self.store.resets_allowances(call.key.as_key(), &call.op)
+        };
+        if !self.still_holds_lease(slot, term) || calls.iter().any(needs_node) {
             return (Response::NotOwner { owner: None, term }, None);
         }
         let (mut answer, mut unconfirmed) = (DirectReplies { replies: Vec::new(), to_witness: None }, None);

@@ -213,7 +213,9 @@ impl Router {
                     self.send_receipt(&call, begun, &reply.outcome);
                     return self.confirm(&call, begun, reply, None).await;
                 }
-                Target::Here(term) if call.op.has_allowance() => {
+                Target::Here(term)
+                    if call.op.has_allowance() || self.store.resets_allowances(call.key.as_key(), &call.op) =>
+                {
                     if let Some(reply) = self.decide_reserved(&call, term, deadline).await {
                         return reply;
                     }

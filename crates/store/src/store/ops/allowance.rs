@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::change::Change;
 use crate::error::Refusal;
+use crate::placement;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
 use crate::store::memory::item::Form;
 use crate::store::memory::layout::{Meta, SHARDS, shard_of};
 use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, WriteRole};
+use crate::store::{Fail, Op, Store, WriteRole};
 
 /// A close lasts this much longer than asked, in milliseconds, and a thousandth. Clocks are coarse, and drift.
 const CLOSE_MARGIN_MS: u64 = 20;
@@ -71,6 +72,14 @@ impl Store {
             (may_allow && (!hit.counts || self.buffer_hit(key, rule, hit.cost))).then_some(decision)
         };
         self.run(hash, |locked| Ok(decide(locked))).ok()?
+    }
+
+    /// Whether `op` resets a limit of this owner on which other hosts may have unreported hits.
+    pub fn resets_allowances(&self, key: Key<'_>, op: &Op) -> bool {
+        *op == Op::Del
+            && key.is_limit()
+            && self.segment().annex().allowances.reserve.get() > Some(1)
+            && self.segment().table().owns(placement::slot(key.name))
     }
 
     /// Ends this host's allowance for `key`, for at least `ms` milliseconds. Errors: Busy, Damaged.
