@@ -339,7 +339,7 @@ impl Replicator {
             return merge_ids().map_or_else(Response::from, |()| acked);
         }
         let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
-        for (place, copy) in (0..).zip(&batch.copies) {
+        for (place, copy) in (0..).zip(self.store.preloading(&batch.copies)) {
             let taken = self.take_copy(copy, true);
             self.note_unneeded(copy);
             if taken != Stored::Whole {
@@ -525,7 +525,7 @@ impl Replicator {
                 // The link's task sends the request.
                 tokio::task::yield_now().await;
             }
-            for copy in &copies {
+            for copy in self.store.preloading(&copies) {
                 // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
                 let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0) != Ok(None);
                 let is_evictable = copy.state.kind.unwrap_or(copy.state.body.usual_kind()).is_evictable();

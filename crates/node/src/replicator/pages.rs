@@ -11,6 +11,7 @@ use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::position::WakeState;
+use kv_store::segment::table::SLOTS;
 use kv_store::store::Held;
 use tokio::time::Instant;
 
@@ -83,7 +84,13 @@ impl Replicator {
                 && (!owned || self.peers.table().holds(slot));
             asked.then(|| scope.small_value_max())
         };
-        let page = self.store.scan_with(cursor, BATCH_BYTES_MAX, &whole_max, &needs_bytes);
+        // A client would walk all its copies for each member.
+        let owns_none = owned && cursor == 0 && !(0..SLOTS as u16).any(|slot| self.peers.table().holds(slot));
+        let page = if owns_none {
+            Ok((Vec::new(), None))
+        } else {
+            self.store.scan_with(cursor, BATCH_BYTES_MAX, &whole_max, &needs_bytes)
+        };
         if let Ok((_, None)) = page {
             self.owe_applied_ids(node_id);
         }

@@ -10,7 +10,8 @@ use super::layout::{Area, KINDS};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::store::StoreCore;
+use crate::record::KeyState;
+use crate::store::{Store, StoreCore};
 
 /// A *group* has so many consecutive buckets, all of one shard. It is the step of a walk.
 pub(crate) const GROUP: usize = 64;
@@ -128,6 +129,27 @@ impl Area {
     }
 }
 
+impl Store {
+    /// Yields `copies`, and loads the buckets of several into the processor's cache at the same time. In a large store,
+    /// waiting for memory takes most of the time of a merge.
+    pub fn preloading<'c>(&self, copies: &'c [KeyState]) -> impl Iterator<Item = &'c KeyState> {
+        const AT_ONCE: usize = 32;
+        const DEPTH: usize = 4;
+        let area = &self.inner.area;
+        let load = move |some: &&[KeyState]| {
+            let buckets: Vec<usize> = some.iter().map(|copy| area.bucket_of(area.hash(copy.key.as_key()))).collect();
+            let mut references: Vec<u32> = buckets.into_iter().map(|bucket| area.first_of(bucket)).collect();
+            for _ in 0..DEPTH {
+                references.retain(|reference| *reference != 0);
+                // Without the lock a reference can be stale, which only loads other memory.
+                references.iter_mut().for_each(|it| *it = area.entry(*it).map_or(0, |entry| entry.preload().next()));
+            }
+            std::hint::black_box(references);
+        };
+        copies.chunks(AT_ONCE).inspect(load).flatten()
+    }
+}
+
 /// An entry that a walk has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Found {
@@ -198,7 +220,7 @@ impl<'s> Locked<'s> {
         // All buckets advance in turn, so that the processor loads their entries at the same time.
         while let Some(&Found { reference, bucket }) = found.get(at) {
             self.area.expect(at < most, "a cycle in a chain of entries");
-            let next = self.area.checked_entry(reference).next();
+            let next = self.area.checked_entry(reference).preload().next();
             if next != 0 {
                 found.push(Found { reference: next, bucket });
             }

@@ -174,6 +174,13 @@ impl EntryRef<'_> {
         Shape(self.words[SHAPE].load(Ordering::Acquire))
     }
 
+    /// Loads its meta and the start of its key into the processor's cache.
+    #[inline(always)]
+    pub fn preload(self) -> Self {
+        std::hint::black_box([1, KEY + 1].map(|word| self.words[word].load(Ordering::Relaxed)));
+        self
+    }
+
     /// The next entry of its bucket; 0: none.
     #[inline(always)]
     pub fn next(self) -> u32 {
