@@ -49,8 +49,8 @@ pub struct Verdict {
     pub violations: Vec<String>,
     /// So many of them, the first ones, are broken invariants.
     pub broken: usize,
-    /// Members have founded two clusters. Rules 1, 2, 4, 5 and 6 were not checked from then on.
-    pub founded_twice: bool,
+    /// A quorum was gone for good, and an operator has had the others forget it.
+    pub has_lost_quorum: bool,
     /// The copies agreed later than [`super::run::AGREE_WITHIN_MS`].
     pub is_late: bool,
     /// Times that two nodes counted as owners of one key at once.
@@ -470,12 +470,6 @@ fn one_winner(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &
         return;
     }
     let winners: Vec<&&Record> = calls.iter().filter(|record| record.ret == Ret::Done(true)).collect();
-    if let [one, other] = winners[..]
-        && !run.have_met(one.origin, other.origin, other.at, true)
-    {
-        // Hosts that started while a cut kept them apart are two clusters, and cannot know it.
-        return;
-    }
     if !winners.is_empty() {
         verdict.judged.insert(Check::OneWinner);
     }
@@ -504,11 +498,11 @@ fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdi
         let word = String::from_utf8_lossy(value).trim_end_matches(',').to_owned();
         let times = words.get(word.as_str()).copied().unwrap_or(0);
         let acknowledged = matches!(record.ret, Ret::Value(_)) && !record.degraded;
-        let must_be_there = || acknowledged && is_lossless(&run.plan) && !run.has_strangers(record.origin, record.at);
-        if !verdict.judged.contains(&Check::EveryWord) && must_be_there() {
+        let must_be_there = acknowledged && is_lossless(&run.plan);
+        if must_be_there {
             verdict.judged.insert(Check::EveryWord);
         }
-        if times > 1 || times == 0 && must_be_there() {
+        if times > 1 || times == 0 && must_be_there {
             verdict.violations.push(format!("{name}: {word} is there {times} times in {text}: {record:?}"));
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Phase, Vote, Voters};
+use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Phase, SeedsHeard, Vote};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -277,11 +277,9 @@ impl Gossips {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
         let seeds_silent = !(0..self.seeds).all(is_heard);
-        let seeds: Voters = (0..self.seeds).map(|seed| seed.to_string()).collect();
-        let seeds_lack_quorum = !seeds.is_quorum(|seed| seed.parse().is_ok_and(is_heard));
+        let seeds_heard = SeedsHeard::of(&(0..self.seeds).map(is_heard).collect::<Vec<bool>>());
         let namesakes = Vec::new();
-        let gossip_state =
-            GossipState { peers, heard_anyone, namesakes, seeds_are_me, seeds_silent, seeds_lack_quorum };
+        let gossip_state = GossipState { peers, heard_anyone, namesakes, seeds_are_me, seeds_silent, seeds_heard };
         if gossip_state == *talker.shown {
             return false;
         }

@@ -326,11 +326,11 @@ impl Process {
     }
 
     fn leave(&mut self, timeout: Duration) {
-        let (node, handle) = (self.node.clone(), self.handle.clone());
+        let (node, handle, started) = (self.node.clone(), self.handle.clone(), self.time.started);
         self.leaving = Some(self.runtime.spawn(async move {
-            let begun = Instant::now();
-            find_owners(&node, begun + timeout).await;
-            leave(&node, handle.as_ref(), begun + timeout).await;
+            let deadline = Instant::now() + timeout;
+            find_owners(&node, started + timeout).await;
+            leave(&node, handle.as_ref(), deadline).await;
             !node.ownership.holds_any() && node.handoff.all_delivered()
         }));
     }

@@ -69,13 +69,8 @@ fn run_all(
                     }
                     let verdict = play(first + at);
                     sums.lock().add(&verdict);
-                    if verdict.founded_twice || !verdict.violations.is_empty() {
-                        println!(
-                            "seed {}: {} violations, two clusters: {}",
-                            first + at,
-                            verdict.violations.len(),
-                            verdict.founded_twice
-                        );
+                    if !verdict.violations.is_empty() {
+                        println!("seed {}: {} violations", first + at, verdict.violations.len());
                     }
                     if pick(&verdict) {
                         picked.lock().push((first + at, verdict));
@@ -97,7 +92,7 @@ struct Sums {
     lost: u64,
     forks: u64,
     forked_runs: u64,
-    founded_twice: u64,
+    lost_quorum: u64,
     late: u64,
     visits: u64,
     visits_judged: u64,
@@ -116,12 +111,12 @@ impl Sums {
         self.forks += verdict.forks;
         self.forked_runs += u64::from(verdict.forks != 0);
         self.late += u64::from(verdict.is_late);
-        self.founded_twice += u64::from(verdict.founded_twice);
+        self.lost_quorum += u64::from(verdict.has_lost_quorum);
         verdict.judged.iter().for_each(|check| *self.judged.entry(*check).or_default() += 1);
     }
 
-    fn assert_few_are_excused(&self) {
-        assert!(self.founded_twice <= self.runs / 200, "too many runs had two clusters and were not checked: {self:?}");
+    fn assert_most_heal_in_time(&self) {
+        assert!(self.lost_quorum <= self.runs / 200, "too many runs needed an operator: {self:?}");
         assert!(self.late <= self.runs / 200, "the copies of {} of {} runs agreed late", self.late, self.runs);
     }
 
@@ -168,7 +163,7 @@ fn whatever_breaks_the_sums_are_exact() {
         println!("EPHPM_KV_SEED={seed}: {}", verdict.violations.join("\n    "));
     }
     assert!(failed.is_empty(), "{} of {seeds} seeds failed, the first is EPHPM_KV_SEED={}", failed.len(), failed[0].0);
-    sums.assert_few_are_excused();
+    sums.assert_most_heal_in_time();
     if seeds >= SEEDS {
         sums.assert_every_check_applied();
     }
@@ -187,7 +182,7 @@ fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) {
     let (failed, sums) = run_all(1, seeds, play, |verdict| !verdict.violations.is_empty());
     println!("{sums:?}");
     assert!(failed.is_empty(), "{failed:#?}");
-    sums.assert_few_are_excused();
+    sums.assert_most_heal_in_time();
 }
 
 #[test]
@@ -267,7 +262,7 @@ fn a_lock_has_one_winner_while_partitions_change_the_voters() {
 fn seeds_that_have_found_faults_hold() {
     for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235, 5, 20, 502, 1_641, 8_737, 11_575] {
         let verdict = run(seed, Injection::Nothing);
-        assert!(verdict.violations.is_empty() && !verdict.founded_twice, "seed {seed}: {verdict:?}");
+        assert!(verdict.violations.is_empty(), "seed {seed}: {verdict:?}");
     }
 }
 

@@ -1,6 +1,5 @@
 //! One run: the hosts of a plan, their threads, and time.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -43,6 +42,9 @@ pub const AGREE_WITHIN_MS: u64 = 5_000;
 /// A rare run may take this much longer. Anti-entropy needs two equal scans of a slot, and each expiry changes it.
 const LATE_MS: u64 = 3_000;
 
+/// So long after a heal, every node has heard all that the others know.
+const OPERATOR_AFTER_MS: u64 = 2_500;
+
 /// They must then agree for this long.
 const STEADY_MS: u64 = 200;
 
@@ -72,10 +74,7 @@ pub struct Run {
     pub kills: Vec<Kill>,
     /// What was lost and itemised on machines that are gone, by reason.
     pub lost_before: [u64; 3],
-    /// When one segment's node first had another's in its view, and whether either is a client.
-    met: BTreeMap<(u64, u64), (u64, bool)>,
-    /// The last view of each place that was looked at.
-    views: Vec<(Life, u64)>,
+    has_lost_quorum: bool,
     threads: Vec<Thread>,
     world: World,
     gossips: Gossips,
@@ -161,8 +160,7 @@ impl Run {
             workload,
             kills: Vec::new(),
             lost_before: [0; 3],
-            met: BTreeMap::new(),
-            views: vec![(0, 0); plan.places],
+            has_lost_quorum: false,
             threads,
             world: World { network, config, injection, log },
             gossips,
@@ -188,16 +186,15 @@ impl Run {
     pub fn go(mut self) -> (Self, Verdict) {
         let mut verdict = self.play_and_judge();
         verdict.broken = self.watcher.broken.0.len();
-        verdict.founded_twice = self.watcher.founded_twice();
+        verdict.has_lost_quorum = self.has_lost_quorum;
         verdict.violations.splice(..0, self.watcher.broken.0.values().cloned());
         (self, verdict)
     }
 
-    /// Fails if an invariant has broken so far, or if a second cluster has switched some off.
+    /// Fails if an invariant has broken so far.
     #[track_caller]
     fn assert_invariants_held(&self) {
         assert!(self.watcher.broken.0.is_empty(), "seed {}: {:?}", self.seed, self.watcher.broken);
-        assert!(!self.watcher.founded_twice(), "seed {}: members have founded two clusters", self.seed);
     }
 
     /// Whether the run breaks `invariant` before its heal.
@@ -224,6 +221,9 @@ impl Run {
         let mut why = String::new();
         while self.now < deadline + LATE_MS || agreed_since.is_some() {
             self.pass(LOOK_MS);
+            if !self.has_lost_quorum && self.now >= self.plan.heal + OPERATOR_AFTER_MS {
+                self.forget_a_lost_quorum();
+            }
             match check::agreement(self) {
                 Ok(()) => {
                     let since = *agreed_since.get_or_insert(self.now);
@@ -372,7 +372,6 @@ impl Run {
             }
         }
         self.hold_shards(false);
-        self.meet();
         let mut watcher = std::mem::take(&mut self.watcher);
         watcher.check(self);
         self.watcher = watcher;
@@ -389,45 +388,19 @@ impl Run {
         }
     }
 
-    /// Records which nodes know each other.
-    fn meet(&mut self) {
-        for (place, host) in self.hosts.iter().enumerate() {
-            let (Some(machine), Some(process)) = (&host.machine, &host.process) else { continue };
-            let view = process.node.peers.view();
-            let seen = (process.life, view.epoch);
-            if std::mem::replace(&mut self.views[place], seen) == seen {
-                continue;
-            }
-            for member in view.members.iter().filter(|member| !member.is_me) {
-                self.met
-                    .entry((machine.segment.origin(), member.info.origin))
-                    .or_insert((self.now, host.client || member.info.client));
-            }
-        }
-    }
-
-    /// Whether a chain of nodes that had seen each other before `at` links two segments.
-    pub fn have_met(&self, one: u64, other: u64, at: u64, through_clients: bool) -> bool {
-        let (mut known, mut next) = (BTreeSet::from([one]), vec![one]);
-        while let Some(origin) = next.pop() {
-            for ((a, b), _) in
-                self.met.iter().filter(|(_, (met_at, client))| *met_at < at && (through_clients || !client))
-            {
-                let found = if *a == origin { *b } else { *a };
-                if (*a == origin || *b == origin) && known.insert(found) {
-                    next.push(found);
-                }
-            }
-        }
-        known.contains(&other)
-    }
-
-    /// Whether there was a host at `at` that this segment's cluster had never seen.
-    pub fn has_strangers(&self, origin: u64, at: u64) -> bool {
-        let origins =
-            self.hosts.iter().filter_map(|host| host.machine.as_ref()).map(|machine| machine.segment.origin());
-        let there = |other: u64| self.met.iter().any(|((one, _), (met_at, _))| *one == other && *met_at < at);
-        origins.filter(|other| *other != origin && there(*other)).any(|other| !self.have_met(origin, other, at, true))
+    /// Does what OPERATIONS.md asks of an operator when a quorum is gone, and no survivor has heard that it left.
+    fn forget_a_lost_quorum(&mut self) {
+        let members = || self.running().filter(|(host, ..)| !host.client).map(|(.., process)| &process.node);
+        let Some(node) = members().max_by_key(|node| node.membership.lock().vote().number) else { return };
+        let runs = |node_id: &str| self.running().any(|(host, ..)| host.node_id == node_id);
+        let has_left = |node_id: &str| {
+            members().any(|node| node.membership.lock().last_phase(node_id).is_some_and(|phase| phase.leaves()))
+        };
+        let missing = node.membership.lock().missing();
+        let is_lost = !node.peers.view().voters.is_quorum(runs)
+            && !missing.iter().any(|node_id| runs(node_id))
+            && !missing.iter().all(|node_id| has_left(node_id));
+        self.has_lost_quorum = is_lost && node.membership.lock().forget(&missing).is_ok();
     }
 
     /// Tells how the key that is watched changes on each host.

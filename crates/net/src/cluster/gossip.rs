@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::gossip_peer::{GossipState, Phase};
+use super::gossip_peer::{GossipState, Phase, SeedsHeard};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
@@ -118,8 +118,8 @@ impl Gossip {
         let stats = Arc::new(GossipStats::default());
         let seeds = Seeds::start(&cfg.seeds, cfg.listen, advertise, &lookup, retry);
         let seeds_are_me = seeds.are_me();
-        let (seeds_silent, seeds_lack_quorum) = (!seeds_are_me, !seeds_are_me);
-        let first = GossipState { seeds_are_me, seeds_silent, seeds_lack_quorum, ..GossipState::default() };
+        let (seeds_silent, seeds_heard) = (!seeds_are_me, SeedsHeard::of(&[seeds_are_me]));
+        let first = GossipState { seeds_are_me, seeds_silent, seeds_heard, ..GossipState::default() };
         let (publish, gossip_states) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
@@ -414,9 +414,9 @@ impl Supervisor {
         }
         let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
         let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));
-        let seeds_lack_quorum = !self.seeds.has_quorum(|address| self.hears(address));
+        let seeds_heard = self.seeds.heard(|address| self.hears(address));
         self.seeds.set_alone(!gossip_state.peers.iter().any(|peer| peer.live && !peer.info.client));
-        self.publish.send_replace(Arc::new(GossipState { seeds_silent, seeds_lack_quorum, ..gossip_state }));
+        self.publish.send_replace(Arc::new(GossipState { seeds_silent, seeds_heard, ..gossip_state }));
     }
 }
 

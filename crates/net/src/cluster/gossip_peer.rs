@@ -96,6 +96,30 @@ pub struct GossipState {
     pub seeds_are_me: bool,
     /// Whether a seed is silent: its name has not resolved, or no live node has its address.
     pub seeds_silent: bool,
-    /// Whether the seeds that are heard, or are this node, are no quorum of all seeds' addresses.
-    pub seeds_lack_quorum: bool,
+    /// How many of the seeds' addresses are heard, or are this node's.
+    pub seeds_heard: SeedsHeard,
+}
+
+/// The part of the seeds that a node hears. Of two groups of hosts with the same seeds, at least one hears few.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SeedsHeard {
+    /// More than half, or there are none.
+    #[default]
+    Most,
+    /// Half, with the lowest address among them.
+    Half,
+    /// Fewer.
+    Few,
+}
+
+impl SeedsHeard {
+    /// `are_heard` has each seed, the lowest address first.
+    pub fn of(are_heard: &[bool]) -> Self {
+        let twice = 2 * are_heard.iter().filter(|is_heard| **is_heard).count();
+        match are_heard.first() {
+            Some(true) if twice == are_heard.len() => Self::Half,
+            Some(_) if twice <= are_heard.len() => Self::Few,
+            _ => Self::Most,
+        }
+    }
 }

@@ -15,7 +15,7 @@ mod transport;
 mod vote;
 
 pub use gossip::{Gossip, GossipConfig};
-pub use gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
+pub use gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase, SeedsHeard};
 pub use handle::GossipHandle;
 pub use membership::{Member, Membership, View};
 pub use quorum::Voters;

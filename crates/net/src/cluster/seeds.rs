@@ -18,7 +18,7 @@ use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::quorum::Voters;
+use super::gossip_peer::SeedsHeard;
 use super::transport::is_local;
 
 /// Time between lookups of a name that does not resolve, or has led to no other member.
@@ -141,12 +141,11 @@ impl Seeds {
         are_known && self.others().into_iter().all(is_heard)
     }
 
-    /// Whether this node and the addresses for which `is_heard` is true are a quorum of the known addresses. Of two
-    /// groups of hosts with the same seeds, only one can be.
-    pub fn has_quorum(&self, is_heard: impl Fn(SocketAddr) -> bool) -> bool {
+    /// The part of the known addresses that are this node's, or for which `is_heard` is true.
+    pub fn heard(&self, is_heard: impl Fn(SocketAddr) -> bool) -> SeedsHeard {
         let heard = |(address, is_own): (SocketAddr, bool)| (address.to_string(), is_own || is_heard(address));
         let seeds: BTreeMap<String, bool> = self.known().into_iter().map(heard).collect();
-        seeds.is_empty() || seeds.keys().cloned().collect::<Voters>().is_quorum(|address| seeds[address])
+        SeedsHeard::of(&seeds.into_values().collect::<Vec<bool>>())
     }
 
     /// Whether every seed is known and none of them is another node.

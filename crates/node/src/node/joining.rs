@@ -3,7 +3,7 @@
 //!
 //! This module does no I/O and reads no clock.
 
-use kv_net::cluster::{GossipState, Member, Phase, View};
+use kv_net::cluster::{GossipState, Member, Phase, SeedsHeard, View};
 
 use super::gossip_numbers::is_in_minority;
 use super::status::ready_others;
@@ -13,8 +13,8 @@ use super::status::ready_others;
 const SETTLE_ROUNDS: u64 = 2;
 /// A seed is silent, and may be founding a cluster too.
 pub(super) const SILENT_SEED_ROUNDS: u64 = 10;
-/// The name in `ephpm_kv.join` has only this host, but may lag behind the others.
-const LAGGING_NAME_ROUNDS: u64 = 50;
+/// A cluster may exist: the name in `ephpm_kv.join` has only this host, or half of the seeds are silent.
+const UNSEEN_CLUSTER_ROUNDS: u64 = 50;
 /// The silent seeds are a quorum of all seeds. Behind a partition, they would found a cluster without this wait.
 const FEW_SEEDS_ROUNDS: u64 = 100;
 
@@ -35,10 +35,12 @@ pub(super) fn rounds_to_settle(view: &View, gossip_state: &GossipState, founder:
     // Gossip needs a few rounds to report a node live after its first message.
     let is_greeted = gossip_state.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
     let is_alone = members(view).all(|member| member.is_me);
-    if !founder.knows_the_others && gossip_state.seeds_lack_quorum {
+    if !founder.knows_the_others && gossip_state.seeds_heard == SeedsHeard::Few {
         FEW_SEEDS_ROUNDS
-    } else if !founder.knows_the_others && founder.has_name && is_alone {
-        LAGGING_NAME_ROUNDS
+    } else if !founder.knows_the_others
+        && (founder.has_name && is_alone || gossip_state.seeds_heard == SeedsHeard::Half)
+    {
+        UNSEEN_CLUSTER_ROUNDS
     } else if gossip_state.seeds_silent || is_greeted {
         SILENT_SEED_ROUNDS
     } else if gossip_state.seeds_are_me {

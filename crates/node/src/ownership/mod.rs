@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_net::cluster::{Phase, View};
+use kv_net::cluster::{Phase, View, Voters};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
@@ -77,6 +77,8 @@ struct OwnershipState {
     spent_term: u64,
     /// A quorum of the voters has been replaced.
     has_lost_quorum: bool,
+    /// The voters of the last view, if it had no quorum of them.
+    out_of_reach: Option<Voters>,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
     /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
@@ -128,6 +130,7 @@ impl Ownership {
             highest_term: 0,
             spent_term: 0,
             has_lost_quorum: false,
+            out_of_reach: None,
             contested: BTreeSet::new(),
             resending: BTreeSet::new(),
             claimed: Vec::new(),
@@ -158,8 +161,12 @@ impl Ownership {
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
-        let has_lost_quorum = !view.voters.names().is_empty() && !view.voters.is_quorum(|_| true);
-        if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum {
+        let names = view.voters.names();
+        let has_lost_quorum = !names.is_empty() && !view.voters.is_quorum(|_| true);
+        let is_forgotten = |old: Voters| view.quorum && !old.is_quorum(|voter| names.contains(voter));
+        let has_forgotten_quorum = inner.out_of_reach.take().is_some_and(is_forgotten) && !inner.has_lost_quorum;
+        inner.out_of_reach = (!names.is_empty() && !view.quorum).then(|| view.voters.clone());
+        if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {
             let known = self.peers.highest_term(&(0..SLOTS as u16).collect::<Vec<_>>());
             inner.spent_term = known.max(inner.spent_term) + (TERMS_OF_A_LOST_QUORUM << 32);
         }

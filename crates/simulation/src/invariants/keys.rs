@@ -115,7 +115,7 @@ impl Keys {
             }
             check.bytes_exist();
             check.note_spread();
-            let Some(owner) = slots.now[key].filter(|_| !slots.founded_twice) else { continue };
+            let Some(owner) = slots.now[key] else { continue };
             let state = copies.entry(owner.place, key).state.as_ref();
             check.decided_stays(owner.place, state);
             if is_sum {

@@ -46,11 +46,6 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Whether members have founded two clusters.
-    pub fn founded_twice(&self) -> bool {
-        self.slots.founded_twice
-    }
-
     /// Checks the state at the end of a step.
     pub fn check(&mut self, run: &Run) {
         let moved = self.slots.check(run, &mut self.broken);

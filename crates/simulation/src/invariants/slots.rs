@@ -31,8 +31,6 @@ pub struct Slots {
     last: Vec<Option<(Authority, bool)>>,
     /// By host: the end of its lease, on its own clock.
     leases: Vec<u64>,
-    /// Members that had never heard of each other have founded two clusters.
-    pub founded_twice: bool,
 }
 
 impl Slots {
@@ -41,7 +39,7 @@ impl Slots {
         self.last.resize(run.workload.keys.len(), None);
         self.leases.resize(run.hosts.len(), 0);
         self.lease_has_quorum(run, broken);
-        self.one_voter_set(run, broken);
+        Self::one_voter_set(run, broken);
         // The lease is a time in the segment. It holds while the node is dead or the host is paused.
         let machines = run.hosts.iter().filter_map(|host| Some((host.place, host.machine.as_ref()?)));
         let holders: Vec<_> = machines.filter(|(_, it)| it.holds_lease_at(run.now())).collect();
@@ -57,14 +55,12 @@ impl Slots {
             }
             let Some(owner) = self.now[key] else { continue };
             if let Some(other) = owners.next() {
-                if self.is_one_cluster(run, owner.origin, other.origin) {
-                    broken.note(run, Invariant::OneOwner, format!("slot {slot} has {owner:x?} and {other:x?}"));
-                }
+                broken.note(run, Invariant::OneOwner, format!("slot {slot} has {owner:x?} and {other:x?}"));
                 continue;
             }
             let last = self.last[key].replace((owner, true));
             let Some((last, has_lease)) = last.filter(|(last, _)| *last != owner) else { continue };
-            if self.is_one_cluster(run, owner.origin, last.origin) && owner.term <= last.term {
+            if owner.term <= last.term {
                 broken.note(run, Invariant::TermsGrow, format!("in slot {slot}, {owner:x?} follows {last:x?}"));
             }
             moved.push(Moved { key, is_handover: has_lease });
@@ -92,28 +88,21 @@ impl Slots {
         }
     }
 
-    fn one_voter_set(&mut self, run: &Run, broken: &mut Broken) {
+    fn one_voter_set(run: &Run, broken: &mut Broken) {
         let nodes: Vec<_> = run
             .running()
             .filter(|(host, ..)| !host.client)
-            .map(|(_, machine, process)| (machine.segment.origin(), process.node.membership.lock()))
+            .map(|(.., process)| process.node.membership.lock())
             .collect();
-        for (at, (origin, membership)) in nodes.iter().enumerate() {
+        for (at, membership) in nodes.iter().enumerate() {
             let vote = membership.vote();
-            let twin = nodes[..at].iter().rfind(|(_, other)| vote.number != 0 && other.vote().number == vote.number);
-            if let Some((other_origin, other)) = twin
+            let twin = nodes[..at].iter().rfind(|other| vote.number != 0 && other.vote().number == vote.number);
+            if let Some(other) = twin
                 && other.vote().voters != vote.voters
-                && self.is_one_cluster(run, *origin, *other_origin)
             {
                 let what = format!("set {} is {:?} and {:?}", vote.number, vote.voters, other.vote().voters);
                 broken.note(run, Invariant::OneVoterSet, what);
             }
         }
-    }
-
-    /// Whether these segments are of one cluster, and the run has had no other.
-    fn is_one_cluster(&mut self, run: &Run, one: u64, other: u64) -> bool {
-        self.founded_twice = self.founded_twice || !run.have_met(one, other, run.now(), false);
-        !self.founded_twice
     }
 }

@@ -288,3 +288,48 @@ fn a_new_host_whose_sources_die_waits_and_then_reports_the_loss() {
     assert!(deploy.lock(3));
     assert_eq!(deploy.machine(3).segment.annex().lost_keys.load(std::sync::atomic::Ordering::Relaxed), 200);
 }
+
+/// Needs the longer wait of hosts that hear just half of the seeds.
+#[test]
+fn a_seed_that_comes_back_empty_behind_a_short_partition_founds_no_cluster_with_a_new_host() {
+    for mut deploy in (1..=2).map(Deploy::before_founding) {
+        deploy.run.gossips = Gossips::new(6, 2, 100, 0, deploy.run.random.fork());
+        deploy.run.pass(2_500);
+        for (one, other) in [(0, 1), (0, 2), (3, 1), (3, 2)] {
+            deploy.cut(one, other, true);
+        }
+        for fault in [Fault::KillHost(0), Fault::Start(0), Fault::Start(3)] {
+            deploy.run.play(fault);
+        }
+        deploy.run.pass(4_000);
+        assert!(deploy.lock(1) && !deploy.lock(0));
+        deploy.assert_heals();
+    }
+}
+
+/// The survivors cannot know that the leaver has gone: it may have gone on with other voters. Needs the terms that
+/// they skip after `forget`.
+#[test]
+fn the_survivors_of_a_quorum_that_has_gone_unseen_wait_for_an_operator() {
+    for seed in 1..=3 {
+        let mut deploy = Deploy::new(seed);
+        deploy.run.play(Fault::Start(3));
+        deploy.run.pass(2_000);
+        let owner = placement::order(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3"])[0];
+        let leaver = if owner == 2 { 1 } else { 2 };
+        for (one, other) in [(0, 3 - leaver), (0, 3), (leaver, 3 - leaver), (leaver, 3)] {
+            deploy.cut(one, other, true);
+        }
+        deploy.run.pass(3_000);
+        deploy.run.play(Fault::Leave(leaver));
+        deploy.run.pass(3_000);
+        deploy.run.play(Fault::KillHost(0));
+        deploy.run.play(Fault::Start(0));
+        deploy.run.heal();
+        deploy.run.pass(OPERATOR_AFTER_MS);
+        assert!(!deploy.lock(3));
+        deploy.run.forget_a_lost_quorum();
+        deploy.assert_heals();
+        assert!(deploy.lock(3));
+    }
+}

@@ -1,6 +1,6 @@
 //! Stops a whole cluster in each way, starts it in a random order, and compares every owner with a model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_node::caller::as_owner;
 use kv_store::store::{Store, Value, WriteRole};
