@@ -257,10 +257,10 @@ fn a_lock_has_one_winner_while_partitions_change_the_voters() {
 /// an undone value; copies of a term that was never announced; a lock without its bytes; a lock of a restarted host; a
 /// write in another owner's term; an adopted diverged placeholder; keys that were adopted after their handover, and
 /// during it; a dead host's session lock that a host without the lease waits for; a cluster that a
-/// restarted node founded.
+/// restarted node founded; the terms of a quorum that has left and died unseen.
 #[test]
 fn seeds_that_have_found_faults_hold() {
-    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235, 5, 20, 502, 1_641, 8_737, 11_575] {
+    for seed in [452, 994, 1_557, 2_489, 3_333, 4_948, 8_235, 5, 20, 502, 1_641, 8_737, 11_575, 504_685] {
         let verdict = run(seed, Injection::Nothing);
         assert!(verdict.violations.is_empty(), "seed {seed}: {verdict:?}");
     }

@@ -163,7 +163,9 @@ impl Ownership {
         inner.stale = true;
         let names = view.voters.names();
         let has_lost_quorum = !names.is_empty() && !view.voters.is_quorum(|_| true);
-        let is_forgotten = |old: Voters| view.quorum && !old.is_quorum(|voter| names.contains(voter));
+        // The quorum that this node could not reach has left, or was forgotten.
+        let stays = |voter: &str| view.member(voter).is_some_and(|member| !member.phase.leaves());
+        let is_forgotten = |old: Voters| view.quorum && !old.is_quorum(stays);
         let has_forgotten_quorum = inner.out_of_reach.take().is_some_and(is_forgotten) && !inner.has_lost_quorum;
         inner.out_of_reach = (!names.is_empty() && !view.quorum).then(|| view.voters.clone());
         if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {

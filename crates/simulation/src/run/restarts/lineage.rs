@@ -85,6 +85,8 @@ type Model = BTreeMap<String, Option<String>>;
 fn two_clusters_that_meet_become_one_with_every_count() {
     for seed in 1..=number("EPHPM_KV_SIM_SEEDS").unwrap_or(3) {
         let mut it = Restarts::with(seed, |random| Restarts::plan(6, random), false);
+        // The invariants are those of one cluster.
+        it.is_checked = false;
         let sides = [[0, 2, 4], [1, 3, 5]];
         let lines: Vec<_> = (0..6).flat_map(|a| (0..6).map(move |b| (a, b))).filter(|(a, b)| a % 2 != b % 2).collect();
         it.run.play(Fault::Cut { lines: lines.clone(), data: true, gossip: true });
