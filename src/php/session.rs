@@ -254,7 +254,7 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
             return Ok(true);
         }
         host.run_session(async |calls| {
-            session.write_then(calls, value, lifetime(ttl), is_last).await?;
+            session.write(calls, value, lifetime(ttl), is_last).await?;
             if REGENERATED.take() {
                 // A second access marks the session as in use for eviction, as it was under its old id.
                 session.exists(calls, lifetime(ttl)).await?;

@@ -18,7 +18,7 @@ pub struct Extremes {
 }
 
 impl Extremes {
-    pub const KINDS: usize = 32;
+    pub const KINDS: usize = 33;
 
     pub fn new(seed: u64, names: Vec<String>) -> Self {
         Self { random: seed | 1, names }
@@ -204,7 +204,8 @@ impl Extremes {
             27 => Request::Confirm(self.key(), self.bounded()),
             28 => Request::Allowance,
             29 => Request::Recall(self.option(|it| (it.key(), it.bounded()))),
-            30 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
+            30 => Request::Witness(self.list(Self::copy), self.bounded()),
+            31 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
             _ => Request::Announce { slots: self.slots(), term: self.bounded() },
         }
     }

@@ -11,9 +11,10 @@ use kv_net::dataplane::link::{Dialer, LinkTarget, PeerLink};
 
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer};
-use kv_node::direct::{self, Callee, Detour};
+use kv_node::direct::{self, Callee, Detour, PART_FOR_WITNESS, Target};
 use kv_node::internals::Node;
 use kv_node::internals::deadline_of;
+use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::placement;
@@ -105,6 +106,16 @@ impl Lines {
         if let Request::Direct(direct) = &mut exchange.request {
             direct.within_ms = left_ms as u32;
         }
+        if let Request::Confirm(key, term) = &exchange.request
+            && node.peers.view().is_me(&exchange.owner.node_id)
+        {
+            let (confirmed, shared) = (node.router.clone().confirm_again(key.clone(), *term), shared.clone());
+            tokio::spawn(async move {
+                let response = confirmed.await;
+                shared.lock().response = Some(Ok(response));
+            });
+            return;
+        }
         self.exchanges += 1;
         // An odd number gets a connection of its own.
         let name = self.line(
@@ -167,24 +178,46 @@ pub type Outbox = Arc<Mutex<Vec<Arc<Mutex<Exchange>>>>>;
 /// Runs the real steps of direct calls. Its thread polls it, so it stands still with that thread.
 pub async fn ask(store: Store, outbox: Outbox, calls: DirectCalls, timeout_ms: u64) -> Result<Vec<Reply>, Detour> {
     let (table, clock) = (store.segment().table(), store.clock());
-    let index = direct_owner(table, placement::slot(calls.calls[0].key.as_key().name));
-    let index =
-        index.filter(|_| calls.calls.iter().all(|call| direct::is_possible(&store, call))).ok_or(Detour::Node)?;
-    let (owner, until_ms) = (callee(table, index), clock.now_ms() + deadline_of(timeout_ms).as_millis() as u64);
-    let send = |request| {
-        let exchange =
-            Arc::new(Mutex::new(Exchange { owner: owner.clone(), request, until_ms, sent_as: None, response: None }));
-        outbox.lock().push(exchange.clone());
-        let mut seen_ms = clock.now_ms();
-        poll_fn(move |_| {
-            let Exchange { sent_as, response, .. } = &mut *exchange.lock();
-            // A real connection measures how long a reply has waited for its paused thread.
-            let waited_ms = clock.now_ms() - std::mem::replace(&mut seen_ms, clock.now_ms());
-            response.iter_mut().flatten().for_each(|response| response.shorten_ttls(waited_ms));
-            let timeout = if sent_as.is_some() { Unknown(Cause::TimedOut) } else { NotApplied(Cause::TimedOut) };
-            let result = response.take().or((clock.now_ms() >= until_ms).then_some(Err(timeout)));
-            result.map_or(Poll::Pending, |result| Poll::Ready((sent_as.unwrap_or(ticket(0)), result)))
-        })
-    };
-    direct::ask(&store, &owner, calls, send).await
+    let until_ms = clock.now_ms() + deadline_of(timeout_ms).as_millis() as u64;
+    match direct::target(&store, &calls).ok_or(Detour::Node)? {
+        Target::Owner(index) => {
+            let owner = callee(table, index);
+            direct::ask(&store, &owner, calls, |request| send(&store, &outbox, &owner, request, until_ms)).await
+        }
+        Target::Witness(index) => {
+            let [witness, node] = [index, table.self_index().ok_or(Detour::Node)?].map(|index| callee(table, index));
+            let patience_ms = Config::default().timeout_ms / u64::from(PART_FOR_WITNESS);
+            let send = |request| {
+                let sent = match request {
+                    Request::Witness(..) => send(&store, &outbox, &witness, request, clock.now_ms() + patience_ms),
+                    _ => send(&store, &outbox, &node, request, until_ms),
+                };
+                async { sent.await.1 }
+            };
+            direct::decide(&store, &witness, calls, send).await
+        }
+    }
+}
+
+async fn send(
+    store: &Store,
+    outbox: &Outbox,
+    to: &Callee,
+    request: Request,
+    until_ms: u64,
+) -> (RequestId, CallResult<Response>) {
+    let exchange =
+        Arc::new(Mutex::new(Exchange { owner: to.clone(), request, until_ms, sent_as: None, response: None }));
+    outbox.lock().push(exchange.clone());
+    let (clock, mut seen_ms) = (store.clock(), store.clock().now_ms());
+    poll_fn(move |_| {
+        let Exchange { sent_as, response, .. } = &mut *exchange.lock();
+        // A real connection measures how long a reply has waited for its paused thread.
+        let waited_ms = clock.now_ms() - std::mem::replace(&mut seen_ms, clock.now_ms());
+        response.iter_mut().flatten().for_each(|response| response.shorten_ttls(waited_ms));
+        let timeout = if sent_as.is_some() { Unknown(Cause::TimedOut) } else { NotApplied(Cause::TimedOut) };
+        let result = response.take().or((clock.now_ms() >= until_ms).then_some(Err(timeout)));
+        result.map_or(Poll::Pending, |result| Poll::Ready((sent_as.unwrap_or(ticket(0)), result)))
+    })
+    .await
 }

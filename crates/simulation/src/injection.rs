@@ -129,7 +129,9 @@ impl FaultyHandler {
             (Injection::StaleCopy | Injection::Resurrect, Request::Replicate(batch)) => {
                 Ok(Request::Replicate(self.exchange(batch)))
             }
-            (Injection::DropUndo, Request::Undo(..)) | (Injection::IgnoreRecall, Request::Recall(Some(_))) => {
+            (Injection::SkipValues, Request::Witness(..))
+            | (Injection::DropUndo, Request::Undo(..))
+            | (Injection::IgnoreRecall, Request::Recall(Some(_))) => {
                 self.played();
                 Err(Box::new(Response::Done))
             }

@@ -162,7 +162,7 @@ impl Thread {
         let record = workload.records.len() - 1;
         match route_call(machine.segment.table(), &workload.call(record), machine.now_ms()) {
             Route::Here(_, true) if workload.records[record].op.is_conditional() => {
-                self.ask(now, record, host, workload)
+                self.ask_directly(now, record, host, workload)
             }
             Route::Here(role, holds_lease) => {
                 if self.random.next() % 1_000 < workload.stopped_permille {
@@ -177,20 +177,21 @@ impl Thread {
                 let reply = Reply { outcome: Outcome::Values(vec![Ok(0)]), state: None, degraded: true };
                 self.finish(now, record, How::Inline, &reply, workload);
             }
-            Route::Node if self.is_direct && !matches!(workload.records[record].op, Op::Incr { .. }) => {
-                let call = workload.call(record);
-                let timeout_ms = timeout_ms_of(&Config::default(), &call);
-                let steps = Box::pin(direct::ask(
-                    machine.store.clone(),
-                    machine.outbox.clone(),
-                    DirectCalls::new(vec![call]),
-                    timeout_ms,
-                ));
-                self.doing = Doing::Asking { record, steps };
-                self.go_on_asking(now, host, workload);
-            }
-            Route::Node => self.ask(now, record, host, workload),
+            Route::Node => self.ask_directly(now, record, host, workload),
         }
+    }
+
+    fn ask_directly(&mut self, now: u64, record: usize, host: &mut Host, workload: &mut Workload) {
+        let call = workload.call(record);
+        let Some(machine) = host.machine.as_ref().filter(|_| self.is_direct && !matches!(call.op, Op::Incr { .. }))
+        else {
+            return self.ask(now, record, host, workload);
+        };
+        let timeout_ms = timeout_ms_of(&Config::default(), &call);
+        let steps =
+            direct::ask(machine.store.clone(), machine.outbox.clone(), DirectCalls::new(vec![call]), timeout_ms);
+        self.doing = Doing::Asking { record, steps: Box::pin(steps) };
+        self.go_on_asking(now, host, workload);
     }
 
     fn go_on_asking(&mut self, now: u64, host: &mut Host, workload: &mut Workload) {

@@ -180,7 +180,7 @@ impl Thread {
             let writes = read.map_or(0, |data| data.writes) + 1;
             self.visit.borrow_mut().wrote = Some(Data { writes, request });
             let text = format!("{writes} {request} {}", "x".repeat(padding));
-            if session.write_then(&*self, text.as_bytes(), TTL_MS, closes && request % 5 != 4).await.is_err() {
+            if session.write(&*self, text.as_bytes(), TTL_MS, closes && request % 5 != 4).await.is_err() {
                 self.visit.borrow_mut().wrote = None;
             }
         }

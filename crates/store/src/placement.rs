@@ -24,9 +24,26 @@ pub fn slot(name: &[u8]) -> u16 {
 
 #[inline]
 fn tag(name: &[u8]) -> Option<&[u8]> {
+    if !may_have_brace(name) {
+        return None;
+    }
     let after = &name[memchr(b'{', name)? + 1..];
     let tag = &after[..memchr(b'}', after)?];
     (!tag.is_empty()).then_some(tag)
+}
+
+/// Looks at eight bytes at a time. For a short name, that takes less time than the call of `memchr`.
+#[inline]
+fn may_have_brace(name: &[u8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let has_brace = |bytes: &[u8; 8]| {
+        let word = u64::from_le_bytes(*bytes) ^ (ONES * u64::from(b'{'));
+        word.wrapping_sub(ONES) & !word & ONES << 7 != 0
+    };
+    match name.last_chunk() {
+        Some(last) => name.len() > 48 || has_brace(last) || name.as_chunks().0.iter().any(has_brace),
+        None => name.contains(&b'{'),
+    }
 }
 
 /// splitmix64's finalizer: a bijection in which each input bit flips each output bit with probability one half.
@@ -175,6 +192,14 @@ mod tests {
     use super::*;
 
     /// A change here moves every key of every running cluster: it needs a new protocol version.
+    #[test]
+    fn a_tag_is_found_at_any_place() {
+        for (before, after) in (0..60).flat_map(|before| (0..20).map(move |after| (before, after))) {
+            let name = [&vec![0xfb; before][..], b"{t}", &vec![b'z'; after]].concat();
+            assert_eq!(slot(&name), slot(b"t"), "{before} and {after} bytes around it");
+        }
+    }
+
     #[test]
     fn golden_slots() {
         let golden: [(&[u8], u16); 12] = [

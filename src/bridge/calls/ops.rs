@@ -17,6 +17,7 @@ use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, State};
+use kv_store::segment::bell::Ring;
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
@@ -425,7 +426,7 @@ impl SegmentAccess {
         self.clustered && has_moved(self.segment.table(), placement::slot(key.name), role)
     }
 
-    /// In a cluster the node decides a conditional operation even if this host owns the key: a quorum must confirm it.
+    /// In a cluster a quorum must confirm a conditional operation, even if this host owns the key.
     fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
         let call = match self.route(key) {
             Route::Here(role, holds_lease) if !self.clustered => {
@@ -464,7 +465,7 @@ impl SegmentAccess {
             return asked(self.ask(key, op()), Some(done?));
         }
         if self.clustered && holds_lease && done.is_ok() && kind.is_urgent_for(key) {
-            self.segment.ring_for_write();
+            self.segment.ring_for(Ring::Write);
         }
         self.record(Some(key), kind, holds_lease && self.still_holds_lease(key, role));
         done

@@ -11,7 +11,7 @@ use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer};
-use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS};
+use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::{seals_of, settings_of};
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
@@ -82,9 +82,13 @@ impl SegmentAccess {
     /// node is to be asked.
     pub(crate) fn ask_owner(&self, call: &Call, begun: Instant, deadline: Instant) -> Option<Reply> {
         if matches!(call.op, Op::Incr { .. } | Op::Limit { .. } | Op::LimitAll(_)) {
-            return self.with_connection(std::slice::from_ref(call), begun, deadline, |connection, cell| {
-                self.count_on(connection, cell, call, deadline)
-            });
+            let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
+            return self.with_connection(
+                owner.filter(|_| direct::is_possible(&self.store, call))?,
+                begun,
+                deadline,
+                |connection, cell| self.count_on(connection, cell, call, deadline),
+            );
         }
         let direct = DirectCalls::new(vec![call.clone()]);
         let for_others = (deadline - begun) / PART_FOR_OTHERS;
@@ -110,38 +114,58 @@ impl SegmentAccess {
         deadline: Instant,
     ) -> Result<Vec<Reply>, Detour> {
         let until = node_deadline(deadline, self.config.timeout_ms);
-        let asked = self.with_connection(
-            &direct.calls.clone(),
-            begun,
-            deadline,
-            |OwnerConnection { blocking, owner, .. }, _| {
-                if blocking.version() < DIRECT_SINCE {
-                    return None;
-                }
-                let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
-                let send = |request| {
-                    blocking.stamp_next();
-                    let response = blocking.call(&request, until);
-                    match response {
-                        Ok(Response::Direct(_)) => {
-                            self.segment.table().member(owner.index).note_answer();
-                            self.segment.metrics().remote(blocking.latency().as_micros() as u64);
-                        }
-                        Err(Unknown(_)) => blocking.give_up(),
-                        _ => {}
+        let index = match direct::target(&self.store, &direct).ok_or(Detour::Node)? {
+            Target::Owner(index) => index,
+            Target::Witness(index) => return self.decide_with(index, direct, begun, deadline),
+        };
+        let asked = self.with_connection(index, begun, deadline, |OwnerConnection { blocking, owner, .. }, _| {
+            if blocking.version() < DIRECT_SINCE {
+                return None;
+            }
+            let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
+            let send = |request| {
+                blocking.stamp_next();
+                let response = blocking.call(&request, until);
+                match response {
+                    Ok(Response::Direct(_)) => {
+                        self.segment.table().member(owner.index).note_answer();
+                        self.segment.metrics().remote(blocking.latency().as_micros() as u64);
                     }
-                    std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
-                };
-                Some(run_blocking(direct::ask(&self.store, owner, DirectCalls { within_ms, ..direct }, send)))
-            },
-        );
+                    Err(Unknown(_)) => blocking.give_up(),
+                    _ => {}
+                }
+                std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
+            };
+            Some(run_blocking(direct::ask(&self.store, owner, DirectCalls { within_ms, ..direct }, send)))
+        });
         asked.unwrap_or(Err(Detour::Node))
     }
 
-    /// Runs `ask` with this thread's connection to the owner of `calls`. `None`: they must go through the node.
+    /// Decides calls on this host's own keys, with the member at `index` as their witness.
+    fn decide_with(
+        &self,
+        index: u16,
+        direct: DirectCalls,
+        begun: Instant,
+        deadline: Instant,
+    ) -> Result<Vec<Reply>, Detour> {
+        let patience = Duration::from_millis(self.config.timeout_ms) / PART_FOR_WITNESS;
+        let decided = self.with_connection(index, begun, deadline, |OwnerConnection { blocking, owner, .. }, _| {
+            let send = |request| {
+                std::future::ready(match request {
+                    Request::Witness(..) => blocking.call(&request, Instant::now() + patience),
+                    _ => self.socket.ask(&request, deadline),
+                })
+            };
+            Some(run_blocking(direct::decide(&self.store, owner, direct, send)))
+        });
+        decided.unwrap_or(Err(Detour::Node))
+    }
+
+    /// Runs `ask` with this thread's connection to the member at `index`. `None`: the calls must go through the node.
     fn with_connection<T>(
         &self,
-        calls: &[Call],
+        index: u16,
         begun: Instant,
         deadline: Instant,
         ask: impl FnOnce(&mut OwnerConnection, Option<&CellGuard<'_>>) -> Option<T>,
@@ -149,10 +173,7 @@ impl SegmentAccess {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
         self.launcher.as_ref()?;
         let table = self.segment.table();
-        let index = direct_owner(table, placement::slot(calls[0].key.as_key().name))?;
-        if !calls.iter().all(|call| direct::is_possible(&self.store, call)) {
-            return None;
-        }
+
         // A thread that is being torn down has no connections any more.
         LINKS
             .try_with(|links| {

@@ -102,7 +102,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         // About `timeout_ms`. After that the caller writes the session locally, and the next request can follow at
         // once.
         Request::Call(call) if call.writes_session() => call_max / 4,
-        Request::Call(_) => call_max,
+        Request::Call(_) | Request::Witness(..) => call_max,
         // The age is a difference of rounded times.
         Request::Direct(direct) => Duration::from_millis(direct.within_ms.saturating_sub(2).into()),
         // It may be a delete.

@@ -21,6 +21,6 @@ impl Bell {
     pub async fn ring(&self) -> io::Result<Ring> {
         let mut byte = [0];
         self.0.recv(&mut byte).await?;
-        Ok(if byte == [Ring::Write as u8] { Ring::Write } else { Ring::Work })
+        Ok([Ring::Write, Ring::Lock].into_iter().find(|ring| byte == [*ring as u8]).unwrap_or(Ring::Work))
     }
 }

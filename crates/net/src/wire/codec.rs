@@ -71,6 +71,7 @@ mod kind {
     pub const CONFIRM: u8 = 0x2b;
     pub const ALLOWANCE: u8 = 0x2c;
     pub const RECALL: u8 = 0x2d;
+    pub const WITNESS: u8 = 0x2e;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -145,6 +146,10 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         Request::Flush { namespace } => encode_frame(kind::FLUSH, id, out, |out| put_blob(out, namespace)),
         Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| put_receipt(out, receipt)),
         Request::Direct(direct) => encode_frame(kind::DIRECT, id, out, |out| direct::put_calls(out, direct)),
+        Request::Witness(copies, term) => encode_frame(kind::WITNESS, id, out, |out| {
+            put_list(out, copies, put_copy);
+            out.put_u64_le(*term);
+        }),
         Request::Confirm(key, term) => encode_frame(kind::CONFIRM, id, out, |out| {
             put_key(out, key);
             out.put_u64_le(*term);
@@ -320,6 +325,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
         kind::RECEIPT => Request::Receipt(receipt(r)?),
         kind::DIRECT => Request::Direct(direct::calls(r)?),
+        kind::WITNESS => Request::Witness(r.list(COPY_LEN_MIN, Reader::copy)?, r.term()?),
         kind::CONFIRM => Request::Confirm(r.key()?, r.term()?),
         kind::ALLOWANCE => Request::Allowance,
         kind::RECALL => Request::Recall(r.option(|r| Ok((r.key()?, r.ttl()?)))?),
@@ -341,7 +347,10 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::Pong { vouches } => encode_frame(kind::PONG, id, out, |out| out.put_u8((*vouches).into())),
         Response::Reply(reply) => encode_frame(kind::REPLY, id, out, |out| put_reply(out, reply)),
         Response::Direct(direct) => encode_frame(kind::DIRECT_REPLIES, id, out, |out| direct::put_replies(out, direct)),
-        Response::Granted(hosts) => encode_frame(kind::GRANTED, id, out, |out| out.put_u16_le(*hosts)),
+        Response::Granted { hosts, lost_ago_ms } => encode_frame(kind::GRANTED, id, out, |out| {
+            out.put_u16_le(*hosts);
+            put_option(out, lost_ago_ms.as_ref(), |out, ms| out.put_u64_le(*ms));
+        }),
         Response::NotOwner { owner, term } => encode_frame(kind::NOT_OWNER, id, out, |out| {
             put_option(out, owner.as_deref(), put_text);
             out.put_u64_le(*term);
@@ -406,7 +415,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::PONG => Response::Pong { vouches: r.flag()? },
         kind::REPLY => Response::Reply(reply(r)?),
         kind::DIRECT_REPLIES => Response::Direct(direct::replies(r)?),
-        kind::GRANTED => Response::Granted(r.u16()?),
+        kind::GRANTED => Response::Granted { hosts: r.u16()?, lost_ago_ms: r.option(Reader::u64)? },
         kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.term()? },
         kind::VOIDED => Response::Voided,
         kind::ACKED => acked(r)?,

@@ -31,6 +31,11 @@ impl Call {
         }
     }
 
+    /// Whether it has the form of a call that takes or releases a lock.
+    pub fn may_be_lock(&self) -> bool {
+        matches!(self.op, Op::SetNx { .. } | Op::Cas { expected: None, .. } | Op::Cas { new: None, .. })
+    }
+
     /// Whether it waits for a slow owner, because its caller takes a refusal for "taken". The session handler does not:
     /// it tells the two apart, and retries by itself.
     pub fn waits_for_slow_owner(&self) -> bool {
@@ -136,6 +141,16 @@ pub struct Receipt {
     pub ttl_ms: Option<u64>,
     /// The kind of the previous value; `None`: there was none, or the owner's release knows no kinds.
     pub kind: Option<Kind>,
+}
+
+impl Receipt {
+    /// The receipt of a call that has found the state `before`. It undoes nothing until `after` is set.
+    pub fn of(request: RequestId, before: Option<State>) -> Self {
+        let live = before.as_ref().filter(|state| !state.is_tombstone());
+        let kind = live.map(|state| state.kind.unwrap_or(state.body.usual_kind()));
+        let (before, ttl_ms) = before.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
+        Self { request, before, after: WriteId::default(), ttl_ms, kind }
+    }
 }
 
 /// One batch of replication from an owner.
@@ -283,6 +298,8 @@ pub enum Request {
     /// From a PHP process that could not be a witness: a quorum of nodes must confirm the key, in this term. Answered with
     /// Voided if none does.
     Confirm(KeyBuf, u64),
+    /// From a PHP process of the owner in this term: store these states for its quorum. `Done`, or else `Voided`.
+    Witness(Vec<KeyState>, u64),
     /// Asks for an allowance of the receiver's limits.
     Allowance,
     /// The receiver ends its allowance and reports its hits: of this key for so many milliseconds, or of all keys of the
@@ -364,7 +381,12 @@ pub enum Response {
     /// To Direct.
     Direct(DirectReplies),
     /// To Allowance: the number of hosts that the receiver keeps a reserve for, itself included.
-    Granted(u16),
+    Granted {
+        /// The hosts in the reserve.
+        hosts: u16,
+        /// Milliseconds since the owner last lost a member.
+        lost_ago_ms: Option<u64>,
+    },
     /// The request could not be understood or served; nothing was applied.
     Error(String),
 }

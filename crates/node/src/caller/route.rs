@@ -101,7 +101,7 @@ pub fn has_moved(table: &Table, slot: u16, role: WriteRole) -> bool {
 
 /// Whether this host holds the lease, and `slot` has not moved since an operation was routed with `role`. If not,
 /// another owner's state may win over the change, or that owner may have returned values that this host has not seen.
-#[inline]
+#[inline(always)]
 pub fn still_holds_lease(table: &Table, slot: u16, role: WriteRole, now_ms: u64) -> bool {
     !has_moved(table, slot, role) && table.holds_lease(now_ms)
 }

@@ -216,7 +216,8 @@ impl Follower {
     async fn apply(&mut self, view: &Arc<View>) {
         let (node, before) = (&self.node, self.node.peers.view());
         if view.epoch == before.epoch {
-            // A fence may have ended.
+            // A fence or a pause may have ended.
+            node.replicator.publish_witness();
             return node.peers.publish_vouching();
         }
         // Clients come and go with scripts, and must not delay readiness.
@@ -225,6 +226,8 @@ impl Follower {
             self.settled_since = self.now;
         }
         if members(view).map(|it| (run(it), it.phase)).ne(members(&before).map(|it| (run(it), it.phase))) {
+            let is_lost = |old: &&Member| old.phase == Phase::Ready && members(view).all(|it| run(it) != run(old));
+            members(&before).filter(is_lost).for_each(|_| node.segment.annex().allowances.note_loss(self.now));
             node.segment.annex().allowances.clear();
         }
         if let Some((peer, _)) = view.too_old.as_ref().filter(|_| before.too_old.is_none()) {

@@ -22,11 +22,13 @@ pub(super) struct Rest {
 pub(super) async fn listen(node: Arc<Node>, bell: Bell) {
     node.rest.has_bell.store(true, Ordering::Relaxed);
     while let Ok(ring) = bell.ring().await {
-        if ring == Ring::Write {
-            node.replicator.hurry();
-        } else {
-            node.segment.set_node_resting(false);
-            node.run_resting_timers();
+        match ring {
+            Ring::Write => node.replicator.hurry(),
+            Ring::Lock => node.replicator.hurry_soon(),
+            Ring::Work => {
+                node.segment.set_node_resting(false);
+                node.run_resting_timers();
+            }
         }
     }
     node.rest.has_bell.store(false, Ordering::Relaxed);

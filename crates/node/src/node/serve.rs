@@ -74,6 +74,7 @@ impl PeerHandler {
                 (response, Some(unconfirmed)) => to_the_end(node.router.clone().confirm_direct(response, unconfirmed)),
             },
             Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
+            Request::Witness(copies, term) => Answer::Now(node.replicator.serve_as_witness(peer, &copies, term)),
             Request::Recall(close) => to_the_end(node.router.clone().serve_recall(peer.clone(), close)),
             Request::Allowance => to_the_end(grant_allowance(node.clone(), peer.clone())),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
@@ -152,7 +153,8 @@ async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
     let (is_flushed, foreign) = node.replicator.flush_to(&peer.node_id, u64::MAX, node.call_timeout()).await;
     node.handoff.take(foreign);
     let is_current = node.segment.annex().allowances.reserve.version() == version && !node.ownership.is_claiming();
-    if is_flushed && is_current { Response::Granted(hosts) } else { Response::Voided }
+    let lost_ago_ms = node.segment.annex().allowances.last_loss_ms().map(|at_ms| node.now_ms().saturating_sub(at_ms));
+    if is_flushed && is_current { Response::Granted { hosts, lost_ago_ms } } else { Response::Voided }
 }
 
 /// An answer that is worked out in a task of its own: a connection that is lost must not leave slots frozen, or an
@@ -204,6 +206,7 @@ impl Handler for HostHandler {
                 }
             })),
             Request::Direct(direct) => Answer::Later(Box::pin(node.router.clone().read_after_timeout(direct))),
+            Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
             Request::Reconcile(key) => Answer::Later(Box::pin(async move {
                 node.router.clone().reconcile(key, deadline).await;
                 Response::Done

@@ -218,6 +218,7 @@ pub fn forget_predecessor(segment: &Segment) {
         table.set_owner(slot, kv_store::segment::table::Owner::Nobody, table.term(slot));
     }
     segment.annex().allowances.clear();
+    segment.annex().witness.set(None);
     segment.batch_all_writes();
     table.revoke_lease();
     table.set_complete(false, table.copies_dropped());

@@ -54,13 +54,22 @@ impl Replicator {
         self.request_pass();
     }
 
-    /// Like [`Self::hurry`], after about a millisecond.
+    /// Like [`Self::hurry`], for all peers but one.
+    pub fn hurry_without(&self, node_id: &str) {
+        let view = self.peers.view();
+        let others = view.members.iter().filter(|member| !member.is_me && member.info.node_id != node_id);
+        self.commits.targets.lock().extend(others.map(|member| member.info.node_id.clone()));
+        self.request_pass();
+    }
+
+    /// Like [`Self::hurry`], after about a millisecond. Many locks are released by then, and one batch does for both changes.
     pub fn hurry_soon(self: &Arc<Self>) {
         if !self.commits.is_soon.swap(true, Ordering::Relaxed) {
             let replicator = self.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 replicator.commits.is_soon.store(false, Ordering::Relaxed);
+                replicator.store.segment().hear_locks_again();
                 replicator.hurry();
             });
         }

@@ -19,7 +19,7 @@ mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_net::dataplane::Peer;
@@ -87,7 +87,8 @@ pub struct Replicator {
     inner: Mutex<ReplicatorState>,
     acked: Notify,
     commits: commit::Commits,
-    witnesses: Mutex<witness::Witnesses>,
+    /// In coarse monotonic milliseconds.
+    no_witness_until_ms: AtomicU64,
     /// Pages are refused: this host may have to drop its copies.
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
@@ -206,7 +207,7 @@ impl Replicator {
             inner: Mutex::new(inner),
             acked: Notify::new(),
             commits: commit::Commits::default(),
-            witnesses: Mutex::default(),
+            no_witness_until_ms: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
@@ -234,6 +235,7 @@ impl Replicator {
         inner.senders.retain(|node_id, _| view.member(node_id).is_some());
         drop(inner);
         self.acked.notify_waiters();
+        self.publish_witness();
     }
 
     /// Marks `node_id` as behind when a connection opens in either direction. Batches on the previous connection to it
@@ -310,7 +312,9 @@ impl Replicator {
     /// the same entries as [`Replicator::tick`], and whether all changes were drained.
     async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let (mut foreign, mut begun) = (Vec::new(), false);
-        for _ in 0..2 * (self.store.stats().entries as usize / DRAIN_MAX) + 6 {
+        // Counting the entries visits every shard, and most passes take one step.
+        let for_entries = std::cell::LazyCell::new(|| 2 * (self.store.stats().entries as usize / DRAIN_MAX));
+        for _ in (0..).take_while(move |step| *step < 6 || *step < 6 + *for_entries) {
             let mut step = self.step();
             foreign.append(&mut step.foreign);
             // A resumed pass misses changes in the part that it has already scanned.

@@ -1,48 +1,94 @@
-//! Decides whether the host of a direct caller may count for the quorum of its call. See `docs/design/direct.md`.
+//! Decides which host may count for the quorum of a direct call, and serves as such a witness. See
+//! `docs/design/direct.md`.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::Phase;
+use kv_net::cluster::{Member, Phase, View};
 use kv_net::dataplane::Peer;
-use tokio::time::Instant;
+use kv_net::wire::hello::DIRECT_SINCE;
+use kv_net::wire::message::Response;
+use kv_store::placement;
+use kv_store::record::KeyState;
+use kv_store::segment::table::Owner;
+use kv_store::segment::witness::Witness;
 
-use super::Replicator;
+use super::{Replicator, Stored};
+use crate::direct::MAILED_MAX;
 
-/// A caller has normally checked its reply after this time. If the slot moved earlier, the call would be undone.
-const CHECKED_AFTER: Duration = Duration::from_millis(50);
+/// A witness has normally answered after so many milliseconds. If the slot moved earlier, the call would be undone.
+const CHECKED_AFTER_MS: u64 = 50;
 
-/// For so long after a claim, nodes confirm all calls.
-const PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Default)]
-pub(super) struct Witnesses {
-    /// When a caller was last asked to be a witness.
-    asked_at: Option<Instant>,
-    paused_at: Option<Instant>,
-}
+/// For so many milliseconds after a claim, nodes confirm all calls.
+const PAUSE_MS: u64 = 1_000;
 
 impl Replicator {
-    /// Whether the host of `caller` is to be the witness of a call that writes `len` bytes.
-    pub fn choose_witness(&self, caller: &Peer, len: usize) -> bool {
-        let (view, scope, mut witnesses) = (self.peers.view(), self.inner.lock().scope.clone(), self.witnesses.lock());
-        let is_member = view
-            .member(&caller.node_id)
-            .is_some_and(|it| it.info.origin == caller.origin && it.phase == Phase::Ready && !it.is_me);
-        let is_chosen = is_member
-            && view.voters.any(|voter| voter == caller.node_id)
+    fn witness(&self) -> &Witness {
+        &self.store.segment().annex().witness
+    }
+
+    /// Whether `member` may be the witness of a call that writes `len` bytes.
+    fn may_witness(&self, view: &View, member: &Member, len: usize) -> bool {
+        let scope = self.inner.lock().scope.clone();
+        member.phase == Phase::Ready
+            && !member.is_me
+            && view.voters.any(|voter| voter == member.info.node_id)
             && scope.copies_all()
             && !scope.is_large(len)
-            && witnesses.paused_at.is_none_or(|at| at.elapsed() >= PAUSE);
+            && self.store.clock().now_ms() >= self.no_witness_until_ms.load(Relaxed)
+    }
+
+    /// Whether the host of `caller` is to be the witness of a call that writes `len` bytes.
+    pub fn choose_witness(&self, caller: &Peer, len: usize) -> bool {
+        let view = self.peers.view();
+        let is_chosen = host_of(&view, caller).is_some_and(|member| self.may_witness(&view, member, len));
         if is_chosen {
-            witnesses.asked_at = Some(Instant::now());
+            self.witness().note_use(self.store.clock().now_ms());
         }
         is_chosen
     }
 
+    /// Names the witness for this host's own threads. Each host takes the next one, so that all have the same work.
+    pub fn publish_witness(&self) {
+        let view = self.peers.view();
+        let mut others = view.members.iter().cycle().skip_while(|member| !member.is_me).take(view.members.len());
+        let chosen = others.find(|member| {
+            let node_id = &member.info.node_id;
+            view.voters.is_quorum(|voter| view.is_me(voter) || voter == node_id)
+                && self.may_witness(&view, member, MAILED_MAX)
+                && member.info.protocol >= DIRECT_SINCE
+                && self.peers.is_reachable(node_id)
+                && !self.peers.is_watched(node_id)
+        });
+        self.witness().set(chosen.and_then(|member| self.peers.index_of(&member.info.node_id)));
+    }
+
     /// Chooses no witness for a while. Returns whether the last one has had its time.
     pub fn pause_witnesses(&self) -> bool {
-        let mut witnesses = self.witnesses.lock();
-        witnesses.paused_at = Some(Instant::now());
-        witnesses.asked_at.is_none_or(|at| at.elapsed() >= CHECKED_AFTER)
+        let now_ms = self.store.clock().now_ms();
+        self.no_witness_until_ms.store(now_ms + PAUSE_MS, Relaxed);
+        self.witness().set(None);
+        now_ms >= self.witness().used_at_ms() + CHECKED_AFTER_MS
     }
+
+    /// Stores the states that a thread of the owner in `term` has written, if this host would object to a takeover.
+    pub fn serve_as_witness(&self, caller: &Peer, copies: &[KeyState], term: u64) -> Response {
+        let view = self.peers.view();
+        let (Some(member), Some(index)) = (host_of(&view, caller), self.peers.index_of(&caller.node_id)) else {
+            return Response::Voided;
+        };
+        let is_its_own = |copy: &KeyState| {
+            self.peers.table().ownership(placement::slot(copy.key.as_key().name)) == (Owner::Member(index), term)
+        };
+        let now_ms = self.peers.since_boot_ms();
+        let vouches = self.peers.lease().vouches_for(&view, &caller.node_id, member.info.generation, now_ms);
+        let is_stored = vouches
+            && view.me().phase == Phase::Ready
+            && copies.iter().all(|copy| is_its_own(copy) && self.take_copy(copy, true) == Stored::Whole);
+        if is_stored { Response::Done } else { Response::Voided }
+    }
+}
+
+/// The member on whose segment the PHP process `caller` works.
+fn host_of<'v>(view: &'v View, caller: &Peer) -> Option<&'v Member> {
+    view.member(&caller.node_id).filter(|member| member.info.origin == caller.origin)
 }

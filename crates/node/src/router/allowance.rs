@@ -12,7 +12,7 @@ use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::Refusal;
 use kv_store::placement;
-use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule};
+use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
 use kv_store::record::KeyBuf;
 use kv_store::segment::allowances::HostCount;
 use kv_store::segment::table::Owner;
@@ -25,6 +25,9 @@ use super::Router;
 
 /// Time between two requests for allowances, and the timeout of each.
 const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// Hosts notice one loss within so many milliseconds of each other.
+const SAME_LOSS_MS: u64 = 1_000;
 
 /// Most closed keys that an owner remembers. A key that it has forgotten costs another recall.
 const CLOSED_MAX: usize = 100_000;
@@ -83,9 +86,10 @@ impl Router {
             }
             let open = self.open_key(call, term);
             if !is_exact || self.reserve().get().is_some() && open.is_none() {
-                let mut call = call.clone();
-                call.op.drop_allowance();
-                let reply = self.apply_here(&call, term);
+                let mut plain = call.clone();
+                plain.op.drop_allowance();
+                let reply = self.apply_here(&plain, term);
+                is_exact &= !self.needs_lost_hits(call, &reply.outcome);
                 return Some(Reply { degraded: reply.degraded || !is_exact, ..reply });
             }
             is_exact = Instant::now() < deadline
@@ -93,6 +97,22 @@ impl Router {
                     Some((key, ms)) => self.close(key, ms, deadline).await,
                     None => self.set_up_reserve(deadline).await,
                 };
+        }
+    }
+
+    /// Whether an allowed hit has taken room that a lost member may have used.
+    fn needs_lost_hits(&self, call: &Call, outcome: &Outcome) -> bool {
+        let needs = |rule: &Rule, decision: &Decision| {
+            let lost =
+                self.store.segment().annex().allowances.lost_hits(rule, decision.reset_ms, self.store.clock().now_ms());
+            rule.policy == Policy::Allowance && decision.allowed && decision.remaining < lost
+        };
+        match (&call.op, outcome) {
+            (Op::Limit { rule, .. }, Outcome::Decided(decision)) => needs(rule, decision),
+            (Op::LimitAll(calls), Outcome::DecidedAll(all)) => {
+                calls.iter().zip(all).any(|(it, decision)| needs(&it.rule, decision))
+            }
+            _ => false,
         }
     }
 
@@ -226,13 +246,23 @@ impl Router {
                 for _ in 0..2 {
                     let version = router.grant(index).version();
                     if router.grant(index).get().is_none()
-                        && let Ok(Response::Granted(hosts)) =
+                        && let Ok(Response::Granted { hosts, lost_ago_ms }) =
                             router.peers.ask(&node_id, Request::Allowance, ASK_EVERY).await
                     {
+                        lost_ago_ms.inspect(|ago_ms| router.hear_of_loss(*ago_ms));
                         router.grant(index).set(version, hosts);
                     }
                 }
             });
+        }
+    }
+
+    /// An owner has lost a member so long ago. This host may be new, or may still see that member.
+    fn hear_of_loss(&self, ago_ms: u64) {
+        let (allowances, at_ms) =
+            (&self.store.segment().annex().allowances, self.store.clock().now_ms().saturating_sub(ago_ms));
+        if allowances.last_loss_ms().is_none_or(|last_ms| last_ms + SAME_LOSS_MS < at_ms) {
+            allowances.note_loss(at_ms.max(1));
         }
     }
 

@@ -3,8 +3,10 @@
 //! At the start of a partition, an owner may apply one and be replaced before another host has the change. So the reply
 //! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
 
+use std::time::Duration;
+
 use kv_net::wire::message::{Call, Receipt, Reply, Request};
-use kv_store::kind::Kind;
+
 use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{RequestId, WriteId};
@@ -16,14 +18,11 @@ use super::{NEIGHBOURS_MAX, Router, is_unlock};
 /// The state from just before a conditional operation is applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Begun {
-    request: RequestId,
     term: u64,
     /// Position of the replicator.
     position: u64,
-    before: WriteId,
-    /// Remaining TTL and kind of the previous value.
-    ttl_ms: Option<u64>,
-    kind: Option<Kind>,
+    /// It names no later write yet.
+    receipt: Receipt,
 }
 
 impl Router {
@@ -31,27 +30,28 @@ impl Router {
     pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Result<Begun, Box<Reply>> {
         let refused = |refusal| Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false };
         let state = self.store.state_up_to(call.key.as_key(), 0).map_err(refused)?;
-        let live = state.as_ref().filter(|state| !state.is_tombstone());
-        let kind = live.map(|state| state.kind.unwrap_or(state.body.usual_kind()));
-        let (before, ttl_ms) = state.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
-        Ok(Begun { request, term, position: self.replicator.position(), before, ttl_ms, kind })
+        Ok(Begun { term, position: self.replicator.position(), receipt: Receipt::of(request, state) })
     }
 
     /// Queues the receipt for the members, and returns it. Call it right after applying, so that no batch with the change leaves first.
-    pub(super) fn send_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) -> Option<Receipt> {
+    pub(super) fn issue_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) -> Option<Receipt> {
         if !changes(outcome) || is_unlock(call) {
             return None;
         }
-        let (key, Begun { request, before, ttl_ms, kind, .. }) = (call.key.as_key(), begun);
+        let key = call.key.as_key();
         let Ok(after) = self.write_id(key) else {
             self.store.segment().annex().count_dropped(Dropped::Undo, 1);
             return None;
         };
-        let receipt = Receipt { request, before, after, ttl_ms, kind };
+        let receipt = Receipt { after, ..begun.receipt };
         if receipt.after == WriteId::default() {
             return None;
         }
         self.keep_receipt(receipt, true);
+        // The holder's node deletes a session lock that its request did not get.
+        if key.is_session_lock() {
+            return Some(receipt);
+        }
         for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
             self.replicator.queue_receipt(node_id, receipt);
         }
@@ -71,15 +71,20 @@ impl Router {
             return reply;
         }
         let slot = placement::slot(call.key.as_key().name);
-        // Wait less than the caller does, so that a refusal still reaches it.
-        let committed = self.replicator.commit(&call.key, begun.position, self.timeout_of(call) * 3 / 4, witness).await;
+
+        let committed = self.replicator.commit(&call.key, begun.position, self.commit_timeout(call), witness).await;
         // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, begun.term) {
             return reply;
         }
         tracing::debug!(slot, "not confirmed by a quorum in time");
-        self.undo_everywhere(begun.request, call);
+        self.undo_everywhere(begun.receipt.request, call);
         super::refused(call)
+    }
+
+    /// Less than the caller waits, so that a refusal still reaches it.
+    pub(super) fn commit_timeout(&self, call: &Call) -> Duration {
+        self.timeout_of(call) * 3 / 4
     }
 
     pub(super) fn owns(&self, slot: u16, term: u64) -> bool {

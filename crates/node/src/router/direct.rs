@@ -1,17 +1,17 @@
 //! The owner's side of direct calls. See `docs/design/direct.md`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Receipt, Reply, Response};
-use kv_store::error::Refusal;
+
 use kv_store::placement;
-use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State, WriteId};
-use kv_store::store::{Op, Outcome, WriteRole};
+use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State};
+use kv_store::store::{Op, Outcome};
 
 use super::confirm::{Begun, changes};
 use super::{Router, is_unlock};
+use crate::direct::apply_as_owner;
 
 /// A conditional call that is applied, and needs the acknowledgements of nodes.
 pub struct Unconfirmed {
@@ -41,13 +41,13 @@ impl Router {
         for (at, call) in calls.iter().enumerate() {
             let begun = call.op.is_conditional().then(|| self.begin(request, call, term)).transpose();
             let (mut reply, begun) =
-                begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(call, term), begun));
+                begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(peer, call, term), begun));
             if let Some(begun) = begun.filter(|_| changes(&reply.outcome)) {
-                let receipt = self.send_receipt(call, begun, &reply.outcome);
+                let receipt = self.issue_receipt(call, begun, &reply.outcome);
                 let len = reply.state.as_ref().map(|state| state.byte_len().unwrap_or(0) as usize);
                 let has_witness = confirmation == Confirmation::WithCaller
                     && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
-                answer.to_witness = has_witness.then(|| receipt.unwrap_or(without_undo(request)));
+                answer.to_witness = has_witness.then(|| receipt.unwrap_or(Receipt::of(request, None)));
                 let view = self.peers.view();
                 let is_confirmed = confirmation == Confirmation::OwnerAlone && is_unlock(call)
                     || has_witness && view.voters.is_quorum(|voter| view.is_me(voter) || voter == peer.node_id);
@@ -73,18 +73,17 @@ impl Router {
         (Response::Direct(answer), unconfirmed)
     }
 
-    fn apply_direct(&self, call: &Call, term: u64) -> Reply {
+    fn apply_direct(&self, caller: &Peer, call: &Call, term: u64) -> Reply {
         if matches!(call.op, Op::Get { .. }) {
             return self.read_as_owner(call);
         }
-        // No host asks for the result of these calls, so their ids are not recorded.
-        let called = self.store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
-        let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
-        self.hurry(call, &outcome);
+        let reply = apply_as_owner(&self.store, call, term);
+        // The caller stores the state of its reply.
+        self.hurry(call, &reply.outcome, Some(&caller.node_id));
         // This process may have been paused meanwhile. A quorum decides that for a conditional call.
         let degraded =
             !call.op.is_conditional() && !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
-        Reply { outcome, state, degraded }
+        Reply { degraded, ..reply }
     }
 
     /// Leaves out the bytes that the caller has, and adds those that it reads.
@@ -117,19 +116,14 @@ impl Router {
         response
     }
 
-    /// Has a quorum of nodes confirm `key`, because the caller's host could not be its witness.
+    /// Has a quorum of nodes confirm `key`, because no witness has.
     pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: u64) -> Response {
         let (slot, begun) = (placement::slot(key.as_key().name), self.replicator.position());
-        let timeout = self.call_timeout.max(Duration::from_millis(self.config.conditional_timeout_ms));
+        let look = Call { key: key.clone(), op: Op::Cas { expected: None, new: None, ttl_ms: None, kind: None } };
         let is_confirmed = self.owns(slot, term)
             && self.replicator.resend(&key).is_some()
-            && self.replicator.commit(&key, begun, timeout, None).await
+            && self.replicator.commit(&key, begun, self.commit_timeout(&look), None).await
             && self.owns(slot, term);
         if is_confirmed { Response::Done } else { Response::Voided }
     }
-}
-
-/// The receipt of a call that is never undone.
-fn without_undo(request: RequestId) -> Receipt {
-    Receipt { request, before: WriteId::default(), after: WriteId::default(), ttl_ms: None, kind: None }
 }

@@ -210,7 +210,7 @@ impl Router {
                         Err(reply) => return *reply,
                     };
                     let reply = self.apply_here(&call, term);
-                    self.send_receipt(&call, begun, &reply.outcome);
+                    self.issue_receipt(&call, begun, &reply.outcome);
                     return self.confirm(&call, begun, reply, None).await;
                 }
                 Target::Here(term)
@@ -380,19 +380,20 @@ impl Router {
             return refused(call);
         }
         let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, holds_lease()));
-        self.hurry(call, &outcome);
+        self.hurry(call, &outcome, None);
         let degraded = !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
         Reply { outcome, state: incarnation_state(&self.store, call), degraded }
     }
 
-    /// Sends the change of `call` before the next tick, if it is urgent and the load allows it.
-    fn hurry(&self, call: &Call, outcome: &Outcome) {
+    /// Sends the change of `call` before the next tick, if it is urgent and the load allows it. A peer that `has_it` waits.
+    fn hurry(&self, call: &Call, outcome: &Outcome, has_it: Option<&str>) {
         let has_changed = !matches!(outcome, Outcome::Done(false) | Outcome::Refused(_));
         if has_changed && call.is_urgent() && self.store.segment().note_urgent_write() {
-            // Many locks are released within a moment. One batch then does for both changes.
-            let may_be_lock =
-                matches!(call.op, Op::SetNx { .. } | Op::Cas { expected: None, .. } | Op::Cas { new: None, .. });
-            if may_be_lock { self.replicator.hurry_soon() } else { self.replicator.hurry() }
+            match has_it {
+                _ if call.may_be_lock() => self.replicator.hurry_soon(),
+                Some(node_id) => self.replicator.hurry_without(node_id),
+                None => self.replicator.hurry(),
+            }
         }
     }
 

@@ -71,9 +71,9 @@ impl Router {
         let role = super::role_of(&call.op, term, !degraded);
         match self.store.call(call.key.as_key(), &call.op, role, request) {
             Ok((outcome, state)) => {
-                self.hurry(call, &outcome);
+                self.hurry(call, &outcome, None);
                 if let Some(begun) = begun {
-                    self.send_receipt(call, begun, &outcome);
+                    self.issue_receipt(call, begun, &outcome);
                 }
 
                 // This process may have been paused meanwhile. `confirm` does this check for conditional operations.

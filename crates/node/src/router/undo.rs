@@ -90,10 +90,9 @@ impl Router {
         self.keep_receipt(receipt, false);
     }
 
-    /// Keeps and spreads the receipt of a call that this host could not witness. Its owner may not have sent it.
+    /// Keeps the receipt of a direct call that is to be undone. Its owner may not have sent it.
     pub fn adopt_receipt(&self, receipt: Receipt) {
         self.keep_receipt(receipt, true);
-        self.peers.up().iter().for_each(|node_id| _ = self.peers.send(node_id, Request::Receipt(receipt)));
     }
 
     pub(super) fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
@@ -131,6 +130,7 @@ impl Router {
             return;
         }
         self.take_undo(request, call);
+        let receipt = self.undos.lists.lock().receipts.get(&request).copied().filter(|kept| kept.is_own);
         let (call, bytes) = (detached(call), weight(call).max(WAITING_BYTES_MIN) as u32);
         // The call may have ended because its owner has just left the view.
         let view = self.peers.view();
@@ -146,7 +146,12 @@ impl Router {
             let (peers, undo) = (self.peers.clone(), Request::Undo(request, call.clone()));
             tokio::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
-                while peers.ask(&node_id, undo.clone(), RETRY_EVERY).await.is_err() {
+                let ask = || {
+                    // No member has the receipt of a call that a thread of this host has applied.
+                    receipt.inspect(|kept| _ = peers.send(&node_id, Request::Receipt(kept.current())));
+                    peers.ask(&node_id, undo.clone(), RETRY_EVERY)
+                };
+                while ask().await.is_err() {
                     if Instant::now() >= until {
                         return store.segment().annex().count_dropped(Dropped::Undo, 1);
                     }

@@ -262,14 +262,9 @@ impl Session {
         Ok(store.options().clustered && store.state_up_to(self.key.as_key(), 0)?.is_some_and(|it| it.awaits_replay()))
     }
 
-    /// Replaces the session's data. Errors: another request has written it while this one had no lock, or the store
-    /// refused.
-    pub async fn write(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
-        self.write_then(host, data, ttl_ms, false).await
-    }
-
-    /// Like [`Self::write`]. If the write `is_last`, its message may release the lock too.
-    pub async fn write_then(
+    /// Replaces the session's data. If the write `is_last`, its message may release the lock too. Errors: another request
+    /// has written it while this one had no lock, or the store refused.
+    pub async fn write(
         &mut self,
         host: &impl SessionHost,
         data: &[u8],
@@ -326,7 +321,7 @@ impl Session {
         let is_renewed =
             host.store().options().clustered && self.lock.is_young(host) && !self.degraded && !self.data().is_empty();
         if !is_renewed && self.exists(host, ttl_ms).await? == Some(false) {
-            self.write(host, data, ttl_ms).await?;
+            self.write(host, data, ttl_ms, false).await?;
         }
         self.has_changed.get_or_insert(false);
         Ok(())

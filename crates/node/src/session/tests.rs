@@ -83,7 +83,7 @@ async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_oth
     let mut session = Session::new(b"", b"anne").unwrap();
     session.open(&client, Opening { ttl_ms: TTL_MS, read_only: false, is_new: false, strict: true }).await.unwrap();
     assert_eq!(session.data(), b"login");
-    let written = session.write(&client, b"login and a click", TTL_MS).await;
+    let written = session.write(&client, b"login and a click", TTL_MS, false).await;
 
     busy_side.replay(&KeyState { key: KeyBuf::new(KEY), state: client.store.state(KEY).unwrap().unwrap() }, 1);
     assert_eq!(busy_side.state(KEY).unwrap().unwrap().body, Body::Bytes("book pen ink".into()));

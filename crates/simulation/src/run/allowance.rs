@@ -49,7 +49,7 @@ impl Hits {
         hits
     }
 
-    /// Makes a hit as `bridge::calls::limit` does. A client that was refused ten times gives way to the next.
+    /// Makes a random hit. A client that was refused ten times gives way to the next.
     fn hit(&mut self, run: &mut Run) {
         if self.clients.last().is_none_or(|client| client.refusals >= 10) {
             let key = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], name: &run.random.next().to_le_bytes() });
@@ -57,8 +57,13 @@ impl Hits {
                 Rule { limit: *run.random.pick(&[5, 40, 60, 60, 300]), window_ms: 600_000, policy: Policy::Allowance };
             self.clients.push(Client { key, rule, allowed: 0, unanswered: 0, refusals: 0, is_degraded: false });
         }
-        let (at, place, cost) =
-            (self.clients.len() - 1, run.random.below(run.hosts.len()), *run.random.pick(&[1, 1, 1, 1, 1, 2, 9]));
+        let (place, cost) = (run.random.below(run.hosts.len()), *run.random.pick(&[1, 1, 1, 1, 1, 2, 9]));
+        self.hit_on(run, place, cost);
+    }
+
+    /// Makes a hit of the last client as `bridge::calls::limit` does.
+    fn hit_on(&mut self, run: &mut Run, place: HostIndex, cost: u64) {
+        let at = self.clients.len() - 1;
         let Host { machine: Some(machine), process: Some(process), .. } = &mut run.hosts[place] else { return };
         if machine.segment.table().state() != NodeState::Ready || process.is_leaving() {
             return;
@@ -138,4 +143,32 @@ fn exactly_the_limit_passes_while_hosts_join_and_leave() {
 #[test]
 fn a_host_that_ignores_a_recall_is_found() {
     assert!((1..=5).any(|seed| !Hits::of(seed, Injection::IgnoreRecall).violations.is_empty()));
+}
+
+/// Needs the memory of a loss. Without it, the 61st hit passes without a flag.
+#[test]
+fn hits_that_a_dead_host_has_not_reported_let_none_pass_without_a_flag() {
+    for seed in 1..=4 {
+        let mut run = Run::with(seed, |random| Plan::of_hosts(3, random), Injection::Nothing, false);
+        (run.threads, run.visitors) = (Vec::new(), Vec::new());
+        run.pass(2_500);
+        let key = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], name: &seed.to_le_bytes() });
+        let dead = placement::order(placement::slot(key.as_key().name), &["n0", "n1", "n2"])[2];
+        let rule = Rule { limit: 60, window_ms: 600_000, policy: Policy::Allowance };
+        let client = Client { key, rule, allowed: 0, unanswered: 0, refusals: 0, is_degraded: false };
+        let mut hits = Hits { clients: vec![client], ..Hits::default() };
+        let mut hit_on = |run: &mut Run, place, pause_ms| {
+            hits.hit_on(run, place, 1);
+            run.pass(pause_ms);
+            hits.take_answers(run);
+            (hits.clients[0].is_degraded, hits.violations.len())
+        };
+        for pause_ms in [300, 300, 0, 0] {
+            hit_on(&mut run, dead, pause_ms);
+        }
+        run.play(Fault::KillHost(dead));
+        run.pass(4_000);
+        let seen: Vec<_> = (0..60).map(|at| hit_on(&mut run, (dead + 1 + at % 2) % 3, 40)).collect();
+        assert_eq!((seen[50], seen[59]), ((false, 0), (true, 0)), "seed {seed}");
+    }
 }

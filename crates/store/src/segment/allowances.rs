@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::table::MEMBERS_MAX;
+use crate::ratelimit::Rule;
 
 /// The number of hosts that an owner keeps a reserve for, itself included. It has a version, so that a late answer
 /// cannot undo [`Self::clear`].
@@ -47,9 +48,29 @@ pub struct Allowances {
     pub is_wanted: AtomicU32,
     /// Allowed and rejected hits. The metrics in the header have no room for this policy.
     pub decisions: [AtomicU64; 2],
+    /// When the last members were lost with their unreported hits, in coarse monotonic milliseconds.
+    lost_at_ms: [AtomicU64; 8],
 }
 
 impl Allowances {
+    /// Records that a member has gone without a last report.
+    pub fn note_loss(&self, at_ms: u64) {
+        self.lost_at_ms.iter().min_by_key(|cell| cell.load(SeqCst)).inspect(|oldest| oldest.store(at_ms, SeqCst));
+    }
+
+    /// The time of the last such loss.
+    pub fn last_loss_ms(&self) -> Option<u64> {
+        self.lost_at_ms.iter().map(|cell| cell.load(SeqCst)).max().filter(|at_ms| *at_ms != 0)
+    }
+
+    /// At most so many hits may be missing in a window that ends in `left_ms`; 0 means that it has not begun.
+    pub fn lost_hits(&self, rule: &Rule, left_ms: u64, now_ms: u64) -> u64 {
+        let begun_ms = (now_ms + left_ms).saturating_sub(rule.window_ms);
+        let losses = self.lost_at_ms.iter().filter(|cell| left_ms != 0 && cell.load(SeqCst) > begun_ms);
+        // An allowance is largest with two hosts.
+        losses.count() as u64 * rule.allowance(2)
+    }
+
     /// Ends the reserve and all grants.
     pub fn clear(&self) {
         self.grants.iter().chain([&self.reserve]).for_each(HostCount::clear);

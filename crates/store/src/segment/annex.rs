@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::allowances::Allowances;
 use super::lineage::LineageCell;
+use super::witness::Witness;
 
 use super::position::ClusterPosition;
 use super::published::{KeptText, Text};
@@ -95,6 +96,10 @@ pub struct Annex {
     pub vouches_for: [AtomicU64; MEMBERS_MAX],
     /// The state of the policy "allowance".
     pub allowances: Allowances,
+    /// The member that confirms locks of this host's own slots.
+    pub witness: Witness,
+    /// 1 while the node is about to send a lock that a thread has changed.
+    pub(super) has_rung_for_lock: AtomicU32,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -20,6 +20,8 @@ pub enum Ring {
     Work,
     /// A write should be sent now.
     Write,
+    /// A change of a lock should be sent in a moment.
+    Lock,
 }
 
 impl Segment {
@@ -68,15 +70,21 @@ impl Segment {
         count.load(Relaxed) <= URGENT_WRITES_MAX && count.fetch_add(1, Relaxed) < max
     }
 
-    /// Has the node send a write of this thread at once, if the load allows it.
-    pub fn ring_for_write(&self) {
-        if self.note_urgent_write() {
-            self.send_ring(Ring::Write);
+    /// Has the node send a change of this thread before its next tick, if the load allows it.
+    pub fn ring_for(&self, ring: Ring) {
+        if self.note_urgent_write() && (ring != Ring::Lock || self.annex().has_rung_for_lock.swap(1, SeqCst) == 0) {
+            self.send_ring(ring);
         }
+    }
+
+    /// Lets the next change of a lock ring. Call it before a pass.
+    pub fn hear_locks_again(&self) {
+        self.annex().has_rung_for_lock.store(0, SeqCst);
     }
 
     /// Begins a tick of replication. After a busy tick, all writes wait for the next.
     pub fn begin_tick(&self) {
+        self.hear_locks_again();
         let was_busy = self.annex().urgent_writes.swap(0, Relaxed) > URGENT_WRITES_MAX;
         self.annex().urgent_writes_max.store(if was_busy { 0 } else { URGENT_WRITES_MAX }, Relaxed);
     }

@@ -18,6 +18,7 @@ pub mod refusals;
 pub mod samples;
 pub mod table;
 pub mod waits;
+pub mod witness;
 
 use std::os::fd::AsRawFd;
 use std::ptr::NonNull;

@@ -15,7 +15,7 @@ use super::*;
 use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::RECALL;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::WITNESS;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -169,6 +169,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
+        (arb_copies(), arb_number()).prop_map(|(copies, term)| Request::Witness(copies, term)),
         (any::<[u64; 8]>(), arb_ttl_and_kind()).prop_map(|(n, (ttl_ms, kind))| {
             let write =
                 |n: &[u64]| WriteId { incarnation: Incarnation { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
@@ -212,7 +213,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         (outcome, option::of(arb_state()), any::<bool>())
             .prop_map(|(outcome, state, degraded)| Response::Reply(Reply { outcome, state, degraded })),
         arb_direct_replies().prop_map(Response::Direct),
-        any::<u16>().prop_map(Response::Granted),
+        any::<(u16, Option<u64>)>().prop_map(|(hosts, lost_ago_ms)| Response::Granted { hosts, lost_ago_ms }),
         (option::of(".{0,20}"), arb_number()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         Just(Response::Voided),
         ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(

@@ -127,3 +127,75 @@ fn a_write_reaches_a_third_host_as_soon_as_its_reply_reaches_the_caller() {
         deploy.run.pass(round as u64);
     }
 }
+
+impl Deploy {
+    /// Three hosts: the owner, its witness and the third. A thread of the owner has a connection to the witness.
+    fn with_witness(seed: u64) -> (Self, [HostIndex; 3]) {
+        let mut deploy = Self::before_founding(seed);
+        deploy.run.world.config.small_value_max = 512;
+        deploy.run.pass(2_500);
+        let order = [0, 1, 2].map(|at| (deploy.order[0] + at) % 3);
+        deploy.begin(order[0], Op::Cas { expected: None, new: Some("first".into()), ttl_ms: Some(50), kind: None });
+        deploy.run.pass(100);
+        (deploy, order)
+    }
+}
+
+/// Needs a witness that stores the state.
+#[test]
+fn an_own_lock_that_no_batch_has_carried_survives_its_host() {
+    for (mut deploy, [owner, _, third]) in (1..=3).map(Deploy::with_witness) {
+        deploy.begin(owner, lock());
+        deploy.machine(owner).store.drain(10, &mut Default::default());
+        assert!(deploy.succeeds(1) && !deploy.has(third, "direct"));
+        deploy.run.play(Fault::KillHost(owner));
+        deploy.run.pass(4_000);
+        assert!(!deploy.lock(third) && deploy.has(third, "direct"));
+    }
+}
+
+/// Needs the confirmation by the owner's node.
+#[test]
+fn a_silent_witness_refuses_no_own_lock() {
+    for (mut deploy, [owner, witness, third]) in (1..=3).map(Deploy::with_witness) {
+        deploy.cut(owner, witness, true);
+        deploy.begin(owner, lock());
+        assert!(deploy.succeeds(1) && deploy.has(third, "direct"));
+    }
+}
+
+/// Needs the receipt that goes with an undo.
+#[test]
+fn an_own_lock_that_was_refused_is_undone_at_the_next_owner() {
+    for (mut deploy, [owner, witness, third]) in (1..=3).map(Deploy::with_witness) {
+        deploy.begin(owner, lock());
+        deploy.run.play(Fault::Cut { lines: vec![(witness, owner), (third, owner)], data: true, gossip: true });
+        deploy.run.pass(20);
+        [witness, third].into_iter().for_each(|other| deploy.cut(owner, other, true));
+        assert!(!deploy.succeeds(1) && deploy.has(witness, "direct"));
+        deploy.run.pass(5_000);
+        deploy.assert_heals();
+        assert!(deploy.lock(third));
+    }
+}
+
+/// Their locks are taken directly, with a witness and through the node, in any order.
+#[test]
+fn requests_that_contend_for_one_session_lose_no_write() {
+    for (Deploy { mut run, .. }, _) in (1..=6).map(Deploy::with_witness) {
+        (run.visitors, run.workload.until) = (vec![Visitor::new(run.random.fork())], 12_000);
+        while run.visitors[0].visits.is_empty() {
+            run.step();
+        }
+        for _ in 0..3 {
+            let mut other = Visitor::new(run.random.fork());
+            (other.id, other.visits) = (run.visitors[0].id.clone(), run.visitors[0].visits.clone());
+            run.visitors.push(other);
+        }
+        run.pass(11_000);
+        let visits = run.visitors.iter().flat_map(|visitor| &visitor.visits[1..]);
+        let mut writes: Vec<u64> = visits.map(|visit| visit.wrote.map_or(0, |data| data.writes)).collect();
+        writes.sort_unstable();
+        assert!(writes.len() > 50 && writes.iter().zip(2..).all(|(wrote, next)| *wrote == next), "{writes:?}");
+    }
+}

@@ -27,8 +27,10 @@ impl Locked<'_> {
             return Ok(());
         }
         let hosts = segment.annex().allowances.reserve.get().ok_or(Refusal::Reserved)?;
-        let (room, cost) = (self.limit(change, &rule.plain(), Hit::LOOK)?.0.remaining, hit.cost.unsigned_abs());
-        let depends = match rule.reserve(hosts) {
+        let (look, _) = self.limit(change, &rule.plain(), Hit::LOOK)?;
+        let (room, cost) = (look.remaining, hit.cost.unsigned_abs());
+        let lost = segment.annex().allowances.lost_hits(rule, look.reset_ms, self.inner.clock.now_ms());
+        let depends = match rule.reserve(hosts) + lost {
             0 => false,
             _ if hit.cost < 0 => cost > rule.limit - room,
             reserve => cost <= room && room - cost < reserve,
@@ -66,7 +68,8 @@ impl Store {
             };
             let unreported = self.unreported_hits(key, rule)?;
             let is_open = now_ms >= self.inner.area.closed_until(hash).load(Relaxed)
-                && count < (rule.limit - rule.reserve(hosts)) as i64;
+                && count < (rule.limit - rule.reserve(hosts)) as i64
+                && allowances.lost_hits(rule, left_ms.unwrap_or(0), now_ms) == 0;
             let may_allow = is_open && unreported + hit.cost as u64 <= rule.allowance(hosts);
             let decision = Decision { remaining: decision.remaining.saturating_sub(unreported), ..decision };
             (may_allow && (!hit.counts || self.buffer_hit(key, rule, hit.cost))).then_some(decision)

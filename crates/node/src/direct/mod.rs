@@ -2,13 +2,15 @@
 //!
 //! The steps are `async` so that the simulation can run them. Under PHP each request blocks.
 
+mod own;
+
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use bytes::{Bytes, BytesMut};
 use kv_net::wire::codec::encode_unanswered;
 use kv_net::wire::message::{Call, DirectCalls, DirectReplies, Keeps, Receipt, Reply, Request, Response, Unanswered};
-use kv_store::error::CallResult;
 use kv_store::error::NoReply::Unknown;
+use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::{Dropped, Lost};
 use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId};
@@ -16,16 +18,18 @@ use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::mailbox::MESSAGE_MAX;
 use kv_store::segment::table::{NODE_ID_LEN_MAX, Owner};
-use kv_store::store::{Applied, Op, Outcome, Store};
+use kv_store::store::{Applied, Op, Outcome, Store, WriteRole};
 
-use crate::caller::{amount, estimate, leave_for_node};
+pub use own::{PART_FOR_WITNESS, decide};
+
+use crate::caller::{amount, direct_owner, estimate, leave_for_node};
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
 pub const PART_FOR_OTHERS: u32 = 4;
 
 /// Most bytes of the key and the values of a call that the node may have to resolve or undo. The rest of a message in
 /// the mailbox is the owner's name and fixed fields.
-const MAILED_MAX: usize = MESSAGE_MAX - NODE_ID_LEN_MAX - 90;
+pub(crate) const MAILED_MAX: usize = MESSAGE_MAX - NODE_ID_LEN_MAX - 90;
 
 /// The node at the other end of a direct connection.
 #[derive(Clone, Debug)]
@@ -47,6 +51,22 @@ pub enum Detour {
     Node,
     /// The owner has not answered a read in time. The node can still ask other members.
     Replicas,
+}
+
+/// The member that direct calls go to, by its index in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// It owns their slot: see [`ask`].
+    Owner(u16),
+    /// This host owns their slot, and is a quorum with that member: see [`decide`].
+    Witness(u16),
+}
+
+/// Where `direct` goes. `None`: through the node.
+pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
+    let owner = direct_owner(store.segment().table(), placement::slot(direct.calls[0].key.as_key().name));
+    let target = owner.map(Target::Owner).or_else(|| own::witness_of(store, direct).map(Target::Witness));
+    target.filter(|_| direct.calls.iter().all(|call| is_possible(store, call)))
 }
 
 /// Whether `call` may go straight to its owner, as far as this host's state says.
@@ -118,6 +138,13 @@ where
         replies = Err(Detour::Node);
     }
     replies
+}
+
+/// Applies a direct write as the owner in `term`. No host asks for its result, so no request id is recorded.
+pub(crate) fn apply_as_owner(store: &Store, call: &Call, term: u64) -> Reply {
+    let called = store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
+    let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
+    Reply { outcome, state, degraded: false }
 }
 
 /// Read your writes. Returns the replies, and whether this host has all of their states that it should.
