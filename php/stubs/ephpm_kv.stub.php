@@ -426,14 +426,15 @@ function ephpm_kv_keys(string $pattern = "*", bool $local = false): array {}
  * One page of {@see ephpm_kv_keys()}. A page ends after `$count` keys or about 16,000 entries, so it may be empty and still
  * have a next one. A key that exists throughout is found. It may come twice if a host joins or leaves meanwhile.
  *
- * @param string $cursor "0", then the one of the previous page; it is valid on every host of the cluster
- * @param string $pattern the same for every page
+ * @param string|int $cursor "0" or 0, then the one of the previous page; it is valid on every host of the cluster. With an
+ *     integer, a page may have more than $count keys
+ * @param string|null $pattern the same for every page; null: all keys
  * @param int $count most keys in this page, at least 1
  * @param bool $local only the keys that this host holds
- * @return array{string, list<string>} the next cursor, "0" after the last page, and the keys
+ * @return ($cursor is int ? array{int, list<string>} : array{string, list<string>}) the next cursor, "0" or 0 at the end, and the keys
  * @throws ValueError if the cursor is none, the pattern is too long, or the count is below 1
  */
-function ephpm_kv_scan(string $cursor = "0", string $pattern = "*", int $count = 1000, bool $local = false): array {}
+function ephpm_kv_scan(string|int $cursor = "0", ?string $pattern = "*", int $count = 1000, bool $local = false): array {}
 
 /**
  * How many keys of {@see ephpm_kv_keys()} begin with a prefix.
@@ -533,3 +534,129 @@ function ephpm_kv_hosts(): array {}
  *     sessions or limits. `prefix` is the first word of the keys. `bytes` is an estimate.
  */
 function ephpm_kv_usage(): array {}
+
+/**
+ * Adds $by only if the result is from $min to $max: a stock, seats, credit. A missing key starts at 0, and expires in $ttl
+ * seconds. It is a conditional write. Plain increments of the key ignore the bounds.
+ *
+ * @return int|false the new value, or false if that would be out of bounds. Errors: false on a refusal. ephpm_kv_degraded() is
+ *     true if it could not decide: without an owner, with an owner of release 0.2.0, or in full memory.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0): int|false {}
+
+/**
+ * Hands out what the counters with $prefix have gained, as a numbered batch. The counters keep their values. Store the amounts
+ * and the number in one transaction, and pass that number as $committed next time; at first 0. Until then you get the same
+ * batch again, so each amount arrives exactly once.
+ *
+ * @return array{batch: int, amounts: array<int>, more: bool}|false batch, amounts by key, and whether more counters wait. A
+ *     batch has up to about 1,000. Without amounts, batch is $committed. Errors: false on a refusal, if $committed is too old
+ *     and, with no warning, without an owner. Call it again later.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_drain(string $prefix, int $committed): array|false {}
+
+/**
+ * Reads each of $keys as ephpm_kv_get() does, with one message for each owner that it must ask.
+ *
+ * @param array<string|int> $keys
+ * @return list<?string>|false a list of values and nulls, in the order of the keys. Errors: false on a refusal.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_mget(array $keys): array|false {}
+
+/**
+ * Stores $values by their keys for $ttl seconds, with one message for each owner. It is no transaction.
+ *
+ * @param array<scalar|Stringable|null> $values converted to strings
+ * @return bool true. Errors: false on a refusal. Any of the other values may be stored then.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_mset(array $values, int|float $ttl = 0): bool {}
+
+/**
+ * Measures a value without fetching it.
+ *
+ * @return int its length in bytes, or 0 for a missing key. Errors: 0 on a refusal.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_strlen(string $key): int {}
+
+/**
+ * This is ephpm_kv_exists() for scripts of ePHPm. There are no hashes.
+ *
+ * @return string "string" or "none". Errors: "none" on a refusal.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_type(string $key): string {}
+
+/**
+ * Takes a lock for at most $ttl seconds, and sleeps up to $wait seconds for it. The lock ends with its request or process,
+ * however that ends. If the whole host dies, only the TTL ends it. Waiters get it in no order. With 2 to 1,000 $holders it is a
+ * semaphore of so many places. A lock for a named $holder (1 to 200 bytes) outlives the request, so another process can release
+ * it. The token of a single holder is then that name.
+ *
+ * @return string|false a token, or false if the lock is taken or a signal has ended the wait. Errors: false with
+ *     ephpm_kv_degraded() true if it could not decide: without an owner, or on a refusal.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_lock(string $key, int|float $ttl, int|float $wait = 0, int $holders = 1, ?string $holder = null): string|false {}
+
+/**
+ * Releases the lock or place of $token.
+ *
+ * @return bool whether the token still held it. Errors: as for ephpm_kv_lock(). Unless its holder is named, the lock is then
+ *     released as soon as it has an owner again.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_unlock(string $key, string $token): bool {}
+
+/**
+ * Lets the lock or place of $token end in $ttl seconds.
+ *
+ * @return bool whether the token still holds it. Errors: as for ephpm_kv_lock().
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool {}
+
+/**
+ * Replaces $expected with $value, as ephpm_kv_cas() does. A $ttl of -1 keeps the expiry.
+ *
+ * @return bool whether it replaced the value. Errors: as for ephpm_kv_setnx().
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0): bool {}
+
+/**
+ * Deletes a key if its value is $expected.
+ *
+ * @return bool whether it deleted the key. Errors: as for ephpm_kv_setnx().
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_del_if_eq(string $key, string $expected): bool {}
+
+/**
+ * Deletes a key, and gives its value to one caller. For counts, use ephpm_kv_drain().
+ *
+ * @return ?string the value, or null for a missing key. Errors: null on a refusal, if other writes come first for a second and,
+ *     with no warning, without an owner.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_getdel(string $key): ?string {}
+
+/**
+ * Reads at the owner, and then lets the key expire in $ttl seconds. 0 removes the expiry.
+ *
+ * @return ?string the value, or null for a missing key. Errors: null on a refusal.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_getex(string $key, int|float $ttl): ?string {}
+
+/**
+ * Removes the expiry of a key.
+ *
+ * @return bool whether it had one. Errors: false on a refusal.
+ * @throws ValueError if an argument is out of range
+ */
+function ephpm_kv_persist(string $key): bool {}

@@ -238,6 +238,7 @@ impl Host {
 
     /// At the end of a request.
     pub fn request_end(&self) {
+        self.release_request_locks();
         held_locks::forget();
         if let Ok(access) = self.current() {
             if access.is_orphan() {

@@ -10,7 +10,10 @@ mod lifecycle;
 mod operator;
 mod transport;
 
+pub use calls::drain::DrainError;
+pub use calls::locks::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holder_name};
 pub use calls::session_user::USER_LEN_MAX;
+pub use calls::values::{Read, Taken};
 pub use host::Host;
 pub use lifecycle::process::FREE_HEAP;
 pub use lifecycle::sapi::Sapi;

@@ -31,12 +31,59 @@ pub struct Args<'a> {
     call: std::marker::PhantomData<&'a ExecuteData>,
 }
 
-/// The arguments that [`Args::plain`] parses.
-#[derive(Default)]
-pub struct Plain<'a> {
-    pub texts: [&'a [u8]; 2],
-    pub int: ffi::Long,
-    pub flag: bool,
+/// The arguments that [`Args::by_spec`] has parsed. Indexes begin with 0. An argument that is omitted, null or of another
+/// type is `None`.
+pub struct Given<'a> {
+    args: Args<'a>,
+    /// What the parser has written for each. It converts strings and numbers in their frame, but not these.
+    ints: [ffi::Long; ARGUMENTS_MAX],
+}
+
+const ARGUMENTS_MAX: usize = 5;
+
+impl<'a> Given<'a> {
+    /// The first argument as a key.
+    pub fn key(&self) -> Parsed<&'a [u8]> {
+        check_key(self.text(0).unwrap_or_default())
+    }
+
+    /// The argument of an `S`.
+    pub fn text(&self, index: usize) -> Option<&'a [u8]> {
+        self.args.bytes(index)
+    }
+
+    /// The argument of a required `S`, within the limit of a value.
+    pub fn value(&self, index: usize) -> Parsed<&'a [u8]> {
+        let value = self.text(index).unwrap_or_default();
+        check_value(index as u32 + 1, value).map(|()| value)
+    }
+
+    /// The argument of an `l`.
+    pub fn int(&self, index: usize) -> Option<i64> {
+        (index < self.args.count).then_some(self.ints[index])
+    }
+
+    /// The argument of a `b`.
+    pub fn flag(&self, index: usize) -> bool {
+        self.ints[index] != 0
+    }
+
+    /// The argument of an `n`.
+    pub fn number(&self, index: usize) -> Option<Number> {
+        self.args.number(index)
+    }
+
+    /// The seconds of an `n` in milliseconds, 0 as `None`.
+    pub fn milliseconds(&self, index: usize) -> Parsed<Option<u64>> {
+        ttl::milliseconds_or_none(self.number(index).unwrap_or(Number::Int(0)))
+            .map_err(|wrong| value_error(index as u32 + 1, wrong))
+    }
+
+    /// The argument of a required `h`.
+    pub fn table(&self, index: usize) -> *mut HashTable {
+        // SAFETY: the value is an array.
+        unsafe { self.args.exact(index, IS_ARRAY).expect("a parsed array").value.arr }
+    }
 }
 
 /// zvals that a call's frame takes before its arguments (`ZEND_CALL_FRAME_SLOT`).
@@ -71,8 +118,9 @@ impl<'a> Args<'a> {
         self.exact(index, IS_STRING).map(|value| unsafe { bytes_of(value.value.str_) })
     }
 
+    /// The argument at `index`, if it is an int before any conversion.
     #[inline]
-    fn int(&self, index: usize) -> Option<i64> {
+    pub fn int(&self, index: usize) -> Option<i64> {
         // SAFETY: the value is an int.
         self.exact(index, IS_LONG).map(|value| unsafe { value.value.lval })
     }
@@ -379,37 +427,14 @@ impl<'a> Args<'a> {
         Ok((key, rule))
     }
 
-    /// Up to two strings, an int and a bool, for functions that are not on a hot path. `spec` has the letters `S`, `l` and
-    /// `b` in any order, and `|` before the optional ones. Omitted arguments keep the value in `plain`.
-    pub fn plain(&self, spec: &CStr, mut plain: Plain<'a>) -> Parsed<Plain<'a>> {
-        let mut texts = [ptr::null_mut::<zend_string>(); 2];
-        let mut unused = texts.iter_mut();
-        let mut targets = spec.to_bytes().iter().filter(|letter| **letter != b'|').map(|letter| match letter {
-            b'S' => ptr::from_mut(unused.next().expect("two strings at most")).cast::<std::ffi::c_void>(),
-            b'l' => (&raw mut plain.int).cast(),
-            b'b' => (&raw mut plain.flag).cast(),
-            _ => unreachable!("a letter without a target"),
-        });
-        let [a, b, c, d] = std::array::from_fn(|_| targets.next().unwrap_or_default());
-        assert!(targets.next().is_none());
-        // SAFETY: each letter has the address of a variable of its type.
-        self.done(unsafe { ffi::zend_parse_parameters(self.given(), spec.as_ptr(), a, b, c, d) })?;
-        for (text, given) in plain.texts.iter_mut().zip(texts).filter(|(_, given)| !given.is_null()) {
-            // SAFETY: parsed, hence a string that the frame keeps alive.
-            *text = unsafe { bytes_of(given) };
-        }
-        Ok(plain)
-    }
-
-    /// A key and two ints.
-    pub fn key_and_two_ints(&self) -> Parsed<(&'a [u8], [i64; 2])> {
-        let (mut key, mut first, mut second) = (ptr::null_mut::<zend_string>(), 0_i64, 0_i64);
-        // SAFETY: each letter has the address of a variable of its type.
-        self.done(unsafe {
-            ffi::zend_parse_parameters(self.given(), c"Sll".as_ptr(), &raw mut key, &raw mut first, &raw mut second)
-        })?;
-        // SAFETY: parsed, hence a string that the frame keeps alive.
-        Ok((check_key(unsafe { bytes_of(key) })?, [first, second]))
+    /// Parses up to five arguments of a function that is not on a hot path. `spec` has the letters `S`, `S!`, `l`, `b`, `n`
+    /// and `h`, and `|` before the optional ones.
+    pub fn by_spec(&self, spec: &CStr) -> Parsed<Given<'a>> {
+        let mut ints = [0; ARGUMENTS_MAX];
+        let [a, b, c, d, e] = ints.each_mut().map(ptr::from_mut::<ffi::Long>);
+        // SAFETY: each of these letters takes one address, and writes at most a word there.
+        self.done(unsafe { ffi::zend_parse_parameters(self.given(), spec.as_ptr(), a, b, c, d, e) })?;
+        Ok(Given { args: *self, ints })
     }
 
     /// An array.

@@ -47,6 +47,8 @@ unsafe extern "C" {
     pub fn zend_argument_type_error(arg_num: u32, format: *const c_char, ...);
     /// The PHP name of a value's type.
     pub fn zend_zval_type_name(value: *const zval) -> *const c_char;
+    /// Converts as `(string)` does. NULL: that has thrown.
+    pub fn zval_try_get_string_func(value: *const zval) -> *mut zend_string;
     /// Initialises a table; `persistent`: it outlives requests.
     pub fn _zend_hash_init(table: *mut HashTable, size: u32, destructor: dtor_func_t, persistent: bool);
     /// Allocates the storage of a new table as a hash, not as a packed array.

@@ -20,7 +20,7 @@ use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
 use super::value::PhpValue;
-use super::{ffi, host, info, ini, inspect, limit, multi, request_limits};
+use super::{counters, ffi, host, info, ini, inspect, limit, locks, multi, request_limits, strings};
 
 const KEY: Parameter = Parameter(c"key", STRING, None);
 const BY: Parameter = Parameter(c"by", INT, None);
@@ -35,8 +35,19 @@ const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null
 const LAST_VERSION: Parameter = Parameter(c"last_version", INT, None);
 const TIMEOUT_MS: Parameter = Parameter(c"timeout_ms", INT, None);
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
-const CURSOR: Parameter = Parameter(c"cursor", STRING, Some(c"\"0\""));
+const CURSOR: Parameter = Parameter(c"cursor", STRING | INT, Some(c"\"0\""));
 const PATTERN: Parameter = Parameter(c"pattern", STRING, Some(c"\"*\""));
+const PATTERN_OR_NULL: Parameter = Parameter(c"pattern", STRING | NULL, Some(c"\"*\""));
+const KEYS: Parameter = Parameter(c"keys", ARRAY, None);
+const VALUES: Parameter = Parameter(c"values", ARRAY, None);
+const EXPECTED_VALUE: Parameter = Parameter(c"expected", STRING, None);
+const WAIT: Parameter = Parameter(c"wait", INT | FLOAT, Some(c"0"));
+const HOLDERS: Parameter = Parameter(c"holders", INT, Some(c"1"));
+const HOLDER: Parameter = Parameter(c"holder", STRING | NULL, Some(c"null"));
+const TOKEN: Parameter = Parameter(c"token", STRING, None);
+const MIN: Parameter = Parameter(c"min", INT, None);
+const MAX: Parameter = Parameter(c"max", INT, None);
+const COMMITTED: Parameter = Parameter(c"committed", INT, None);
 const PAGE_COUNT: Parameter = Parameter(c"count", INT, Some(c"1000"));
 const TOP_COUNT: Parameter = Parameter(c"count", INT, Some(c"20"));
 const LOCAL: Parameter = Parameter(c"local", BOOL, Some(c"false"));
@@ -93,7 +104,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_ratelimit_top", inspect::top, [TOP_COUNT, ALL_NAMESPACES], ARRAY;
     c"ephpm_ratelimit_unblock", inspect::unblock, [CLIENT, ALL_NAMESPACES], INT;
     c"ephpm_kv_keys", inspect::keys, [PATTERN, LOCAL], ARRAY;
-    c"ephpm_kv_scan", inspect::scan, [CURSOR, PATTERN, PAGE_COUNT, LOCAL], ARRAY;
+    c"ephpm_kv_scan", inspect::scan, [CURSOR, PATTERN_OR_NULL, PAGE_COUNT, LOCAL], ARRAY;
     c"ephpm_kv_count_prefix", inspect::count_prefix, [PREFIX, LOCAL], INT;
     c"ephpm_kv_del_prefix", inspect::del_prefix, [PREFIX], INT;
     c"ephpm_kv_session_user", inspect::session_user, [USER], BOOL;
@@ -102,6 +113,20 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_degraded_reason", inspect::degraded_reason, [], STRING;
     c"ephpm_kv_hosts", inspect::hosts, [], ARRAY;
     c"ephpm_kv_usage", inspect::usage, [], ARRAY;
+    c"ephpm_kv_lock", locks::lock, [KEY, TTL, WAIT, HOLDERS, HOLDER], STRING | FALSE;
+    c"ephpm_kv_unlock", locks::unlock, [KEY, TOKEN], BOOL;
+    c"ephpm_kv_extend_lock", locks::extend, [KEY, TOKEN, TTL], BOOL;
+    c"ephpm_kv_incr_within", counters::incr_within, [KEY, BY, MIN, MAX, TTL_NONE], INT | FALSE;
+    c"ephpm_kv_drain", counters::drain, [PREFIX, COMMITTED], ARRAY | FALSE;
+    c"ephpm_kv_mget", strings::mget, [KEYS], ARRAY | FALSE;
+    c"ephpm_kv_mset", strings::mset, [VALUES, TTL_NONE], BOOL;
+    c"ephpm_kv_getdel", strings::getdel, [KEY], STRING | NULL;
+    c"ephpm_kv_getex", strings::getex, [KEY, TTL], STRING | NULL;
+    c"ephpm_kv_persist", strings::persist, [KEY], BOOL;
+    c"ephpm_kv_strlen", strings::strlen, [KEY], INT;
+    c"ephpm_kv_type", strings::type_of, [KEY], STRING;
+    c"ephpm_kv_set_if_eq", strings::set_if_eq, [KEY, EXPECTED_VALUE, VALUE, TTL_NONE], BOOL;
+    c"ephpm_kv_del_if_eq", strings::del_if_eq, [KEY, EXPECTED_VALUE], BOOL;
 };
 
 #[cfg(feature = "testing")]
@@ -198,7 +223,8 @@ functions! {
 
     /// `ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false`
     fn wait(args, result) {
-        let (key, [last, timeout_ms]) = args.key_and_two_ints()?;
+        let given = args.by_spec(c"Sll")?;
+        let (key, [last, timeout_ms]) = (given.key()?, [1, 2].map(|index| given.int(index).unwrap_or(0)));
         match host().wait(in_namespace(key), last.max(0) as u64, Duration::from_millis(timeout_ms.max(0) as u64)) {
             Ok(Some(state)) => {
                 let value = state.value.map_or(PhpValue::Null, PhpValue::Text);
@@ -402,7 +428,7 @@ fn node_ids(table: *mut HashTable) -> Parsed<Vec<String>> {
 }
 
 /// Returns the result of a conditional write to PHP. An unreachable owner gives `false` without a warning.
-fn decide(result: &mut Zval, key: &[u8], decided: Result<bool, Refusal>) {
+pub fn decide(result: &mut Zval, key: &[u8], decided: Result<bool, Refusal>) {
     match decided {
         Ok(done) => result.set_bool(done),
         Err(Refusal::NoOwner) => result.set_bool(false),
@@ -425,7 +451,7 @@ fn remaining(result: &mut Zval, key: &[u8], unit: fn(u64) -> u64) {
 
 /// Returns false and warns.
 #[cold]
-fn refuse(result: &mut Zval, key: &[u8], refusal: Refusal) {
+pub fn refuse(result: &mut Zval, key: &[u8], refusal: Refusal) {
     result.set_bool(false);
     warn(key, refusal);
 }

@@ -9,7 +9,7 @@ use kv_store::record::Key;
 use kv_store::segment::refusals::Refused;
 use kv_store::segment::samples::{FIELDS, Totals};
 
-use super::args::{Args, Parsed, Plain, check_key, in_namespace, key_error, value_error};
+use super::args::{Args, Parsed, in_namespace, key_error, value_error};
 use super::functions::functions;
 use super::handler::{emit, run, warn_without_key};
 use super::text::StackText;
@@ -21,27 +21,36 @@ use crate::bridge::{Cursor, HostReport, Scope, USER_LEN_MAX};
 functions! {
     /// `ephpm_kv_keys(string $pattern = "*", bool $local = false): array`
     fn keys(args, result) {
-        let Plain { texts: [pattern, _], flag, .. } = args.plain(c"|Sb", Plain { texts: [b"*"; 2], ..Plain::default() })?;
-        give(result, host().keys(part_of_key(1, pattern)?, scope(flag)), names);
+        let given = args.by_spec(c"|Sb")?;
+        give(result, host().keys(part_of_key(1, given.text(0).unwrap_or(b"*"))?, scope(given.flag(1))), names);
     }
 
-    /// `ephpm_kv_scan(string $cursor = "0", string $pattern = "*", int $count = 1000, bool $local = false): array`
+    /// `ephpm_kv_scan(string|int $cursor = "0", ?string $pattern = "*", int $count = 1000, bool $local = false): array`
     fn scan(args, result) {
-        let defaults = Plain { texts: [b"0", b"*"], int: 1_000, flag: false };
-        let Plain { texts: [text, pattern], int, flag } = args.plain(c"|SSlb", defaults)?;
+        // Parsing turns an integer into a string, or refuses it.
+        let number = args.int(0);
+        let given = args.by_spec(if number.is_some() { c"|lS!lb" } else { c"|SS!lb" })?;
+        let text = given.text(0).unwrap_or(b"0");
         let cursor = Cursor::parse(text);
-        if cursor.is_none() && text != b"0" {
+        if cursor.is_none() && text != b"0" || number.is_some_and(i64::is_negative) {
             return Err(value_error(1, ArgError(c"must be \"0\" or come from the previous page")));
         }
-        give(result, host().scan(part_of_key(2, pattern)?, cursor, count(3, int)?, scope(flag)), |(found, next)| {
-            List(vec![PhpValue::text(next.map_or("0".to_owned(), |next| next.to_string())), names(found)])
-        });
+        let (pattern, scope) = (part_of_key(2, given.text(1).unwrap_or(b"*"))?, scope(given.flag(3)));
+        let count = count(3, given.int(2).unwrap_or(1_000))?;
+        match number {
+            Some(number) => give(result, host().scan_by_number(pattern, number as u64, count, scope), |(found, next)| {
+                List(vec![Int(next), names(found)])
+            }),
+            None => give(result, host().scan(pattern, cursor, count, scope), |(found, next)| {
+                List(vec![PhpValue::text(next.map_or("0".to_owned(), |next| next.to_string())), names(found)])
+            }),
+        }
     }
 
     /// `ephpm_kv_count_prefix(string $prefix, bool $local = false): int`
     fn count_prefix(args, result) {
-        let Plain { texts: [prefix, _], flag, .. } = args.plain(c"S|b", Plain::default())?;
-        give(result, host().count_prefix(part_of_key(1, prefix)?, scope(flag)), Int);
+        let given = args.by_spec(c"S|b")?;
+        give(result, host().count_prefix(part_of_key(1, given.text(0).unwrap_or_default())?, scope(given.flag(1))), Int);
     }
 
     /// `ephpm_kv_del_prefix(string $prefix): int`
@@ -51,15 +60,16 @@ functions! {
 
     /// `ephpm_ratelimit_top(int $count = 20, bool $all_namespaces = false): array`
     fn top(args, result) {
-        let Plain { int, flag, .. } = args.plain(c"|lb", Plain { int: 20, ..Plain::default() })?;
-        let top = host().most_refused((!flag).then(ini::limit_namespace), count(1, int)? as usize);
+        let given = args.by_spec(c"|lb")?;
+        let count = count(1, given.int(0).unwrap_or(20))?;
+        let top = host().most_refused((!given.flag(1)).then(ini::limit_namespace), count as usize);
         give(result, top, |top| PhpValue::list(top, refused));
     }
 
     /// `ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int`
     fn unblock(args, result) {
-        let Plain { texts: [client, _], flag, .. } = args.plain(c"S|b", Plain::default())?;
-        give(result, host().unblock((!flag).then(ini::limit_namespace), check_key(client)?), Int);
+        let given = args.by_spec(c"S|b")?;
+        give(result, host().unblock((!given.flag(1)).then(ini::limit_namespace), given.key()?), Int);
     }
 
     /// `ephpm_kv_session_user(string $user): bool`
@@ -134,7 +144,7 @@ fn count(argument: u32, count: i64) -> Parsed<u32> {
 }
 
 fn user(args: Args<'_>) -> Parsed<&[u8]> {
-    let [user, _] = args.plain(c"S", Plain::default())?.texts;
+    let user = args.by_spec(c"S")?.text(0).unwrap_or_default();
     if (1..=USER_LEN_MAX).contains(&user.len()) {
         Ok(user)
     } else {

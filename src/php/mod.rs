@@ -7,6 +7,7 @@
 
 mod arg_info;
 mod args;
+mod counters;
 mod ffi;
 mod functions;
 mod handler;
@@ -15,9 +16,11 @@ mod ini;
 mod ini_entries;
 mod inspect;
 mod limit;
+mod locks;
 mod multi;
 mod request_limits;
 mod session;
+mod strings;
 mod text;
 mod ttl;
 mod unlimited_server;

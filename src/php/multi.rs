@@ -64,11 +64,7 @@ impl ArrayElement<'_> {
 
     /// Returns the delta. Throws if the key or the delta is invalid.
     fn check(&self) -> Parsed<i64> {
-        if let Some(fault) = self.with_name(key_error) {
-            // SAFETY: called from within a function call; the format takes one C string.
-            unsafe { ffi::zend_argument_value_error(1, c"keys %s".as_ptr(), fault.0.as_ptr()) };
-            return Err(Thrown);
-        }
+        self.with_name(check_name)?;
         let delta = self.value.dereference();
         delta.long().ok_or_else(|| {
             let key = self.with_name(|name| StackText::<512>::new(format_args!("{}", Shown(name))));
@@ -93,6 +89,14 @@ impl ArrayElement<'_> {
             }
         }
     }
+}
+
+/// Throws unless `name`, from the array in the first argument, is a valid key.
+pub(super) fn check_name(name: &[u8]) -> Parsed<()> {
+    let Some(fault) = key_error(name) else { return Ok(()) };
+    // SAFETY: called from within a function call; the format takes one C string.
+    unsafe { ffi::zend_argument_value_error(1, c"keys %s".as_ptr(), fault.0.as_ptr()) };
+    Err(Thrown)
 }
 
 /// Calls `body` with every element until it fails. The table is an argument of the running call.

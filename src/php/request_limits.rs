@@ -321,7 +321,7 @@ impl HttpAnswer {
         let refused = answer.and_then(|answer| answer.refused);
         let headers = answer.into_iter().flat_map(Self::lines).filter_map(|line| {
             let (name, value) = str::from_utf8(line).ok()?.split_once(": ")?;
-            Some((name.to_owned(), PhpValue::text(value)))
+            Some((name.into(), PhpValue::text(value)))
         });
         PhpValue::Map(vec![
             ("status", refused.map_or(PhpValue::Null, |status| PhpValue::Int(status.into()))),

@@ -10,7 +10,8 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         &[
             &["health", "lease"],
             &["busy", "caller", "inspect", "peers"],
-            &["direct", "replicator", "session"],
+            &["direct", "drain"],
+            &["replicator", "session"],
             &["router", "hinted_handoff"],
             &["ownership"],
             &["node"],
@@ -20,7 +21,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/store/src",
         &[
-            &["clock", "error", "kind", "placement", "ratelimit", "reason"],
+            &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason"],
             &["log_throttle", "metrics", "record"],
             &["config"],
             &["segment"],

@@ -7,6 +7,7 @@
 mod busy;
 pub mod caller;
 pub mod direct;
+pub mod drain;
 mod health;
 mod hinted_handoff;
 pub mod inspect;

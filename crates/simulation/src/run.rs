@@ -25,6 +25,7 @@ use super::trace::Trace;
 use super::visitors::Visitor;
 
 mod allowance;
+mod bounds;
 mod deploys;
 mod restarts;
 mod scenes;

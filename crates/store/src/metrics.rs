@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::kind::Kind;
+use crate::outcomes::CallOutcome;
 use crate::ratelimit::Policy;
 use crate::reason::Reason;
 
@@ -174,6 +175,8 @@ pub struct Gauges {
     pub lost_keys: u64,
     /// How often this host was ejected.
     pub ejections: u64,
+    /// By [`CallOutcome`].
+    pub outcomes: [u64; CallOutcome::LABELS.len()],
     /// By policy: the allowed and the rejected hits.
     pub decisions: [[u64; 2]; Policy::ALL.len()],
     /// Live members in the view.
@@ -265,6 +268,10 @@ impl Metrics {
         let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"last_copy\"}} {}", gauges.lost_keys);
         header(&mut out, "ephpm_kv_ejections_total", "counter", "Times that this host was ejected.");
         let _ = writeln!(out, "ephpm_kv_ejections_total {}", gauges.ejections);
+        header(&mut out, "ephpm_kv_outcomes_total", "counter", "How calls have ended.");
+        for (count, (of, outcome)) in gauges.outcomes.iter().zip(CallOutcome::LABELS) {
+            let _ = writeln!(out, "ephpm_kv_outcomes_total{{of=\"{of}\",outcome=\"{outcome}\"}} {count}");
+        }
         header(&mut out, "ephpm_kv_dropped_total", "counter", "Work that a full queue has dropped.");
         for (count, what) in gauges.dropped.iter().zip(Dropped::ALL) {
             let _ = writeln!(out, "ephpm_kv_dropped_total{{what=\"{}\"}} {count}", what.label());

@@ -21,6 +21,9 @@ pub const LIMIT_PREFIX: u8 = 0;
 /// The part of a PHP session's keys before the session id.
 pub const SESSION_PREFIX: &[u8] = b"session:{";
 
+/// How the name of a semaphore's place begins. Its tag gives all places one owner.
+const PLACE_PREFIX: &[u8] = b"place:{";
+
 /// The part after the session id, in the key that names the session's user.
 pub const SESSION_USER_END: &[u8] = b"}:user";
 
@@ -40,6 +43,19 @@ impl Key<'_> {
     /// Whether this is the key of a rate limit.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_PREFIX)
+    }
+
+    /// The key of a place of the semaphore with this key. The first place, 0, is this key itself.
+    pub fn place(&self, place: u32) -> KeyBuf {
+        let name = [PLACE_PREFIX, self.name, format!("}}:{place}").as_bytes()].concat();
+        KeyBuf::new(if place == 0 { *self } else { Key { name: &name, ..*self } })
+    }
+
+    /// The semaphore that has this key as a further [place](Self::place).
+    #[inline]
+    pub fn semaphore(&self) -> Option<Self> {
+        let rest = self.name.strip_prefix(PLACE_PREFIX)?;
+        Some(Self { name: &rest[..rest.iter().rposition(|byte| *byte == b'}')?], ..*self })
     }
 
     /// Whether this is the data of a PHP session.
@@ -153,6 +169,15 @@ pub enum Body {
 }
 
 impl Body {
+    /// About so many bytes does it take in a message.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Counter(shares) | Self::Tombstone(shares) => shares.len() * 40,
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Placeholder { .. } => 0,
+        }
+    }
+
     /// The kind of a state that names none.
     pub fn usual_kind(&self) -> Kind {
         match self {

@@ -1,10 +1,14 @@
 //! The calls of a script: keys, limits, sessions and waits. Start with `ops`.
 
 pub(super) mod backlog;
+pub(super) mod drain;
 pub(super) mod held_locks;
 pub(super) mod limit;
+pub(super) mod locks;
 pub(super) mod ops;
 pub(super) mod session;
 pub(super) mod session_user;
+pub(super) mod several;
 pub(super) mod thread_stats;
+pub(super) mod values;
 pub(super) mod wait;

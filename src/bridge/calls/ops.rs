@@ -1,6 +1,8 @@
 //! The operations of a PHP thread. Each runs inline, at the owner or in the node; [`kv_node::caller`] decides where.
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
 use kv_store::kind::Kind;
 use kv_store::metrics::{Lost, OpKind, Path};
+use kv_store::outcomes::CallOutcome;
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, State};
@@ -63,6 +66,44 @@ impl Host {
     #[inline(always)]
     pub fn incr_async(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<(), Refusal> {
         self.access()?.incr(key, by, ttl_ms, true).map(drop)
+    }
+
+    /// Adds `by` if the result is within `bounds`, and returns that result. Without an owner: [`Refusal::NoOwner`].
+    pub fn incr_within(
+        &self,
+        key: Key<'_>,
+        by: i64,
+        bounds: RangeInclusive<i64>,
+        ttl_ms: Option<u64>,
+    ) -> Result<Option<i64>, Refusal> {
+        let counted = match self.call(key, Op::IncrWithin { by, bounds, ttl_ms }) {
+            Outcome::Done(_) => Ok(None),
+            outcome => outcome.into_int().map(Some),
+        };
+        self.count(match counted {
+            Ok(Some(_)) => CallOutcome::WithinBounds,
+            Ok(None) => CallOutcome::OutOfBounds,
+            Err(_) => CallOutcome::BoundsUndecided,
+        });
+        counted.inspect_err(|refusal| self.flag_undecided(*refusal))
+    }
+
+    /// Adds to `ephpm_kv_outcomes_total`.
+    pub fn count(&self, outcome: CallOutcome) {
+        if let Ok(access) = self.current() {
+            access.segment.annex().outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes the last call degraded, so that its script can tell `refusal` from a decided `false`.
+    pub(super) fn flag_undecided(&self, refusal: Refusal) {
+        if !matches!(refusal, Refusal::NotAnInteger | Refusal::Overflow)
+            && !thread_stats::set_degraded(true)
+            && let Ok(access) = self.current()
+        {
+            let reason = if refusal == Refusal::MemoryFull { Reason::MemoryFull } else { Reason::NoNode };
+            thread_stats::record_why(&access.segment, Why { reason, member: None });
+        }
     }
 
     /// Replaces the value.
@@ -347,26 +388,9 @@ impl SegmentAccess {
         holds_lease
     }
 
-    /// Reads as [`Host::get`] does, and returns the whole state. It is a placeholder if no reachable host has the bytes.
-    pub(crate) fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
-        if let ReadRoute::Here { holds_lease } = self.route_read(key)
-            && !self.must_ask_owner(key, false)
-        {
-            let state = self.store.state(key)?;
-            let is_whole = !matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
-            if is_whole || !self.can_ask() {
-                self.store.count_read(key);
-                self.record(Some(key), OpKind::Get, holds_lease && is_whole);
-                return Ok(state);
-            }
-        }
-        let reply = self.ask(key, Op::Get { bytes: true });
-        if reply.state.is_none() && reply.degraded { self.store.state(key) } else { Ok(reply.state) }
-    }
-
     /// Where a read of `key` runs.
     #[inline]
-    fn route_read(&self, key: Key<'_>) -> ReadRoute {
+    pub(super) fn route_read(&self, key: Key<'_>) -> ReadRoute {
         if !self.clustered {
             return ReadRoute::Here { holds_lease: !self.is_orphan() };
         }
@@ -392,7 +416,7 @@ impl SegmentAccess {
 
     /// Whether a read must go to another host although this host has a copy.
     #[inline]
-    fn must_ask_owner(&self, key: Key<'_>, fresh: bool) -> bool {
+    pub(super) fn must_ask_owner(&self, key: Key<'_>, fresh: bool) -> bool {
         self.clustered && (fresh || self.holds_lock()) && self.route(key) == Route::Node
     }
 

@@ -11,6 +11,7 @@ use kv_store::record::{Body, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Store, Value};
 
+use crate::bridge::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::transport::direct::run_blocking;
 
@@ -108,7 +109,7 @@ impl SessionHost for BlockingCalls<'_> {
     }
 
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
-        self.access.get_state(key)
+        self.access.state(key, Read::VALUE)
     }
 
     async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {

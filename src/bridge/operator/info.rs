@@ -182,6 +182,7 @@ impl Host {
             lost_keys: access.segment.annex().lost_keys.load(Ordering::Relaxed),
             decisions: Policy::ALL
                 .map(|it| access.segment.decisions(it).each_ref().map(|count| count.load(Ordering::Relaxed))),
+            outcomes: access.segment.annex().outcomes.each_ref().map(|count| count.load(Ordering::Relaxed)),
             ejections: access.segment.annex().ejections.load(Ordering::Relaxed),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),

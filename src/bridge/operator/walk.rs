@@ -10,6 +10,7 @@ use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::record::Key;
 use kv_store::segment::table::{Owner, SLOTS};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::bridge::host::{Host, SegmentAccess};
 
@@ -19,6 +20,9 @@ const PAGE_KEYS: u32 = 1_000;
 const DELETE_KEYS: u32 = 32;
 /// How often a whole walk may start again because slots have moved. Then it uses this host's copies.
 const RESTARTS_MAX: u32 = 3;
+
+/// The bits of an integer cursor that number the group of buckets.
+const GROUP_BITS: u32 = 28;
 
 /// Where a walk looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +46,11 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// The cursor in 63 bits, not 0: a group of buckets, and a hash of the rest.
+    fn number(self) -> u64 {
+        (xxh3_64_with_seed(&self.origin.to_le_bytes(), self.owners) >> 29 | 1) << GROUP_BITS | self.position >> 32
+    }
+
     /// Parses the output of `Display`.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut words = str::from_utf8(text).ok()?.splitn(3, '.').map(|word| u64::from_str_radix(word, 16).ok());
@@ -63,7 +72,12 @@ pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection, action: Acti
         owned: false,
         position: 0,
         keys_max: PAGE_KEYS,
+        whole_groups: false,
     }
+}
+
+fn listing(pattern: Key<'_>) -> PageQuery {
+    query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List)
 }
 
 impl Host {
@@ -76,23 +90,31 @@ impl Host {
         keys_max: u32,
         scope: Scope,
     ) -> Result<(Vec<Found>, Option<Cursor>), Refusal> {
-        let access = self.access()?;
-        let query = PageQuery {
-            keys_max,
-            ..query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List)
-        };
-        let cursor = cursor.unwrap_or_else(|| access.start(scope));
-        let walked = access.page(&query, cursor)?;
-        access.record_walk(cursor, scope);
-        Ok(walked.map_or_else(|| (Vec::new(), Some(access.restart(cursor, scope))), |(page, next)| (page.found, next)))
+        self.access()?.next_page(&PageQuery { keys_max, ..listing(pattern) }, cursor, scope)
+    }
+
+    /// Like [`Self::scan`], with integer cursors that begin and end with 0. A page may have more than `keys_max` keys.
+    pub fn scan_by_number(
+        &self,
+        pattern: Key<'_>,
+        number: u64,
+        keys_max: u32,
+        scope: Scope,
+    ) -> Result<(Vec<Found>, u64), Refusal> {
+        let (access, position) = (self.access()?, (number % (1 << GROUP_BITS)) << 32);
+        let origins = access.segment.table().members.iter().map(|member| member.origin.load(Ordering::Relaxed));
+        let origins = std::iter::once(access.segment.origin()).chain(origins);
+        let with =
+            |owners| origins.clone().map(|origin| Cursor { origin, position, owners }).find(|it| it.number() == number);
+        let cursor = with(0).or_else(|| with(access.owners()?));
+        let (found, next) =
+            access.next_page(&PageQuery { keys_max, whole_groups: true, ..listing(pattern) }, cursor, scope)?;
+        Ok((found, next.map_or(0, Cursor::number)))
     }
 
     /// All keys that match `pattern`.
     pub fn keys(&self, pattern: Key<'_>, scope: Scope) -> Result<Vec<Found>, Refusal> {
-        Ok(self
-            .access()?
-            .walk(&query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List), scope)?
-            .found)
+        Ok(self.access()?.walk(&listing(pattern), scope)?.found)
     }
 
     /// The number of keys with this prefix.
@@ -141,6 +163,19 @@ impl Host {
 }
 
 impl SegmentAccess {
+    /// The keys at `cursor` (`None`: the start), and the next cursor. That is a new start if the walk cannot go on.
+    pub(crate) fn next_page(
+        &self,
+        query: &PageQuery,
+        cursor: Option<Cursor>,
+        scope: Scope,
+    ) -> Result<(Vec<Found>, Option<Cursor>), Refusal> {
+        let cursor = cursor.unwrap_or_else(|| self.start(scope));
+        let walked = self.page(query, cursor)?;
+        self.record_walk(cursor, scope);
+        Ok(walked.map_or_else(|| (Vec::new(), Some(self.restart(cursor, scope))), |(page, next)| (page.found, next)))
+    }
+
     /// All pages as one.
     pub(crate) fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
         let (mut cursor, mut all, mut restarts) = (self.start(scope), Page::default(), 0);

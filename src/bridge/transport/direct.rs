@@ -85,6 +85,7 @@ impl SegmentAccess {
             let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
             return self.with_connection(
                 owner.filter(|_| direct::is_possible(&self.store, call))?,
+                false,
                 begun,
                 deadline,
                 |connection, cell| self.count_on(connection, cell, call, deadline),
@@ -118,26 +119,33 @@ impl SegmentAccess {
             Target::Owner(index) => index,
             Target::Witness(index) => return self.decide_with(index, direct, begun, deadline),
         };
-        let asked = self.with_connection(index, begun, deadline, |OwnerConnection { blocking, owner, .. }, _| {
-            if blocking.version() < DIRECT_SINCE {
-                return None;
-            }
-            let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
-            let send = |request| {
-                blocking.stamp_next();
-                let response = blocking.call(&request, until);
-                match response {
-                    Ok(Response::Direct(_)) => {
-                        self.segment.table().member(owner.index).note_answer();
-                        self.segment.metrics().remote(blocking.latency().as_micros() as u64);
-                    }
-                    Err(Unknown(_)) => blocking.give_up(),
-                    _ => {}
+        let has_several_keys = direct.calls.len() > 1 && !direct.calls.iter().any(|call| call.op.is_conditional());
+        let asked = self.with_connection(
+            index,
+            has_several_keys,
+            begun,
+            deadline,
+            |OwnerConnection { blocking, owner, .. }, _| {
+                if blocking.version() < DIRECT_SINCE {
+                    return None;
                 }
-                std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
-            };
-            Some(run_blocking(direct::ask(&self.store, owner, DirectCalls { within_ms, ..direct }, send)))
-        });
+                let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
+                let send = |request| {
+                    blocking.stamp_next();
+                    let response = blocking.call(&request, until);
+                    match response {
+                        Ok(Response::Direct(_)) => {
+                            self.segment.table().member(owner.index).note_answer();
+                            self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+                        }
+                        Err(Unknown(_)) => blocking.give_up(),
+                        _ => {}
+                    }
+                    std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
+                };
+                Some(run_blocking(direct::ask(&self.store, owner, DirectCalls { within_ms, ..direct }, send)))
+            },
+        );
         asked.unwrap_or(Err(Detour::Node))
     }
 
@@ -150,22 +158,25 @@ impl SegmentAccess {
         deadline: Instant,
     ) -> Result<Vec<Reply>, Detour> {
         let patience = Duration::from_millis(self.config.timeout_ms) / PART_FOR_WITNESS;
-        let decided = self.with_connection(index, begun, deadline, |OwnerConnection { blocking, owner, .. }, _| {
-            let send = |request| {
-                std::future::ready(match request {
-                    Request::Witness(..) => blocking.call(&request, Instant::now() + patience),
-                    _ => self.socket.ask(&request, deadline),
-                })
-            };
-            Some(run_blocking(direct::decide(&self.store, owner, direct, send)))
-        });
+        let decided =
+            self.with_connection(index, false, begun, deadline, |OwnerConnection { blocking, owner, .. }, _| {
+                let send = |request| {
+                    std::future::ready(match request {
+                        Request::Witness(..) => blocking.call(&request, Instant::now() + patience),
+                        _ => self.socket.ask(&request, deadline),
+                    })
+                };
+                Some(run_blocking(direct::decide(&self.store, owner, direct, send)))
+            });
         decided.unwrap_or(Err(Detour::Node))
     }
 
-    /// Runs `ask` with this thread's connection to the member at `index`. `None`: the calls must go through the node.
+    /// Runs `ask` with this thread's connection to the member at `index`. If one `is_due`, the thread connects at
+    /// its first call. `None`: the calls must go through the node.
     fn with_connection<T>(
         &self,
         index: u16,
+        is_due: bool,
         begun: Instant,
         deadline: Instant,
         ask: impl FnOnce(&mut OwnerConnection, Option<&CellGuard<'_>>) -> Option<T>,
@@ -179,6 +190,9 @@ impl SegmentAccess {
             .try_with(|links| {
                 let mut links = links.try_borrow_mut().ok()?;
                 let link = DirectLinks::link(&mut links, self.segment.origin(), index, table);
+                if is_due {
+                    link.calls = link.calls.max(CALLS_FIRST);
+                }
                 let connection = self.connection(link, index, begun, deadline)?;
                 // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
                 let cell = self.segment.calls().enter(connection.cell);

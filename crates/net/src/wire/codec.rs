@@ -72,6 +72,7 @@ mod kind {
     pub const ALLOWANCE: u8 = 0x2c;
     pub const RECALL: u8 = 0x2d;
     pub const WITNESS: u8 = 0x2e;
+    pub const INCR_WITHIN: u8 = 0x2f;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -225,6 +226,11 @@ fn encode_call(id: u64, Call { key, op }: &Call, out: &mut BytesMut) {
             put_ttl_and_kind(out, *ttl_ms, *kind);
             put_blob(out, value);
         }),
+        Op::IncrWithin { by, bounds, ttl_ms } => encode_frame(kind::INCR_WITHIN, id, out, |out| {
+            put_key(out, key);
+            [by, bounds.start(), bounds.end()].into_iter().for_each(|number| out.put_i64_le(*number));
+            put_ttl(out, *ttl_ms);
+        }),
         Op::Append { value } => encode_frame(kind::APPEND, id, out, |out| {
             put_key(out, key);
             put_blob(out, value);
@@ -283,6 +289,9 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
             let (ttl_ms, kind) = r.ttl_and_kind()?;
             Op::SetNx { value: r.blob()?, ttl_ms, kind }
         }),
+        kind::INCR_WITHIN => {
+            call(r.key()?, Op::IncrWithin { by: r.i64()?, bounds: r.i64()?..=r.i64()?, ttl_ms: r.option(Reader::ttl)? })
+        }
         kind::APPEND => call(r.key()?, Op::Append { value: r.blob()? }),
         kind::CAS => call(r.key()?, {
             let (ttl_ms, kind) = r.ttl_and_kind()?;

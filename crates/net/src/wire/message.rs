@@ -36,6 +36,11 @@ impl Call {
         matches!(self.op, Op::SetNx { .. } | Op::Cas { expected: None, .. } | Op::Cas { new: None, .. })
     }
 
+    /// Whether it releases a session lock. Such a call is retried, not undone.
+    pub fn unlocks_session(&self) -> bool {
+        matches!(self.op, Op::Cas { new: None, .. }) && self.key.as_key().is_session_lock()
+    }
+
     /// Whether it waits for a slow owner, because its caller takes a refusal for "taken". The session handler does not:
     /// it tells the two apart, and retries by itself.
     pub fn waits_for_slow_owner(&self) -> bool {
@@ -59,7 +64,7 @@ pub struct Reply {
 /// `true`. None is an increment or a hit, and at most one is conditional.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectCalls {
-    /// 1 to [`Self::CALLS_MAX`] calls.
+    /// 1 to [`Self::CALLS_MAX`] calls. If one is conditional, all are of one slot.
     pub calls: Vec<Call>,
     /// How long the caller waits, in milliseconds. After that its host may have sent later writes.
     pub within_ms: u32,
@@ -70,8 +75,11 @@ pub struct DirectCalls {
 }
 
 impl DirectCalls {
-    /// Most calls in one request: a session and its lock.
-    pub const CALLS_MAX: usize = 2;
+    /// Most calls in one request.
+    pub const CALLS_MAX: usize = 1_024;
+
+    /// A request or its replies end with the call that brings them to so many bytes.
+    pub const BYTES_MAX: usize = 512 << 10;
 
     /// Calls that read nothing, and whose host may count for the quorum. The sender sets the time.
     pub fn new(calls: Vec<Call>) -> Self {

@@ -24,6 +24,10 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
     }
     let mut request = request.clone();
     match &mut request {
+        // Such a peer applies no bounded increment. Its pong is no reply to a call, so the call is refused.
+        Request::Call(call) | Request::Undo(_, call) if matches!(call.op, Op::IncrWithin { .. }) => {
+            request = Request::Ping
+        }
         Request::Call(call) | Request::Undo(_, call) => {
             call.op.drop_allowance();
             if let Op::Incr { kind, .. } | Op::Set { kind, .. } | Op::SetNx { kind, .. } | Op::Cas { kind, .. } =

@@ -77,6 +77,7 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
         Op::Limit { .. } if call.op.has_allowance() => return fits(0) && !store.is_buffered(key),
         Op::Incr { .. } | Op::Limit { .. } => return fits(0),
         Op::LimitAll(_) => return !store.is_buffered(key),
+        Op::IncrWithin { .. } => fits(2 * size_of::<i64>()),
         Op::SetNx { value, .. } => fits(value.len()),
         Op::Cas { expected, new, .. } => fits(expected.iter().chain(new).map(Bytes::len).sum()),
         // Only the node can keep the bytes that the placeholder of a longer value replaces.

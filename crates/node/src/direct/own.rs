@@ -13,7 +13,6 @@ use kv_store::store::{Outcome, Store, WriteRole};
 
 use super::{Callee, Detour, LockChange, withdraw};
 use crate::caller::still_holds_lease;
-use crate::router::is_unlock;
 
 /// A thread waits one part in this many of `ephpm_kv.timeout_ms` for the witness. Then its node asks all members.
 pub const PART_FOR_WITNESS: u32 = 4;
@@ -68,7 +67,7 @@ async fn apply_and_confirm<F: Future<Output = CallResult<Response>>>(
     let is_owner = still_holds_lease(segment.table(), slot, WriteRole::Owner { term }, store.clock().now_ms());
     let has_witness = segment.annex().witness.get() == Some(witness.index);
     let has_changed = replies.get(at).is_some_and(|reply| reply.outcome == Outcome::Done(true));
-    if !has_changed || is_unlock(call) && (!is_owner || direct.confirmation == Confirmation::OwnerAlone) {
+    if !has_changed || call.unlocks_session() && (!is_owner || direct.confirmation == Confirmation::OwnerAlone) {
         return is_owner.then_some(replies);
     }
     let copies = direct.calls[..=at].iter().map(|call| copy_of(store, call)).collect::<Option<Vec<KeyState>>>();

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END};
-use kv_store::store::{Store, Ttl, Value, WriteRole};
+use kv_store::store::{Store, Ttl, Value, Walk, WriteRole};
 use serde::{Deserialize, Serialize};
 
 use super::client::Client;
@@ -54,6 +54,8 @@ pub struct PageQuery {
     pub position: u64,
     /// The page ends after so many keys.
     pub keys_max: u32,
+    /// It may have more, so that the lower half of the next position is 0.
+    pub whole_groups: bool,
 }
 
 /// A listed key.
@@ -122,23 +124,28 @@ fn walk(
     select: impl for<'k> Fn(Key<'k>, &mut usize) -> Option<Cow<'k, [u8]>>,
 ) -> Result<Page, Refusal> {
     let (mut found, mut count) = (Vec::new(), 0);
-    let next = store.walk_keys(query.position, BUDGET, false, |entry| {
-        let (key, mut work) = (entry.key, entry.key.name.len() / 8);
-        // For a few bytes, these loops are several times faster than a call of memcmp.
-        let is_candidate = key.name.iter().take(prefix.len()).eq(prefix)
-            && query.namespace.as_ref().is_none_or(|it| it.iter().eq(key.namespace));
-        if !is_candidate || query.owned && !store.segment().table().owns(placement::slot(key.name)) {
-            return work / 8;
-        }
-        if let Some(name) = select(key, &mut work) {
-            count += 1;
-            if query.action != Action::Count {
-                let namespace = if query.namespace.is_none() { key.namespace.to_vec() } else { Vec::new() };
-                found.push(Found { namespace, name: name.into_owned(), value: Vec::new() });
+    let next = store.walk_keys(
+        query.position,
+        BUDGET,
+        Walk { measures: false, whole_groups: query.whole_groups },
+        |entry| {
+            let (key, mut work) = (entry.key, entry.key.name.len() / 8);
+            // For a few bytes, these loops are several times faster than a call of memcmp.
+            let is_candidate = key.name.iter().take(prefix.len()).eq(prefix)
+                && query.namespace.as_ref().is_none_or(|it| it.iter().eq(key.namespace));
+            if !is_candidate || query.owned && !store.segment().table().owns(placement::slot(key.name)) {
+                return work / 8;
             }
-        }
-        if found.len() >= query.keys_max as usize { BUDGET } else { work }
-    })?;
+            if let Some(name) = select(key, &mut work) {
+                count += 1;
+                if query.action != Action::Count {
+                    let namespace = if query.namespace.is_none() { key.namespace.to_vec() } else { Vec::new() };
+                    found.push(Found { namespace, name: name.into_owned(), value: Vec::new() });
+                }
+            }
+            if found.len() >= query.keys_max as usize { BUDGET } else { work }
+        },
+    )?;
     Ok(Page { found, count, next })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_store::error::Refusal;
 use kv_store::record::{LIMIT_PREFIX, SESSION_PREFIX};
-use kv_store::store::Store;
+use kv_store::store::{Store, Walk};
 
 /// Further prefixes count as the empty one.
 const GROUPS_MAX: usize = 2_000;
@@ -25,7 +25,7 @@ pub struct Group {
 /// The groups of this host's live entries, largest first. Errors: Busy, Damaged.
 pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
     let (mut groups, mut name) = (BTreeMap::<Vec<u8>, Group>::new(), Vec::new());
-    store.walk_keys(0, usize::MAX, true, |entry| {
+    store.walk_keys(0, usize::MAX, Walk { measures: true, whole_groups: false }, |entry| {
         let key = entry.key;
         let kind = match () {
             () if key.is_limit() => "limits",

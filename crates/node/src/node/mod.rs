@@ -179,7 +179,7 @@ impl Node {
             None => match request_in(message) {
                 Some(Request::Receipt(receipt)) => self.router.adopt_receipt(receipt),
                 Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
-                Some(Request::Call(unlock)) => self.router.release_session_lock(&unlock),
+                Some(Request::Call(unlock)) => self.router.give_up_lock(&unlock),
                 _ => tracing::error!("cannot decode a message from a PHP process"),
             },
         });

@@ -596,12 +596,7 @@ pub fn ranges_of(slots: &[u16]) -> Vec<SlotRange> {
 
 /// The approximate size of a copy on the wire, in bytes.
 pub fn weight(copy: &KeyState) -> usize {
-    let body = match &copy.state.body {
-        Body::Bytes(bytes) => bytes.len(),
-        Body::Placeholder { .. } => 0,
-        Body::Counter(shares) | Body::Tombstone(shares) => shares.len() * 40,
-    };
-    copy.key.as_bytes().len() + body + 64
+    copy.key.as_bytes().len() + copy.state.body.size() + 64
 }
 
 #[cfg(test)]

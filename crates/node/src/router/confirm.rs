@@ -1,4 +1,4 @@
-//! Confirms conditional operations (`setnx`, `cas`, `append`), which must have one outcome in the whole cluster.
+//! Confirms conditional operations (`setnx`, `cas`, `append`, `incr_within`), which must have one outcome in the whole cluster.
 //!
 //! At the start of a partition, an owner may apply one and be replaced before another host has the change. So the reply
 //! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
@@ -11,9 +11,9 @@ use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{RequestId, WriteId};
 use kv_store::segment::table::Owner;
-use kv_store::store::Outcome;
+use kv_store::store::{Op, Outcome};
 
-use super::{NEIGHBOURS_MAX, Router, is_unlock};
+use super::{NEIGHBOURS_MAX, Router};
 
 /// The state from just before a conditional operation is applied.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ impl Router {
 
     /// Queues the receipt for the members, and returns it. Call it right after applying, so that no batch with the change leaves first.
     pub(super) fn issue_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) -> Option<Receipt> {
-        if !changes(outcome) || is_unlock(call) {
+        if !changes(outcome) || call.unlocks_session() {
             return None;
         }
         let key = call.key.as_key();
@@ -46,6 +46,10 @@ impl Router {
         let receipt = Receipt { after, ..begun.receipt };
         if receipt.after == WriteId::default() {
             return None;
+        }
+        if let (Op::IncrWithin { .. }, Outcome::Values(values)) = (&call.op, outcome) {
+            self.note_counted(receipt, values.first()?.ok()?);
+            return Some(receipt);
         }
         self.keep_receipt(receipt, true);
         // The holder's node deletes a session lock that its request did not get.

@@ -9,8 +9,8 @@ use kv_store::placement;
 use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State};
 use kv_store::store::{Op, Outcome};
 
+use super::Router;
 use super::confirm::{Begun, changes};
-use super::{Router, is_unlock};
 use crate::direct::apply_as_owner;
 
 /// A conditional call that is applied, and needs the acknowledgements of nodes.
@@ -23,22 +23,27 @@ pub struct Unconfirmed {
 }
 
 impl Router {
-    /// Applies the calls of another host's PHP process. Unless this host owns their slot under the lease, the answer is
+    /// Applies the calls of another host's PHP process. Unless this host owns their slots under the lease, the answer is
     /// `NotOwner`, and the caller's node decides them.
     pub fn serve_direct(&self, peer: &Peer, id: u64, direct: DirectCalls) -> (Response, Option<Unconfirmed>) {
         let DirectCalls { calls, reads_unless, confirmation, .. } = direct;
-        let slot = placement::slot(calls[0].key.as_key().name);
-        let (term, request) = (self.peers.table().term(slot), RequestId { stream: peer.stream, id });
+        let slot_of = |call: &Call| placement::slot(call.key.as_key().name);
+        let term_of = |call: &Call| self.peers.table().term(slot_of(call));
+        let (is_conditional, request) =
+            (calls.iter().any(|call| call.op.is_conditional()), RequestId { stream: peer.stream, id });
         let needs_node = |call: &Call| {
-            placement::slot(call.key.as_key().name) != slot
+            is_conditional && slot_of(call) != slot_of(&calls[0])
+                || !self.still_holds_lease(slot_of(call), term_of(call))
                 || self.lacks_bytes(call)
                 || self.store.resets_allowances(call.key.as_key(), &call.op)
         };
-        if !self.still_holds_lease(slot, term) || calls.iter().any(needs_node) {
-            return (Response::NotOwner { owner: None, term }, None);
+        if calls.iter().any(needs_node) {
+            return (Response::NotOwner { owner: None, term: term_of(&calls[0]) }, None);
         }
         let (mut answer, mut unconfirmed) = (DirectReplies { replies: Vec::new(), to_witness: None }, None);
+        let mut bytes = 0;
         for (at, call) in calls.iter().enumerate() {
+            let term = term_of(call);
             let begun = call.op.is_conditional().then(|| self.begin(request, call, term)).transpose();
             let (mut reply, begun) =
                 begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(peer, call, term), begun));
@@ -49,7 +54,7 @@ impl Router {
                     && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
                 answer.to_witness = has_witness.then(|| receipt.unwrap_or(Receipt::of(request, None)));
                 let view = self.peers.view();
-                let is_confirmed = confirmation == Confirmation::OwnerAlone && is_unlock(call)
+                let is_confirmed = confirmation == Confirmation::OwnerAlone && call.unlocks_session()
                     || has_witness && view.voters.is_quorum(|voter| view.is_me(voter) || voter == peer.node_id);
                 unconfirmed = (!is_confirmed).then(|| Unconfirmed {
                     call: call.clone(),
@@ -64,7 +69,9 @@ impl Router {
                 call.key.as_key(),
                 reply.state.as_ref().and_then(State::byte_len),
             );
-            let goes_on = reply.outcome == Outcome::Done(true);
+            bytes += reply.state.as_ref().map_or(0, |state| state.body.size());
+            let is_read = matches!(call.op, Op::Get { .. });
+            let goes_on = (is_read || reply.outcome == Outcome::Done(true)) && bytes < DirectCalls::BYTES_MAX;
             answer.replies.push((reply, keeps));
             if !goes_on {
                 break;

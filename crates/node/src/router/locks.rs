@@ -185,9 +185,15 @@ impl Router {
 
     /// Schedules the session lock of `call` for deletion. The request treats the call as failed and continues without
     /// it.
-    pub fn release_session_lock(&self, call: &Call) {
-        let lock = self.requested_lock(call).map(|(lock, _)| lock).or_else(|| self.released_lock(call));
-        if let Some(lock) = lock.filter(|_| call.key.as_key().is_session_lock()) {
+    pub(super) fn release_session_lock(&self, call: &Call) {
+        if call.key.as_key().is_session_lock() {
+            self.give_up_lock(call);
+        }
+    }
+
+    /// Schedules the lock that `call` takes or releases for deletion.
+    pub fn give_up_lock(&self, call: &Call) {
+        if let Some(lock) = self.requested_lock(call).map(|(lock, _)| lock).or_else(|| self.released_lock(call)) {
             self.locks.release(&lock);
             self.locks.orphan(lock);
         }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::{Call, Keeps, Reply, Request, Response};
 use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -28,10 +29,9 @@ use kv_store::metrics::Lost;
 use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId};
 use kv_store::segment::table::Owner;
-use kv_store::store::{Op, Outcome, Store, WriteRole};
+use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-pub use undo::is_unlock;
 
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
@@ -178,7 +178,7 @@ impl Router {
             }
         };
         self.note_lock(&call, &reply);
-        if let Some(request) = request.filter(|_| confirm::changes(&reply.outcome) && !is_unlock(&call)) {
+        if let Some(request) = request.filter(|_| confirm::changes(&reply.outcome) && !call.unlocks_session()) {
             self.note_success(ticket, request, &call);
         }
         reply
@@ -292,11 +292,23 @@ impl Router {
 
     /// Sends `call` to the member at `index`, once.
     fn send_call(&self, index: u16, call: &Call) -> CallResult<Pending> {
-        let in_flight = self.peers.send_to(index, Request::Call(call.clone()))?;
+        let in_flight = self.peers.send_to(index, Request::Call(self.as_understood_by(index, call)))?;
         // Later, the cell may belong to another node or generation.
         let cell = self.peers.table().member(index);
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
         Ok(Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: Some(in_flight.reply) })
+    }
+
+    /// An owner of release 0.2.0 cannot keep an expiry, so it gets that of this host's copy.
+    fn as_understood_by(&self, index: u16, call: &Call) -> Call {
+        let mut call = call.clone();
+        if let Op::Cas { ttl_ms: ttl_ms @ Some(KEEP_TTL), .. } = &mut call.op
+            && let Some(owner) = self.peers.view().member(&self.peers.table().member(index).node_id.get())
+            && owner.info.protocol < DIRECT_SINCE
+        {
+            *ttl_ms = self.store.state_up_to(call.key.as_key(), 0).ok().flatten().and_then(|state| state.ttl_ms);
+        }
+        call
     }
 
     /// Waits for the reply to a call that was just sent. After a timeout, `pending` can still get that reply.

@@ -1,9 +1,11 @@
-//! Undoes a `setnx`, `cas` or `append` whose caller got `false`.
+//! Undoes a conditional call whose caller got `false`.
 //!
 //! The owner sends the members a [`Receipt`] before the change. If a node answers `false` although the call may have
 //! been applied, it asks all members to undo the call. A member does so if its copy is still the receipt's write. An
 //! owner with the lease makes a regular write; any other host makes a diverged write. So the undo needs no particular
 //! owner, and a later write wins over it.
+//!
+//! An `incr_within` is in the share of the node that has applied it. So only that node takes it back, once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +16,14 @@ use kv_net::wire::message::{Call, Receipt, Request};
 use kv_store::error::Refusal;
 use kv_store::metrics::Dropped;
 use kv_store::placement;
-use kv_store::record::{Body, Key, RequestId, State, WriteId, canonical_integer};
-use kv_store::store::{Op, WriteRole, counter_value};
+use kv_store::record::{Key, RequestId, WriteId, canonical_integer};
+use kv_store::store::{Op, WriteRole, text_of};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::Router;
+use super::confirm::changes;
 use super::recent::Recent;
 use crate::caller::{as_owner, role_of_write};
 
@@ -63,6 +66,8 @@ impl KeptReceipt {
 struct Lists {
     receipts: Recent<RequestId, KeptReceipt>,
     refused: Recent<RequestId, Call>,
+    /// The bounded increments in this host's shares, with their counter and result. `None`: it is undone.
+    counted: Recent<RequestId, Option<(WriteId, i64)>>,
     /// Maps a write that an undo has restored in a new incarnation to its new id. The restored write may have to be
     /// undone, too.
     restored: Recent<WriteId, WriteId>,
@@ -77,6 +82,7 @@ impl Default for Undos {
         let lists = Lists {
             receipts: Recent::new(remember, BYTES_MAX),
             refused: Recent::new(WATCH_FOR, BYTES_MAX),
+            counted: Recent::new(remember, BYTES_MAX),
             restored: Recent::new(remember, BYTES_MAX),
             tickets: Recent::new(remember, BYTES_MAX),
         };
@@ -98,6 +104,11 @@ impl Router {
     pub(super) fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
         let kept = KeptReceipt { receipt, since: Instant::now(), is_own };
         self.undos.lists.lock().receipts.insert(receipt.request, kept, 0);
+    }
+
+    /// Remembers a bounded increment that this node has applied, with its result.
+    pub(super) fn note_counted(&self, receipt: Receipt, value: i64) {
+        self.undos.lists.lock().counted.insert(receipt.request, Some((receipt.after, value)), 0);
     }
 
     /// Undoes `call` on this host, now or when its write arrives.
@@ -126,7 +137,7 @@ impl Router {
 
     /// Undoes `call` here, and on every member as soon as that member is reachable.
     pub(super) fn undo_everywhere(&self, request: RequestId, call: &Call) {
-        if is_unlock(call) {
+        if call.unlocks_session() {
             return;
         }
         self.take_undo(request, call);
@@ -189,8 +200,17 @@ impl Router {
     }
 
     fn undo(&self, lists: &mut Lists, request: RequestId, call: &Call) -> Option<()> {
-        let receipt = lists.receipts.get(&request)?.current();
         let key = call.key.as_key();
+        if let Op::IncrWithin { by, bounds, .. } = &call.op {
+            let (_, value) = lists.counted.get(&request)?.filter(|(write, _)| self.write_id(key) == Ok(*write))?;
+            // If later calls have used the amount, it stays.
+            let before = value.checked_sub(*by)?;
+            let bounds = before.min(*bounds.start())..=before.max(*bounds.end());
+            let back = Op::IncrWithin { by: by.checked_neg()?, bounds, ttl_ms: None };
+            let (outcome, _) = self.store.call(key, &back, self.role_of_undo(key), None).ok()?;
+            return changes(&outcome).then(|| lists.counted.insert(request, None, 0));
+        }
+        let receipt = lists.receipts.get(&request)?.current();
         // `undo_refused` tries again.
         let held = self.write_id(key).ok()?;
         // A peer's receipts could form a cycle.
@@ -211,9 +231,7 @@ impl Router {
             }
             _ => return None,
         };
-        let table = self.peers.table();
-        let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
-        let role = role_of_write(role, table.holds_lease(self.store.clock().now_ms()));
+        let role = self.role_of_undo(key);
         // A counter or a session cannot return to an earlier incarnation.
         let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
         if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
@@ -226,21 +244,15 @@ impl Router {
         Some(())
     }
 
+    fn role_of_undo(&self, key: Key<'_>) -> WriteRole {
+        let table = self.peers.table();
+        let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
+        role_of_write(role, table.holds_lease(self.store.clock().now_ms()))
+    }
+
     /// The write that this host's copy of `key` comes from.
     pub(super) fn write_id(&self, key: Key<'_>) -> Result<WriteId, Refusal> {
         Ok(self.store.state_up_to(key, 0)?.map(|state| state.write_id()).unwrap_or_default())
-    }
-}
-
-/// Whether `call` releases a session lock. Such a call is retried, not undone.
-pub fn is_unlock(call: &Call) -> bool {
-    matches!(call.op, Op::Cas { new: None, .. }) && call.key.as_key().is_session_lock()
-}
-
-fn text_of(state: &State) -> Option<Bytes> {
-    match &state.body {
-        Body::Bytes(bytes) => Some(bytes.clone()),
-        _ => counter_value(state).map(|value| value.to_string().into()),
     }
 }
 

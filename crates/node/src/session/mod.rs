@@ -17,7 +17,7 @@ use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use kv_store::segment::holder::Holder;
-use kv_store::store::{Store, WriteRole, counter_value};
+use kv_store::store::{Store, WriteRole, text_of};
 use lock::Lock;
 
 /// Longest id, as in PHP's `files` handler.
@@ -124,11 +124,7 @@ struct Data {
 impl Data {
     /// `None`: the session was destroyed, or `state` lacks its bytes.
     fn of(state: State) -> Option<Self> {
-        let bytes = match &state.body {
-            Body::Bytes(bytes) => bytes.clone(),
-            _ => counter_value(&state)?.to_string().into(),
-        };
-        Some(Self { bytes, version: state.incarnation })
+        Some(Self { bytes: text_of(&state)?, version: state.incarnation })
     }
 }
 

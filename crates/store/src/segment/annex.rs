@@ -14,6 +14,7 @@ use super::samples::Samples;
 use super::table::{MEMBERS_MAX, SLOTS};
 use super::waits::Waits;
 use crate::metrics::Dropped;
+use crate::outcomes::CallOutcome;
 use crate::reason::ReasonCell;
 
 /// Times are coarse monotonic milliseconds.
@@ -98,6 +99,8 @@ pub struct Annex {
     pub allowances: Allowances,
     /// The member that confirms locks of this host's own slots.
     pub witness: Witness,
+    /// `ephpm_kv_outcomes_total`
+    pub outcomes: [AtomicU64; CallOutcome::LABELS.len()],
     /// 1 while the node is about to send a lock that a thread has changed.
     pub(super) has_rung_for_lock: AtomicU32,
 }

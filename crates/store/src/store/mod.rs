@@ -18,10 +18,11 @@ use std::sync::atomic::AtomicU32;
 pub use copies::compaction::COMPACTION_KEPT_S;
 pub use copies::digest::Digests;
 pub(crate) use copies::layout_7::export_layout_7;
-pub use copies::merge::counter_value;
+pub use copies::merge::{counter_value, text_of};
 pub use copies::placeholders::Held;
 pub use copies::reset::Inherited;
 pub use copies::saved::{SavedEntry, Source};
+pub use memory::item::is_end_marker;
 use memory::layout::Area;
 pub(crate) use memory::layout::SHARDS;
 pub use memory::room::Shortage;
@@ -29,9 +30,9 @@ pub use ops::buffer::{Buffered, SentAs};
 pub use ops::denied::Ask;
 #[cfg(feature = "testing")]
 pub use ops::lock_free::Revision;
-pub use ops::op::{Op, Outcome};
+pub use ops::op::{KEEP_TTL, Op, Outcome};
 pub use ops::version::Versioned;
-pub use ops::walk::Walked;
+pub use ops::walk::{Walk, Walked};
 use parking_lot::Mutex;
 
 use crate::clock::Clock;

@@ -15,7 +15,7 @@ use super::*;
 use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::WITNESS;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::INCR_WITHIN;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -113,6 +113,11 @@ fn arb_op() -> impl Strategy<Value = Op> {
         (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::Set { value, ttl_ms, kind }),
         (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::SetNx { value, ttl_ms, kind }),
         arb_bytes(60).prop_map(|value| Op::Append { value }),
+        (any::<[i64; 3]>(), proptest::option::of(arb_number())).prop_map(|([by, min, max], ttl_ms)| Op::IncrWithin {
+            by,
+            bounds: min..=max,
+            ttl_ms
+        }),
         (option::of(arb_bytes(60)), option::of(arb_bytes(60)), arb_ttl_and_kind())
             .prop_map(|(expected, new, (ttl_ms, kind))| Op::Cas { expected, new, ttl_ms, kind }),
         arb_limit().prop_map(|(rule, hit)| Op::Limit { rule, hit }),

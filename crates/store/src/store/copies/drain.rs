@@ -262,7 +262,7 @@ impl Store {
                 let is_diverged = state.as_ref().and_then(|it| it.diverged).is_some_and(|write| write.sets);
                 let is_needed = matches!(state, Some(State { body: Body::Placeholder { len }, .. }) if needs_bytes(key.as_key(), len));
                 if let Some(state) = if is_diverged || is_needed { self.state(key.as_key())? } else { state } {
-                    bytes += 128 + key.as_bytes().len() + size_of_body(&state.body);
+                    bytes += 128 + key.as_bytes().len() + state.body.size();
                     copies.push(KeyState { key, state });
                 }
             }
@@ -284,13 +284,5 @@ impl Store {
             keys.extend(KeyBuf::from_parts(all.split().freeze(), namespace_len).map(|key| (reference, key)));
         }
         Ok(keys)
-    }
-}
-
-fn size_of_body(body: &Body) -> usize {
-    match body {
-        Body::Counter(shares) | Body::Tombstone(shares) => shares.len() * 40,
-        Body::Bytes(bytes) => bytes.len(),
-        Body::Placeholder { .. } => 0,
     }
 }

@@ -185,6 +185,14 @@ fn rank(item: &mut Item, local: &Item, state: &State) {
     item.uses = local.uses.max(u8::from(item.kind == Kind::Limit));
 }
 
+/// The value as a script reads it; `None` for a tombstone and a placeholder.
+pub fn text_of(state: &State) -> Option<bytes::Bytes> {
+    match &state.body {
+        Body::Bytes(bytes) => Some(bytes.clone()),
+        _ => counter_value(state).map(|value| value.to_string().into()),
+    }
+}
+
 /// The total of a counter's state; `None` for any other state.
 pub fn counter_value(state: &State) -> Option<i64> {
     // No segment has origin 0, so no share is treated as the own one.

@@ -269,7 +269,7 @@ impl Locked<'_> {
         }
         self.inner.hint(bucket, meta);
         self.finish_with_usage(bucket, sizes.unwrap_or_default());
-        self.wake_later(hash);
+        self.wake_later(key, hash);
         self.inner.count_pending(was_pending, meta.has(Meta::PENDING));
         if meta.has(Meta::PENDING) && !stays_pending {
             self.inner.count_degraded(key);
@@ -426,7 +426,8 @@ impl Locked<'_> {
     pub fn free_entry(&mut self, reference: u32) {
         let (area, entry) = (self.area, self.area.checked_entry(reference));
         let (_, meta) = self.pin(reference);
-        let (_, hash) = self.key_of(reference, &mut Vec::new());
+        let mut bytes = Vec::new();
+        let (key, hash) = self.key_of(reference, &mut bytes);
         let bucket = area.bucket_of(hash);
         if area.first_of(bucket) == reference {
             self.put_first_entry(bucket, entry.next());
@@ -439,7 +440,7 @@ impl Locked<'_> {
         let parts = [(Part::Entry, reference), (Part::Key, self.key_chain(reference)), (Part::Content, entry.chain())];
         parts.into_iter().for_each(|(part, chain)| self.put(self.unlinked(part), chain.into()));
         self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
-        self.wake_later(hash);
+        self.wake_later(key, hash);
         self.inner.count_pending(meta.has(Meta::PENDING), false);
         self.free_unlinked();
     }

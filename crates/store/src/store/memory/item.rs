@@ -84,7 +84,8 @@ pub(crate) fn end_marker(incarnation: Incarnation, at: u64) -> Share {
     Share { origin: incarnation.origin, incarnation, sequence: ENDED | at, amount: 0 }
 }
 
-pub(crate) fn is_end_marker(share: &Share) -> bool {
+/// Whether it only records the end of an incarnation, and counts nothing.
+pub fn is_end_marker(share: &Share) -> bool {
     share.sequence & ENDED != 0
 }
 

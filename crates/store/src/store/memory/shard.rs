@@ -15,6 +15,7 @@ use super::bitfields::{join, split};
 use super::layout::{Area, IDS_LOCK, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
 use super::room::Room;
 use crate::error::Refusal;
+use crate::record::Key;
 use crate::segment::damage::Damaged;
 use crate::segment::mutex::{Busy, Guard, RobustMutex};
 use crate::segment::waits::Wakeup;
@@ -246,8 +247,9 @@ impl Locked<'_> {
         self.push((offset + 8) | PAIR, meta.0);
     }
 
-    /// Wakes the threads that wait for the key with this hash, at the latest when the lock is released.
-    pub fn wake_later(&mut self, hash: u64) {
+    /// Wakes the threads that wait for `key` or its semaphore, at the latest when the lock is released.
+    pub fn wake_later(&mut self, key: Key<'_>, hash: u64) {
+        key.semaphore().inspect(|semaphore| self.inner.wakeup(self.area.hash(*semaphore)).wake());
         self.changed = Some(WakeOnDrop(self.inner.wakeup(hash)));
     }
 

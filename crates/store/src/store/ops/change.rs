@@ -1,6 +1,7 @@
 //! The basic reads and changes of one key: increment, replace, remove, set the expiry. `op` builds on them.
 
 use std::mem::MaybeUninit;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use super::kinds::Write;
@@ -165,6 +166,39 @@ impl Locked<'_> {
         let reference = self.put_item(change, at, &item, content)?;
         self.inner.lose(lost);
         Ok((counted, Some(reference)))
+    }
+
+    /// Adds `by` if the result is within `bounds`. Returns that result, and the entry. It is a write of the owner, so no
+    /// earlier diverged write replaces it. Errors (nothing changed): those of `increment`, and overflow of the share.
+    pub fn increment_within(
+        &mut self,
+        change: &Change<'_>,
+        by: i64,
+        bounds: &RangeInclusive<i64>,
+        ttl_ms: Option<u64>,
+    ) -> Result<(Option<i64>, Option<u32>), Fail> {
+        let (found, now_ms) = self.open(change);
+        let live = found.as_ref().filter(|(_, item)| item.is_live(now_ms));
+        let old = found.as_ref().map(|(_, item)| item);
+        let begin = || self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms)).0;
+        let mut item = live.map_or_else(begin, |(_, item)| item.clone());
+        if item.form != Form::Counter {
+            return Err(Refusal::NotAnInteger.into());
+        }
+        let Some(value) = item.total(self.inner.origin()).checked_add(by).filter(|sum| bounds.contains(sum)) else {
+            self.unpin();
+            return Ok((None, live.map(|(reference, _)| *reference)));
+        };
+        // Only an undo is degraded, and its share reaches the owner as any other does.
+        if change.role != WriteRole::Degraded {
+            self.restamp(change, &mut item);
+        }
+        item.own = item.own.checked_add(by).ok_or(Refusal::Overflow)?;
+        item.flags |= Meta::OWN | Meta::DIRTY | if self.inner.makes_pending(change.role) { Meta::PENDING } else { 0 };
+        if item.kind == Kind::Integer {
+            item.kind = Kind::Counter;
+        }
+        Ok((Some(value), Some(self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)?)))
     }
 
     /// One increment. Errors (nothing changed): those of `increment`, and overflow.

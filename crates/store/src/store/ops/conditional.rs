@@ -7,7 +7,7 @@ use crate::kind::Kind;
 use crate::record::{Incarnation, Key};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, WriteRole};
+use crate::store::{Fail, KEEP_TTL, Store, WriteRole};
 
 impl Locked<'_> {
     /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
@@ -70,7 +70,10 @@ impl Locked<'_> {
         }
         match new {
             Some(new) => {
-                let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+                let expires_at = match ttl_ms {
+                    Some(KEEP_TTL) => live.map_or(0, |(_, item)| item.expires_at),
+                    _ => self.inner.expiry_after(now_ms, ttl_ms),
+                };
                 let write = if there.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
                 Ok((true, Some(self.replace_at(change, write, found, new, expires_at)?)))
             }

@@ -1,5 +1,7 @@
 //! The operations on a key: their definition, their properties and their execution. A new operation starts here.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use super::change::Change;
@@ -13,6 +15,9 @@ use crate::store::memory::layout::shard_of;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
 
+/// As the TTL of [`Op::Cas`]: the value keeps its expiry.
+pub const KEEP_TTL: u64 = 1 << 61;
+
 /// The operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
@@ -24,6 +29,15 @@ pub enum Op {
         ttl_ms: Option<u64>,
         /// The kind of a counter that they create; `None`: a counter of a script.
         kind: Option<Kind>,
+    },
+    /// Adds to a counter, if the result is within bounds. Never degraded. Protocol 1 lacks it.
+    IncrWithin {
+        /// The amount.
+        by: i64,
+        /// The allowed results.
+        bounds: RangeInclusive<i64>,
+        /// Milliseconds; `None`: no expiry on creation.
+        ttl_ms: Option<u64>,
     },
     /// Replaces the value. `None`: no expiry.
     Set {
@@ -88,6 +102,7 @@ pub enum Outcome {
     /// Increments: the value after each delta, or why that delta was refused. Append: the new length in bytes.
     Values(Vec<Result<i64, Refusal>>),
     /// Set: always true. SetNx and Cas: whether it was applied. Del, Expire and Get: whether the key existed.
+    /// IncrWithin: false if the result is out of bounds.
     Done(bool),
     /// The decision of a rate limit.
     Decided(Decision),
@@ -103,7 +118,7 @@ impl Op {
     /// repeat unless it is an increment or a hit on a limit.
     pub fn is_conditional(&self) -> bool {
         match self {
-            Self::SetNx { .. } | Self::Append { .. } | Self::Cas { .. } => true,
+            Self::SetNx { .. } | Self::Append { .. } | Self::Cas { .. } | Self::IncrWithin { .. } => true,
             Self::Incr { .. } | Self::Limit { .. } | Self::LimitAll(_) => false,
             Self::Set { .. } | Self::Del | Self::Expire { .. } | Self::Get { .. } => false,
         }
@@ -116,7 +131,7 @@ impl Op {
             Self::Append { .. } => true,
             Self::Cas { expected, .. } => expected.is_some(),
             Self::Limit { rule, .. } => !rule.policy.adds_up(),
-            Self::Incr { .. } | Self::LimitAll(_) => false,
+            Self::IncrWithin { .. } | Self::Incr { .. } | Self::LimitAll(_) => false,
             Self::Set { .. } | Self::SetNx { .. } | Self::Del | Self::Expire { .. } => false,
         }
     }
@@ -128,7 +143,7 @@ impl Op {
                 *kind
             }
             Self::Append { .. } | Self::Limit { .. } | Self::LimitAll(_) => None,
-            Self::Del | Self::Expire { .. } | Self::Get { .. } => None,
+            Self::IncrWithin { .. } | Self::Del | Self::Expire { .. } | Self::Get { .. } => None,
         }
     }
 
@@ -161,7 +176,7 @@ impl Op {
     /// Its label in `ephpm_kv_ops_total`.
     pub fn kind(&self) -> OpKind {
         match self {
-            Self::Incr { .. } => OpKind::Incr,
+            Self::Incr { .. } | Self::IncrWithin { .. } => OpKind::Incr,
             Self::Set { .. } => OpKind::Set,
             Self::Del => OpKind::Del,
             Self::Expire { .. } => OpKind::Expire,
@@ -224,6 +239,10 @@ impl Locked<'_> {
                 let expires_at = |reference| self.area.checked_entry(reference).shape().expires_at();
                 at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| expires_at(reference) - left);
                 (Outcome::Values(values), reference)
+            }
+            Op::IncrWithin { by, bounds, ttl_ms } => {
+                let (value, reference) = self.increment_within(change, *by, bounds, *ttl_ms)?;
+                (value.map_or(Outcome::Done(false), |value| Outcome::Values(vec![Ok(value)])), reference)
             }
             Op::Set { value, ttl_ms, .. } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
             Op::SetNx { value, ttl_ms, .. } => done(self.set_nx(change, value, *ttl_ms)?),

@@ -29,6 +29,15 @@ struct Listed {
     bytes: usize,
 }
 
+/// The options of [`Store::walk_keys`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Walk {
+    /// Each key comes with its bytes in memory.
+    pub measures: bool,
+    /// It exceeds its budget to finish a group of buckets. The lower half of its cursor is then 0.
+    pub whole_groups: bool,
+}
+
 impl Store {
     /// Passes live entries to `visit`, from `cursor` on (first 0) and with no lock held, and returns the next cursor.
     /// Each entry costs 1 of `budget`, plus the number that `visit` returns. A walk that `measures` also
@@ -38,7 +47,7 @@ impl Store {
         &self,
         cursor: u64,
         mut budget: usize,
-        measures: bool,
+        Walk { measures, whole_groups }: Walk,
         mut visit: impl FnMut(Walked<'_>) -> usize,
     ) -> Result<Option<u64>, Refusal> {
         let ((first, first_in), mut keys) = (resume(cursor), Vec::new());
@@ -50,7 +59,7 @@ impl Store {
                 budget -= 1;
                 let (listed, mut rest) = (self.list_group(group, first_in(group), measures, &mut keys)?, &keys[..]);
                 for (index, entry) in listed.into_iter().enumerate() {
-                    if budget == 0 && index != 0 {
+                    if budget == 0 && index != 0 && !whole_groups {
                         return Ok(Some(cursor_at(group, entry.reference)));
                     }
                     let Listed { namespace_len, key_len, is_counter, bytes, .. } = entry;

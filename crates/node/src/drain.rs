@@ -1,0 +1,150 @@
+//! The records of `ephpm_kv_drain()`, and what a counter has gained since its mark. See `docs/design/drain.md`.
+//!
+//! This module does no I/O. The records are stored data: a later release must read them.
+
+use bytes::Bytes;
+use kv_store::record::{Body, Incarnation, KEY_LEN_MAX, Key, KeyBuf, State};
+use kv_store::store::{counter_value, is_end_marker};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// Longest prefix in bytes. The names of its records are longer.
+pub const PREFIX_LEN_MAX: usize = 1_000;
+
+/// A mark remembers so many incarnations that its counter lacks. One may be on a host that is cut off.
+const ABSENT_MAX: usize = 4;
+
+/// The last batch of a prefix.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Batch {
+    /// From 1.
+    pub number: u64,
+    /// Empty once the marks have them.
+    pub gains: Vec<Gain>,
+    /// Where the walk for the next batch goes on; `None`: at the start.
+    pub cursor: Option<String>,
+}
+
+/// One counter of a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gain {
+    /// The name of its key.
+    pub name: Vec<u8>,
+    /// Not 0.
+    pub amount: i64,
+    /// Its mark after this batch.
+    pub mark: Mark,
+}
+
+/// What batches have handed out of a counter: the amount of each incarnation, by its stamp and origin.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark(Vec<((u64, u64), i64)>);
+
+/// A record begins with a line that has the number of its batch, for operators.
+fn encode(number: u64, content: &impl Serialize) -> Bytes {
+    [format!("batch {number}\n").as_bytes(), &crate::inspect::encode(content)].concat().into()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(u64, T)> {
+    let mut parts = bytes.strip_prefix(b"batch ")?.splitn(2, |byte| *byte == b'\n');
+    Some((str::from_utf8(parts.next()?).ok()?.parse().ok()?, crate::inspect::decode(parts.next()?)?))
+}
+
+impl Batch {
+    /// The key of the last batch of `prefix`.
+    pub fn key(prefix: Key<'_>) -> KeyBuf {
+        KeyBuf::new(Key { name: &[b"drain:", prefix.name].concat(), ..prefix })
+    }
+
+    /// The value of that key.
+    pub fn encode(&self) -> Bytes {
+        encode(self.number, &(&self.gains, &self.cursor))
+    }
+
+    /// `None`: the value is no batch.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (number, (gains, cursor)) = decode(bytes)?;
+        Some(Self { number, gains, cursor })
+    }
+}
+
+impl Mark {
+    /// What the names of the marks of `prefix` have before the name of their counter.
+    pub fn name_prefix(prefix: Key<'_>) -> Vec<u8> {
+        format!("drained:{}:", prefix.name.len()).into_bytes()
+    }
+
+    /// The key of the mark of the counter `name`.
+    pub fn key(prefix: Key<'_>, name: &[u8]) -> KeyBuf {
+        let mut name = [&Self::name_prefix(prefix), name].concat();
+        if name.len() > KEY_LEN_MAX {
+            name = format!("drained:{:x}", xxh3_128(&name)).into_bytes();
+        }
+        KeyBuf::new(Key { name: &name, ..prefix })
+    }
+
+    /// The value of that key after the batch `number`.
+    pub fn encode(&self, number: u64) -> Bytes {
+        encode(number, self)
+    }
+
+    /// The mark, with the number of its batch. `None`: the value is no mark.
+    pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
+        decode(bytes)
+    }
+
+    /// What the counter `name` has gained since this mark. `None`: nothing, or `state` is no counter of an owner.
+    pub fn gain(&self, name: &[u8], state: &State) -> Option<Gain> {
+        let (Body::Counter(shares), None) = (&state.body, state.diverged) else { return None };
+        let (total, id) = (counter_value(state)?, |it: Incarnation| (it.stamp, it.origin));
+        // The current incarnation has all that is in no other, so also what compaction has moved.
+        let mut parts = vec![(id(state.incarnation), total)];
+        for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
+            parts[0].1 = parts[0].1.wrapping_sub(share.amount);
+            match parts.iter_mut().find(|(of, _)| *of == id(share.incarnation)) {
+                Some((_, amount)) => *amount = amount.wrapping_add(share.amount),
+                None => parts.push((id(share.incarnation), share.amount)),
+            }
+        }
+        let (present, absent): (Vec<_>, Vec<_>) = self.0.iter().partition(|(of, _)| parts.iter().any(|it| it.0 == *of));
+        let amount = present.into_iter().fold(total, |rest, (_, drained)| rest.saturating_sub(drained));
+        parts.extend(absent.into_iter().take(ABSENT_MAX));
+        (amount != 0).then(|| Gain { name: name.to_vec(), amount, mark: Self(parts) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::record::Share;
+
+    use super::*;
+
+    /// A counter with an amount in each of some incarnations. The first is its current one.
+    fn counter(amounts: &[(u64, i64)]) -> State {
+        let of = |origin| Incarnation { stamp: 1, origin };
+        let share = |&(origin, amount)| Share { origin, incarnation: of(origin), sequence: 1, amount };
+        let (incarnation, body) = (of(amounts[0].0), Body::Counter(amounts.iter().map(share).collect()));
+        State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind: None }
+    }
+
+    #[test]
+    fn each_incarnation_is_handed_out_once_although_it_goes_and_returns() {
+        let mut mark = Mark::default();
+        let states: [&[(u64, i64)]; 6] =
+            [&[(1, 5)], &[(1, 5)], &[(2, 3)], &[(1, 6), (2, 4)], &[(2, 3), (1, 6)], &[(3, 9)]];
+        let amounts = states.map(|amounts| {
+            let gain = mark.gain(b"views", &counter(amounts))?;
+            (_, mark) = Mark::decode(&gain.mark.encode(1))?;
+            Some(gain.amount)
+        });
+        assert_eq!(amounts, [Some(5), None, Some(3), Some(2), Some(-1), Some(9)]);
+    }
+
+    #[test]
+    fn a_stored_batch_keeps_its_bytes() {
+        let gains = Mark::default().gain(b"v", &counter(&[(2, 3)])).into_iter().collect();
+        let (batch, bytes) = (Batch { number: 7, gains, cursor: None }, b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00");
+        assert_eq!((batch.encode(), Batch::decode(bytes)), (bytes[..].into(), Some(batch)));
+    }
+}

@@ -1,0 +1,28 @@
+//! The samples of `ephpm_kv_outcomes_total`.
+
+macro_rules! outcomes {
+    ($($name:ident: $of:literal, $outcome:literal;)*) => {
+        /// How a call has ended.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs, reason = "the labels say it")]
+        pub enum CallOutcome { $($name),* }
+
+        impl CallOutcome {
+            /// The labels `of` and `outcome` of each, in the order of their numbers.
+            pub const LABELS: &[(&str, &str)] = &[$(($of, $outcome)),*];
+        }
+    };
+}
+
+outcomes! {
+    LockGranted: "lock", "granted";
+    LockTaken: "lock", "taken";
+    LockUndecided: "lock", "undecided";
+    WithinBounds: "incr_within", "counted";
+    OutOfBounds: "incr_within", "out_of_bounds";
+    BoundsUndecided: "incr_within", "undecided";
+    DrainNew: "drain", "new";
+    DrainRepeated: "drain", "repeated";
+    DrainEmpty: "drain", "empty";
+    DrainFailed: "drain", "failed";
+}

@@ -1,0 +1,180 @@
+//! Hands out what the counters of a prefix have gained, exactly once. See `docs/design/drain.md`.
+
+use bytes::Bytes;
+use kv_node::drain::{Batch, Gain, Mark};
+use kv_node::inspect::{Action, PageQuery, Selection};
+use kv_store::error::Refusal;
+use kv_store::kind::Kind;
+use kv_store::outcomes::CallOutcome;
+use kv_store::record::{Key, KeyBuf};
+use kv_store::store::{Op, Ttl, text_of};
+
+use super::thread_stats;
+use super::values::Read;
+use crate::bridge::host::Host;
+use crate::bridge::operator::walk::{Cursor, Scope, query};
+
+/// A batch ends with the page that brings it to so many counters, or to half of `ephpm_kv.value_max`.
+const GAINS_MAX: usize = 1_000;
+
+/// Most keys of a page.
+const PAGE_KEYS: usize = 200;
+
+/// The bytes that a counter takes in a batch at most, beside its name and with the longest name.
+const GAIN_BYTES: (usize, usize) = (200, 1_224);
+
+/// A mark outlives its counter by so many milliseconds. The counter may be on a host that is cut off.
+const MARK_OUTLIVES_MS: u64 = 3_600_000;
+
+/// Why a drain has no batch. No amount is lost.
+#[derive(Clone, Copy, Debug)]
+pub enum DrainError {
+    /// The caller has not committed a batch that another has.
+    Outdated {
+        /// The number of the last batch.
+        last: u64,
+    },
+    /// A key of the drain has a value that no drain has written.
+    Overwritten,
+    /// The store or an owner has refused.
+    Refused(Refusal),
+}
+
+impl From<Refusal> for DrainError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl Host {
+    /// The batch after the one that is `committed`, and the number of the last batch before this call. Without a gain the
+    /// number stays. The call is degraded if it has left counters to a later batch.
+    pub fn drain(&self, prefix: Key<'_>, committed: u64) -> Result<(Batch, u64), DrainError> {
+        let drained = loop {
+            if let Some(drained) = self.try_drain(prefix, committed).transpose() {
+                break drained;
+            }
+        };
+        self.count(match &drained {
+            Ok((batch, _)) if batch.gains.is_empty() => CallOutcome::DrainEmpty,
+            Ok((batch, last)) if batch.number == *last => CallOutcome::DrainRepeated,
+            Ok(_) => CallOutcome::DrainNew,
+            Err(_) => CallOutcome::DrainFailed,
+        });
+        drained
+    }
+
+    /// `None`: another caller has replaced the last batch meanwhile.
+    fn try_drain(&self, prefix: Key<'_>, committed: u64) -> Result<Option<(Batch, u64)>, DrainError> {
+        let key = Batch::key(prefix);
+        let stored = self.get_at_owner(key.as_key())?;
+        let none = Batch { number: committed, ..Batch::default() };
+        let last = stored.as_deref().map_or(Some(none), Batch::decode).ok_or(DrainError::Overwritten)?;
+        let (next, is_partial) = if last.number <= committed {
+            self.write_marks(prefix, &last)?;
+            self.collect(prefix, committed, last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes())))?
+        } else if last.number == committed + 1 && !last.gains.is_empty() {
+            // It is written again, because its first write may still be undone.
+            (last.clone(), false)
+        } else {
+            return Err(DrainError::Outdated { last: last.number });
+        };
+        let is_written = self.replace_record(&key, stored, next.encode())?;
+        thread_stats::set_degraded(is_partial);
+        Ok(is_written.then_some((next, last.number)))
+    }
+
+    /// A `cas` that full memory never evicts.
+    fn replace_record(&self, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
+        self.call(key.as_key(), Op::Cas { expected, new: Some(new), ttl_ms: None, kind: Some(Kind::Lock) }).into_bool()
+    }
+
+    /// Moves the marks past a committed batch. A mark that has moved already is written again, for its quorum.
+    fn write_marks(&self, prefix: Key<'_>, batch: &Batch) -> Result<(), DrainError> {
+        let keys: Vec<KeyBuf> = batch.gains.iter().map(|gain| Mark::key(prefix, &gain.name)).collect();
+        let is_later = |stored: &[u8]| Mark::decode(stored).is_some_and(|(number, _)| number > batch.number);
+        for ((key, state), gain) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(&batch.gains) {
+            let mut stored = state.as_ref().and_then(text_of);
+            while !stored.as_deref().is_some_and(is_later)
+                && !self.replace_record(key, stored, gain.mark.encode(batch.number))?
+            {
+                stored = self.get_at_owner(key.as_key())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Walks on from `cursor` until a batch is full. Also returns whether the walk has missed an owner.
+    fn collect(
+        &self,
+        prefix: Key<'_>,
+        committed: u64,
+        mut cursor: Option<Cursor>,
+    ) -> Result<(Batch, bool), DrainError> {
+        let (access, mut is_resumed) = (self.access()?, cursor.is_some());
+        let bytes_max = access.config.value_max as usize / 2;
+        let keys_max = (bytes_max / GAIN_BYTES.1).clamp(1, PAGE_KEYS) as u32;
+        let counters = PageQuery { keys_max, ..keys_with(prefix) };
+        let (mut gains, mut bytes, mut is_partial) = (Vec::new(), 0, false);
+        while gains.len() < GAINS_MAX && bytes <= bytes_max {
+            let (found, next) = access.next_page(&counters, cursor, Scope::Owners)?;
+            is_partial |= self.degraded();
+            for gain in self.gains_of(prefix, found.iter().map(|found| &found.name[..]), committed)? {
+                bytes += gain.name.len() + GAIN_BYTES.0;
+                gains.push(gain);
+            }
+            (cursor, is_partial) = (next, is_partial || self.degraded());
+            if cursor.is_none() && !(gains.is_empty() && std::mem::take(&mut is_resumed)) {
+                self.expire_marks(prefix)?;
+                break;
+            }
+        }
+        // A walk that has started again finds counters twice.
+        gains.sort_by(|one, other| one.name.cmp(&other.name));
+        gains.dedup_by(|one, other| one.name == other.name);
+        let number = committed + u64::from(!gains.is_empty());
+        Ok((Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()) }, is_partial))
+    }
+
+    /// Reads counters and their marks at the owners. The call is degraded if it has left any out.
+    fn gains_of<'n>(
+        &self,
+        prefix: Key<'_>,
+        names: impl Iterator<Item = &'n [u8]>,
+        committed: u64,
+    ) -> Result<Vec<Gain>, DrainError> {
+        let (keys, marks): (Vec<KeyBuf>, Vec<KeyBuf>) =
+            names.map(|name| (KeyBuf::new(Key { name, ..prefix }), Mark::key(prefix, name))).unzip();
+        let (counters, marks) = (self.read_each(&keys, Read::FRESH_STATE)?, self.read_each(&marks, Read::FRESH_VALUE)?);
+        thread_stats::set_degraded(counters.iter().chain(&marks).any(|(_, degraded)| *degraded));
+        let mut gains = Vec::new();
+        for (key, read) in keys.iter().zip(counters.into_iter().zip(marks)) {
+            let ((Some(counter), false), (mark, false)) = read else { continue };
+            let mark = mark.as_ref().and_then(text_of).map_or(Some(Default::default()), |mark| Mark::decode(&mark));
+            let (last, mark) = mark.ok_or(DrainError::Overwritten)?;
+            if last > committed {
+                return Err(DrainError::Outdated { last });
+            }
+            gains.extend(mark.gain(key.as_key().name, &counter));
+        }
+        Ok(gains)
+    }
+
+    /// Lets the marks of ended counters expire, and keeps those of counters that are back.
+    fn expire_marks(&self, prefix: Key<'_>) -> Result<(), Refusal> {
+        let (access, before) = (self.access()?, Mark::name_prefix(prefix));
+        let marks = keys_with(Key { name: &[&before, prefix.name].concat(), ..prefix });
+        for found in access.walk(&marks, Scope::Cluster)?.found {
+            let [mark, counter] = [&found.name[..], &found.name[before.len()..]].map(|name| Key { name, ..prefix });
+            if self.exists(counter)? != (self.ttl(mark)? == Ttl::NoExpiry) {
+                let has_ended = access.state(counter, Read::FRESH_STATE)?.is_none_or(|state| state.is_tombstone());
+                self.expire(mark, (has_ended && !self.degraded()).then_some(MARK_OUTLIVES_MS))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn keys_with(prefix: Key<'_>) -> PageQuery {
+    query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::List)
+}
