@@ -18,7 +18,7 @@ final class PolyfillTest extends TestCase
         $calls = [__DIR__ . '/calls.php', $seed];
         $expected = explode("\n", Process::php('-n', '-dextension=' . Process::module(), ...$calls));
         $given = explode("\n", Process::php('-n', ...self::POLYFILL, ...$calls));
-        $this->assertCount(5001, $expected);
+        $this->assertCount(8001, $expected);
         foreach ($expected as $number => $line) {
             [$answer, $times] = json_decode($line, true) ?? [null, []];
             [$ours, $oursTimes] = json_decode($given[$number] ?? '', true) ?? [null, []];

@@ -22,6 +22,9 @@ $rule = static function (?string $name = null) use ($one, $key): array {
         $one(1, 1, 1, 2, 0, -1, 5, PHP_INT_MIN, PHP_INT_MAX), $policy,
     ];
 };
+// The extension picks a random place of a semaphore and a random token, so these locks have one named holder.
+$holder = static fn(): string => $one('anne', 'anne', '7', 'text', mt_rand(0, 9) ? 'bob' : $one('', 'anne place:1', str_repeat('h', 201)));
+$batches = [];
 $calls = [
     'ephpm_kv_incr' => fn() => [$key(), $by(), $kind()], 'ephpm_kv_decr' => fn() => [$key(), $by()],
     'ephpm_kv_incr_by' => fn() => [$key(), $by()], 'ephpm_kv_incr_ttl' => fn() => [$key(), $by(), $ttl(), $kind()],
@@ -35,9 +38,21 @@ $calls = [
     'ephpm_ratelimit' => $rule, 'ephpm_ratelimit_reset' => fn() => [$rule()[0]],
     'ephpm_ratelimit_peek' => fn() => array_diff_key($rule(), [3 => 0]),
     'ephpm_ratelimit_multi' => fn() => [[$rule(), 'second' => $rule('another')]],
+    'ephpm_kv_lock' => fn() => [$key(), $ttl(), $one(0, 0, 0, 0.001, -1), mt_rand(0, 9) ? 1 : $one(0, 1001), $holder()],
+    'ephpm_kv_unlock' => fn() => [$key(), $holder()], 'ephpm_kv_extend_lock' => fn() => [$key(), $holder(), $ttl()],
+    'ephpm_kv_incr_within' => fn() => [$key(), $by(), $one(0, -5, PHP_INT_MIN), $one(-1, 8, PHP_INT_MAX), $ttl()],
+    'ephpm_kv_drain' => function () use ($key, $one, &$batches): array {
+        return [$prefix = $key(), ($batches[$prefix] ?? 0) + $one(0, 0, 0, 0, -1, -1, -2, 1)];
+    },
+    'ephpm_kv_mget' => fn() => [[$key(), 'named' => $key(), $one(12, 5, 1.5, true, null, [])]],
+    'ephpm_kv_mset' => fn() => [[$key() => $value(), $key() => $one(7, 1.5, true, null, [])], $ttl()],
+    'ephpm_kv_getdel' => fn() => [$key()], 'ephpm_kv_getex' => fn() => [$key(), $ttl()], 'ephpm_kv_persist' => fn() => [$key()],
+    'ephpm_kv_strlen' => fn() => [$key()], 'ephpm_kv_type' => fn() => [$key()],
+    'ephpm_kv_set_if_eq' => fn() => [$key(), $one('7', $value()), $value(), $one(-1, -1.0, -2, $ttl())],
+    'ephpm_kv_del_if_eq' => fn() => [$key(), $one('7', $value())],
     'ephpm_kv_flush_all' => fn() => mt_rand(0, 9) ? [1] : [],
 ];
-for ($n = 0; $n < 5000; $n++) {
+for ($n = 0; $n < 8000; $n++) {
     $function = array_rand($calls);
     $arguments = $calls[$function]();
     $warning = null;
@@ -55,6 +70,9 @@ for ($n = 0; $n < 5000; $n++) {
             unset($said['reset_after'], $said['retry_after']);
         }
         unset($said);
+    } elseif (isset($result['batch'])) {
+        $batches[$arguments[0]] = $result['batch'];
+        $result[] = array_values(preg_grep('/^ephpm_kv_outcomes_total/', explode("\n", ephpm_kv_metrics())));
     } elseif ($function === 'ephpm_ratelimit_reset') {
         // A millisecond may decide whether there was anything.
         $result = null;
@@ -63,6 +81,6 @@ for ($n = 0; $n < 5000; $n++) {
     }
     // Limits are left out: a millisecond may decide whether one has an entry.
     $entries = array_column(array_slice(ephpm_kv_info()['memory'], 0, 4), 'entries');
-    $answer = "$function " . var_export([$arguments, $result, $warning, implode(' ', $entries)], true);
+    $answer = "$function " . var_export([$arguments, $result, $warning, ephpm_kv_degraded(), implode(' ', $entries)], true);
     echo json_encode([$answer, $times], JSON_INVALID_UTF8_SUBSTITUTE), "\n";
 }

@@ -14,15 +14,19 @@ final class Fault
     public static function of(string $name, mixed $value): ?string
     {
         return match ($name) {
-            'pattern', 'prefix' => self::longer($value, 1024),
-            'cursor' => preg_match('/^0(\.([0-9a-f]{2})+)?$/D', $value) ? null : 'must be "0" or come from the previous page',
+            'pattern', 'prefix' => self::longer($value ?? '', 1024),
+            'cursor' => (is_int($value) ? $value >= 0 : preg_match('/^0(\.([0-9a-f]{2})+)?$/D', $value))
+                ? null : 'must be "0" or come from the previous page',
             'count' => $value < 1 ? 'must be greater than 0' : null,
             'user' => $value === '' || strlen($value) > 256 ? 'must have 1 to 256 bytes' : null,
             'key', 'client' => $value === '' ? 'must not be empty' : self::longer($value, 1024),
-            'value', 'expected', 'new' => self::longer($value ?? '', Host::here()->valueMax),
-            'ttl' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
+            'value', 'expected', 'new', 'token' => self::longer($value ?? '', Host::here()->valueMax),
+            'ttl', 'wait' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
             'window' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),
             'limit' => $value < 1 || $value > 4_294_967_295 ? 'must be between 1 and 4294967295' : null,
+            'holders' => $value < 1 || $value > 1000 ? 'must be between 1 and 1000' : null,
+            'holder' => $value !== null && ($value === '' || strlen($value) > 200 || preg_match(Locks::PLACE, $value))
+                ? 'must have 1 to 200 bytes, and must not end with " place:" and a number' : null,
             'policy' => isset(Rule::POLICIES[$value]) ? null : 'must be "fixed", "sliding", "gcra" or "allowance"',
             'kind' => $value === null || isset(Kind::NAMED[$value]) ? null : 'must be "cache", "limit", "lock" or null',
             default => null,

@@ -30,6 +30,14 @@ final class Finder
         return [count($found) > $count ? array_key_last($page) : '0', array_values($page)];
     }
 
+    /** @return array{int, list<string>} the cursor is the first 60 bits of that hash */
+    public static function pageByNumber(Store $keys, int $cursor, string $pattern, int $count): array
+    {
+        // The "g" sorts after every rest of the hash.
+        [$next, $found] = self::page($keys, $cursor === 0 ? '0' : sprintf('0.%015xg', $cursor), $pattern, $count);
+        return [intval(substr($next, 2, 15), 16), $found];
+    }
+
     public static function deletePrefix(Store $keys, string $prefix): int
     {
         $deleted = 0;

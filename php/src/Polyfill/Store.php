@@ -10,7 +10,7 @@ final class Store
     /** About what PHP needs for an entry besides the bytes of its key and value. */
     private const OVERHEAD = 200;
 
-    /** @var array<array{int|string|array<list<int>>, ?int, int, int, Kind}> by key: value, expiry (ms; null: none), size, version, kind */
+    /** @var array<array{int|string|array<list<int>>, ?int, int, int, Kind, int}> by key: value, expiry (ms; null: none), size, version, kind, incarnation */
     private array $entries = [];
 
     /** The sum of their sizes. */
@@ -26,7 +26,7 @@ final class Store
     /** The TTL and the kind are for a counter that begins here. */
     public function add(string $key, int|float $by, int|float|null $ttl = null, ?string $named = null): int
     {
-        [$value, $expiry, , , $kind] = $this->find($key) ?? [0, self::expiry($ttl), 4 => Kind::of($key, $named, Kind::Counters)];
+        [$value, $expiry, , , $kind, $incarnation] = $this->find($key) ?? [0, self::expiry($ttl), 4 => Kind::of($key, $named, Kind::Counters), null];
         // PHP makes a float of what does not fit, as of -PHP_INT_MIN.
         if (is_float($by) || is_int($value) && is_float($value + $by)) {
             throw new Refusal('the result would overflow a 64-bit integer');
@@ -35,8 +35,23 @@ final class Store
             throw new Refusal('the value is not an integer');
         }
         $sum = $value + $by;
-        $this->put($key, $sum, $expiry, $kind === Kind::Integers ? Kind::Counters : $kind);
+        $this->put($key, $sum, $expiry, $kind === Kind::Integers ? Kind::Counters : $kind, $incarnation);
         return $sum;
+    }
+
+    /** False: the result would be out of bounds. */
+    public function addWithin(string $key, int $by, int $min, int $max, int|float $ttl): int|false
+    {
+        $value = $this->find($key)[0] ?? 0;
+        $isOutside = is_int($value) && (is_float($value + $by) || $value + $by < $min || $value + $by > $max);
+        return $isOutside ? false : $this->add($key, $by, $ttl);
+    }
+
+    /** @return array{int, int}|null the incarnation of a counter, which only increments keep, and its value */
+    public function counter(string $key): ?array
+    {
+        $found = $this->find($key);
+        return is_int($found[0] ?? null) ? [$found[5], $found[0]] : null;
     }
 
     public function get(string $key): ?string
@@ -64,9 +79,10 @@ final class Store
         return true;
     }
 
-    /** Replaces the value if it is the expected one. Null stands for no such key. */
+    /** Replaces the value if it is the expected one. Null stands for no such key. A TTL of -1 keeps the expiry. */
     public function replace(string $key, ?string $expected, ?string $new, int|float $ttl, ?string $named): bool
     {
+        $expiry = $ttl == -1 ? $this->find($key)[1] ?? null : self::expiry($ttl);
         if ($this->get($key) !== $expected) {
             return false;
         }
@@ -76,7 +92,7 @@ final class Store
         }
         $value = self::parse($new);
         $default = Kind::ofChange($value, $this->find($key)[4] ?? null, $ttl > 0);
-        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, $default));
+        $this->put($key, $value, $expiry, Kind::of($key, $named, $default));
         return true;
     }
 
@@ -199,7 +215,7 @@ final class Store
         return $entry[1] !== null && $entry[1] <= self::now();
     }
 
-    /** @return array{mixed, ?int, int, int, Kind}|null */
+    /** @return array{mixed, ?int, int, int, Kind, int}|null */
     private function find(string $key): ?array
     {
         $entry = $this->entries[$key] ?? null;
@@ -207,16 +223,16 @@ final class Store
     }
 
     /** @param int|string|array<list<int>> $value */
-    private function put(string $key, int|string|array $value, ?int $expiry, Kind $kind): void
+    private function put(string $key, int|string|array $value, ?int $expiry, Kind $kind, ?int $incarnation = null): void
     {
         $size = self::OVERHEAD + strlen($key) + (is_string($value) ? strlen($value) : 0);
         if (!$this->fits($size - ($this->entries[$key][2] ?? 0), $key, $kind)) {
             $this->metrics->count($kind->sample('refusals'));
             $this->metrics->count('ephpm_kv_memory_full_total');
-            throw new Refusal('memory is full (ephpm_kv.memory)');
+            throw new Refusal(Refusal::MEMORY_FULL);
         }
         $this->remove($key);
-        $this->entries[$key] = [$value, $expiry, $size, $this->version += 2, $kind];
+        $this->entries[$key] = [$value, $expiry, $size, $this->version += 2, $kind, $incarnation ?? $this->version];
         $this->used += $size;
     }
 

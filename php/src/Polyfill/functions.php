@@ -5,11 +5,13 @@ declare(strict_types=1);
 
 use Ephpm\Kv\Polyfill\Call;
 use Ephpm\Kv\Polyfill\Clients;
+use Ephpm\Kv\Polyfill\Drain;
 use Ephpm\Kv\Polyfill\Fault;
 use Ephpm\Kv\Polyfill\Finder;
 use Ephpm\Kv\Polyfill\Host;
 use Ephpm\Kv\Polyfill\Kind;
 use Ephpm\Kv\Polyfill\Limits;
+use Ephpm\Kv\Polyfill\Locks;
 use Ephpm\Kv\Polyfill\Rule;
 use Ephpm\Kv\Polyfill\Store;
 
@@ -59,10 +61,7 @@ function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     foreach ($deltas as $key => $by) {
-        $fault = Fault::of('key', (string)$key);
-        if ($fault !== null) {
-            $call->fail('deltas', "keys $fault");
-        }
+        $call->checkKeys('deltas', [$key]);
         if (!is_int($by)) {
             $given = get_debug_type($by) . ' given for key "' . Fault::shown((string)$key) . '"';
             $call->fail('deltas', "must contain only values of type int, $given", TypeError::class);
@@ -145,7 +144,7 @@ function ephpm_kv_flush_all(): bool
 function ephpm_kv_degraded(): bool
 {
     new Call(__FUNCTION__, func_num_args(), []);
-    return false;
+    return Call::$undecided !== null;
 }
 
 function ephpm_kv_owner(string $key): string
@@ -221,10 +220,12 @@ function ephpm_kv_keys(string $pattern = "*", bool $local = false): array
     return $call->run('get', [], static fn(Store $keys) => Finder::matching($keys, $pattern));
 }
 
-function ephpm_kv_scan(string $cursor = "0", string $pattern = "*", int $count = 1000, bool $local = false): array
+function ephpm_kv_scan(string|int $cursor = "0", ?string $pattern = "*", int $count = 1000, bool $local = false): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('get', ['0', []], static fn(Store $keys) => Finder::page($keys, $cursor, $pattern, $count));
+    return is_int($cursor)
+        ? $call->run('get', [0, []], static fn(Store $keys) => Finder::pageByNumber($keys, $cursor, $pattern ?? '*', $count))
+        : $call->run('get', ['0', []], static fn(Store $keys) => Finder::page($keys, $cursor, $pattern ?? '*', $count));
 }
 
 function ephpm_kv_count_prefix(string $prefix, bool $local = false): int
@@ -277,7 +278,7 @@ function ephpm_kv_sessions(): array
 function ephpm_kv_degraded_reason(): string
 {
     new Call(__FUNCTION__, func_num_args(), []);
-    return '';
+    return Call::$undecided ?? '';
 }
 
 function ephpm_kv_hosts(): array
@@ -290,4 +291,116 @@ function ephpm_kv_usage(): array
 {
     new Call(__FUNCTION__, func_num_args(), []);
     return Finder::usage(Host::here()->keys, Host::here()->limits);
+}
+
+function ephpm_kv_lock(string $key, int|float $ttl, int|float $wait = 0, int $holders = 1, ?string $holder = null): string|false
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    if ($holders > 1 && strlen($key) > Locks::KEY_MAX) {
+        $call->fail('key', 'must be at most 1000 bytes long for several holders');
+    }
+    $take = static fn(Store $keys) => Locks::take($keys, $key, $ttl, $wait, $holders, $holder ?? ephpm_kv_lock_token());
+    return $call->decide('setnx', $take, ['granted', 'taken']);
+}
+
+function ephpm_kv_unlock(string $key, string $token): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->decide('cas', static fn(Store $keys) => $keys->replace(Locks::keyOf($key, $token), $token, null, 0, null));
+}
+
+function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->decide('cas', static fn(Store $keys) => $keys->replace(Locks::keyOf($key, $token), $token, $token, $ttl, 'lock'));
+}
+
+function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0): int|false
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    if ($min > $max) {
+        $call->fail('max', 'must be greater than or equal to argument #3 ($min)');
+    }
+    return $call->decide('incr', static fn(Store $keys) => $keys->addWithin($key, $by, $min, $max, $ttl), ['counted', 'out_of_bounds']);
+}
+
+function ephpm_kv_drain(string $prefix, int $committed): array|false
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    if ($prefix === '' || strlen($prefix) > 1000) {
+        $call->fail('prefix', $prefix === '' ? 'must not be empty' : 'must be at most 1000 bytes long');
+    }
+    if ($committed < 0 || $committed === PHP_INT_MAX) {
+        $call->fail('committed', 'must be 0 or the number of a batch');
+    }
+    $next = static fn(Store $keys) => (new Drain($call, $keys, $prefix))->next($committed);
+    return $call->run('cas', false, $next, $prefix, static fn() => $call->count('failed'));
+}
+
+function ephpm_kv_mget(array $keys): array|false
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $names = array_values($call->strings('keys'));
+    $call->checkKeys('keys', $names);
+    return Host::here()->enabled ? array_map(ephpm_kv_get(...), $names) : false;
+}
+
+function ephpm_kv_mset(array $values, int|float $ttl = 0): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $values = $call->strings('values');
+    $call->checkKeys('values', array_keys($values));
+    if (array_filter($values, static fn(string $value): bool => strlen($value) > Host::here()->valueMax) !== []) {
+        $call->fail('values', 'must contain no value that is longer than ephpm_kv.value_max');
+    }
+    foreach ($values as $key => $value) {
+        if (!$call->run('set', false, static fn(Store $keys) => $keys->set((string)$key, $value, $ttl, null), (string)$key)) {
+            return false;
+        }
+    }
+    return Host::here()->enabled;
+}
+
+function ephpm_kv_getdel(string $key): ?string
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $value = ephpm_kv_get($key);
+    return $value !== null && $call->run('cas', false, static fn(Store $keys) => $keys->delete($key)) ? $value : null;
+}
+
+function ephpm_kv_getex(string $key, int|float $ttl): ?string
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $value = ephpm_kv_get($key);
+    return $value !== null && ephpm_kv_expire($key, $ttl) ? $value : null;
+}
+
+function ephpm_kv_persist(string $key): bool
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return ephpm_kv_pttl($key) > 0 && ephpm_kv_expire($key, 0);
+}
+
+function ephpm_kv_strlen(string $key): int
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return strlen(ephpm_kv_get($key) ?? '');
+}
+
+function ephpm_kv_type(string $key): string
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return ephpm_kv_exists($key) ? 'string' : 'none';
+}
+
+function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), [...get_defined_vars(), 'ttl' => $ttl == -1 ? 0 : $ttl]);
+    return $call->run('cas', false, static fn(Store $keys) => $keys->replace($key, $expected, $value, $ttl, null));
+}
+
+function ephpm_kv_del_if_eq(string $key, string $expected): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('cas', false, static fn(Store $keys) => $keys->replace($key, $expected, null, 0, null));
 }

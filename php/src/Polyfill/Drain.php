@@ -1,0 +1,113 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Polyfill;
+
+/** The drain of one prefix. It keeps its last batch and its marks under the keys that the extension uses (docs/design/drain.md). */
+final class Drain
+{
+    /** Most counters of a batch. */
+    private const GAINS_MAX = 1000;
+    /** A mark outlives its counter by so many seconds. */
+    private const MARK_OUTLIVES = 3600;
+
+    /** What the key of a mark has before the key of its counter. */
+    private readonly string $marks;
+
+    public function __construct(private readonly Call $call, private readonly Store $keys, private readonly string $prefix)
+    {
+        $this->marks = 'drained:' . strlen($prefix) . ':';
+    }
+
+    /** @return array{batch: int, amounts: array<int>, more: bool} */
+    public function next(int $committed): array
+    {
+        [$last, $gains, $cursor] = $this->read("drain:$this->prefix") ?? [$committed, [], null];
+        if ($last <= $committed) {
+            foreach ($gains as $key => [, $incarnation, $value]) {
+                $this->write($this->marks . $key, $last, $incarnation, $value);
+            }
+            [$gains, $cursor] = $this->collect($committed, $cursor);
+        } elseif ($last !== $committed + 1 || $gains === []) {
+            throw self::outdated($last);
+        }
+        $number = $committed + (int)($gains !== []);
+        $this->write("drain:$this->prefix", $number, $gains, $cursor);
+        $this->call->count($gains === [] ? 'empty' : ($number === $last ? 'repeated' : 'new'));
+        if ($last < $committed) {
+            $this->call->warn('prefix', $this->prefix, "the store has lost the batches after $last, so some amounts may come again");
+        }
+        return ['batch' => $number, 'amounts' => array_map(static fn(array $gain): int => $gain[0], $gains), 'more' => $cursor !== null];
+    }
+
+    /** @return array{array<array{int, int, int}>, ?string} amount, incarnation and value by key; the last key, if more wait */
+    private function collect(int $committed, ?string $after): array
+    {
+        $gains = [];
+        foreach ($this->keysWith($this->prefix) as $key) {
+            $counter = strcmp($key, $after ?? '') > 0 ? $this->keys->counter($key) : null;
+            if ($counter === null) {
+                continue;
+            }
+            if (count($gains) === self::GAINS_MAX) {
+                return [$gains, (string)array_key_last($gains)];
+            }
+            [$last, $incarnation, $drained] = $this->read($this->marks . $key) ?? [0, null, 0];
+            if ($last > $committed) {
+                throw self::outdated($last);
+            }
+            $amount = $counter[1] - ($incarnation === $counter[0] ? $drained : 0);
+            if ($amount !== 0) {
+                // PHP makes a float of a difference that does not fit.
+                $gains[$key] = [is_int($amount) ? $amount : ($amount > 0 ? PHP_INT_MAX : PHP_INT_MIN), ...$counter];
+            }
+        }
+        $this->expireMarks();
+        return $gains === [] && $after !== null ? $this->collect($committed, null) : [$gains, null];
+    }
+
+    private function expireMarks(): void
+    {
+        foreach ($this->keysWith($this->marks . $this->prefix) as $mark) {
+            $exists = $this->keys->left(substr($mark, strlen($this->marks))) !== -2;
+            if ($exists !== ($this->keys->left($mark) === -1)) {
+                $this->keys->expire($mark, $exists ? 0 : self::MARK_OUTLIVES);
+            }
+        }
+    }
+
+    /** @return list<string> in order */
+    private function keysWith(string $prefix): array
+    {
+        $found = [];
+        foreach ($this->keys->all() as $key => $_) {
+            if (str_starts_with($key, $prefix)) {
+                $found[] = $key;
+            }
+        }
+        sort($found, SORT_STRING);
+        return $found;
+    }
+
+    /** @return array{int, mixed, mixed}|null the number of the record's batch, and its content */
+    private function read(string $key): ?array
+    {
+        $stored = $this->keys->get($key);
+        if ($stored === null) {
+            return null;
+        }
+        $content = preg_match('/^batch (\d+)\n(a:2:.*)/s', $stored, $found) ? @unserialize($found[2], ['allowed_classes' => false]) : false;
+        return is_array($content) ? [(int)$found[1], ...$content] : throw new Refusal('a script has overwritten a key of this drain', 'prefix');
+    }
+
+    private function write(string $key, int $number, mixed ...$content): void
+    {
+        $this->keys->set($key, "batch $number\n" . serialize($content), 0, 'lock');
+    }
+
+    private static function outdated(int $last): Refusal
+    {
+        return new Refusal("\$committed is too old: the last batch is $last", 'prefix');
+    }
+}
