@@ -44,9 +44,9 @@ final class Extension
     }
 
     /** A longer key keeps its beginning, so that a prefix finds it. A hash replaces the rest. */
-    public static function key(string $key): string
+    public static function key(string $key, int $max = self::KEY_MAX): string
     {
-        return strlen($key) <= self::KEY_MAX ? $key : substr($key, 0, self::KEY_MAX - 65) . '#' . hash('sha256', $key);
+        return strlen($key) <= $max ? $key : substr($key, 0, $max - 65) . '#' . hash('sha256', $key);
     }
 
     /** Seconds from 0, which is no expiry, to ten years. */
@@ -61,6 +61,18 @@ final class Extension
         return function_exists('ephpm_kv_get_fresh') ? @ephpm_kv_get_fresh($key) : @ephpm_kv_get($key);
     }
 
+    /**
+     * Reads with one message for each owner that must be asked. After a refusal it reads each key, so that only the refused one is missing.
+     *
+     * @param list<string> $keys
+     * @return list<?string>
+     */
+    public static function many(array $keys): array
+    {
+        return (count($keys) > 1 && function_exists('ephpm_kv_mget') ? @ephpm_kv_mget($keys) : false)
+            ?: array_map(static fn(string $key): ?string => @ephpm_kv_get($key), $keys);
+    }
+
     /** False if the value is longer than `ephpm_kv.value_max`, or memory is full. The older value stays then. */
     public static function set(string $key, string $value, int|float|string $seconds, ?string $kind): bool
     {
@@ -73,6 +85,18 @@ final class Extension
         $stored = self::set($key, $value, $seconds, $kind);
         $stored || self::delete($key);
         return $stored;
+    }
+
+    /**
+     * Writes cached values with one message for each owner. After a false, the caller must write each with {@see cache()}.
+     *
+     * @param array<string, string> $values by key
+     */
+    public static function cacheAtOnce(array $values, int|float|string $seconds): bool
+    {
+        // `mset` takes no kind, and an integer would not be a cached value.
+        return count($values) > 1 && function_exists('ephpm_kv_mset') && array_filter($values, is_numeric(...)) === []
+            && self::logged(static fn(): bool => ephpm_kv_mset($values, self::ttl($seconds)));
     }
 
     /** True if the keys are gone, also if they were not there. */
@@ -148,15 +172,15 @@ final class Extension
     }
 
     /**
-     * Repeats a `setnx` or `cas` while it fails for lack of an owner, until another host has taken over.
+     * Repeats a conditional write while it fails for lack of an owner, until another host has taken over.
      *
-     * @param \Closure(): bool $write
+     * @param \Closure(): ?bool $write null is a refusal, which a takeover does not end
      */
     public static function overTakeover(\Closure $write): bool
     {
         $until = hrtime(true) + self::TAKEOVER_MAX * 1e9;
-        while (!$write()) {
-            if (!ephpm_kv_degraded() || hrtime(true) < self::$pauseEnd) {
+        while (!$done = $write()) {
+            if ($done === null || !ephpm_kv_degraded() || hrtime(true) < self::$pauseEnd || ephpm_kv_info()['state'] === 'disabled') {
                 return false;
             }
             if (hrtime(true) >= $until) {

@@ -77,9 +77,9 @@ final class SimpleCache implements CacheInterface
 
     public function getMultiple($keys, $default = null): iterable
     {
-        $values = [];
-        foreach (self::each($keys) as $key) {
-            $values[$key] = $this->get($key, $default);
+        [$keys, $values] = [self::each($keys), []];
+        foreach (Extension::many(array_map($this->name(...), $keys)) as $at => $stored) {
+            $values[$keys[$at]] = ($this->space->decode($stored) ?? [$default])[0];
         }
         return StringKeys::of($values);
     }

@@ -30,8 +30,9 @@ final class CacheAdapter extends AbstractAdapter
 
     protected function doFetch(array $ids): iterable
     {
-        $read = fn(string $id): ?string => $this->fresh ? Extension::fresh(self::name($id)) : @ephpm_kv_get(self::name($id));
-        return array_map($this->marshaller->unmarshall(...), array_filter(array_combine($ids, array_map($read, $ids)), is_string(...)));
+        $names = array_map(self::name(...), array_values($ids));
+        $stored = $this->fresh ? array_map(Extension::fresh(...), $names) : Extension::many($names);
+        return array_map($this->marshaller->unmarshall(...), array_filter(array_combine($ids, $stored), is_string(...)));
     }
 
     protected function doHave(string $id): bool
@@ -54,7 +55,8 @@ final class CacheAdapter extends AbstractAdapter
         $values = $this->marshaller->marshall($values, $failed);
         // The older values are out of date.
         $this->doDelete(array_map(strval(...), $failed));
-        foreach ($values as $id => $value) {
+        $names = array_map(self::name(...), array_keys($values));
+        foreach (Extension::cacheAtOnce(array_combine($names, $values), $lifetime) ? [] : $values as $id => $value) {
             Extension::cache(self::name((string)$id), $value, $lifetime) || $failed[] = $id;
         }
         return $failed;
