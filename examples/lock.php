@@ -31,36 +31,32 @@ final class KvLock
     {
     }
 
-    /** Takes the lock for `$ttl` seconds. Returns null if another process holds it or its state is unknown. */
-    public static function take(string $key, int|float $ttl): ?self
+    /**
+     * Takes the lock for `$ttl` seconds. With several `$holders`, so many processes can have it.
+     * Returns null if it is taken, or if its state is unknown: then ephpm_kv_degraded() is true.
+     */
+    public static function take(string $key, int|float $ttl, int $holders = 1): ?self
     {
-        $token = ephpm_kv_lock_token();
-        return ephpm_kv_setnx($key, $token, $ttl, 'lock') ? new self($key, $token) : null;
+        return self::wait($key, $ttl, 0, $holders);
     }
 
-    /** Like take(), but retries for `$patience` seconds. */
-    public static function wait(string $key, int|float $ttl, float $patience): ?self
+    /** Like take(), but sleeps until the lock is free, a signal arrives, or `$patience` seconds have passed. */
+    public static function wait(string $key, int|float $ttl, float $patience, int $holders = 1): ?self
     {
-        $until = hrtime(true) + (int)($patience * 1e9);
-        do {
-            $lock = self::take($key, $ttl);
-            if ($lock !== null) {
-                return $lock;
-            }
-            usleep(random_int(5_000, 20_000));
-        } while (hrtime(true) < $until);
-        return null;
+        // Without the last argument, the lock also ends with its request.
+        $token = ephpm_kv_lock($key, $ttl, max(0, $patience), $holders, ephpm_kv_lock_token());
+        return $token === false ? null : new self($key, $token);
     }
 
     /** Extends the lock to `$ttl` seconds from now. Returns false if the lock is lost. */
     public function extend(int|float $ttl): bool
     {
-        return ephpm_kv_cas($this->key, $this->token, $this->token, $ttl, 'lock');
+        return ephpm_kv_extend_lock($this->key, $this->token, $ttl);
     }
 
     /** Releases the lock. Returns false if the lock is lost. */
     public function release(): bool
     {
-        return ephpm_kv_cas($this->key, $this->token, null);
+        return ephpm_kv_unlock($this->key, $this->token);
     }
 }

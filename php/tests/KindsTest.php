@@ -73,6 +73,11 @@ final class KindsTest extends TestCase
         }
     }
 
+    public function testMetricsAndReadersOutlastAFullCache(): void
+    {
+        $this->assertSame([1.5, 2.5, false], $this->play('metrics and readers'));
+    }
+
     public function testAnOlderExtensionGetsNoKind(): void
     {
         foreach (['caches' => 10, 'locks' => 8, 'limits' => 5] as $scenario => $writes) {

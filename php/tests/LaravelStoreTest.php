@@ -82,6 +82,23 @@ final class LaravelStoreTest extends TestCase
         $this->cache->lock('report')->forceRelease();
     }
 
+    public function testALockStoresAnyOwnerAsOlderReleasesDo(): void
+    {
+        foreach (['anne', '', '7', 'first place:1', str_repeat('x', 300)] as $owner) {
+            $this->assertSame([true, $owner], [$this->cache->lock('owned', 60, $owner)->block(1), ephpm_kv_get('app:lock:owned')]);
+            $restored = $this->cache->restoreLock('owned', $owner);
+            $this->assertSame([true, true], [$restored->refresh(60), $restored->release()]);
+        }
+    }
+
+    public function testAFailedWriteOfManyKeepsTheOthersAndNoOlderValue(): void
+    {
+        $this->iniSet('error_log', '/dev/null');
+        $this->assertTrue($this->cache->putMany(['a' => 'older', 'b' => 'older'], 60));
+        $this->assertFalse($this->cache->putMany(['a' => str_repeat('x', 2 << 20), 'b' => 'newer'], 60));
+        $this->assertSame(['a' => null, 'b' => 'newer'], $this->cache->many(['a', 'b']));
+    }
+
     public function testALockAroundACallbackKeepsItsOwner(): void
     {
         $lock = $this->cache->lock('export', 10);

@@ -43,11 +43,19 @@ final class RacesTest extends TestCase
      *           ["throttle after"]
      *           ["throttle"]
      *           ["Symfony"]
+     *           ["weights"]
      */
     public function testALimitOfTwoLetsTwoPass(string $race): void
     {
         foreach (self::rounds($race) as $passed) {
             $this->assertSame(2, array_sum($passed));
+        }
+    }
+
+    public function testEitherTheWriterOrAllReadersGetALock(): void
+    {
+        foreach (self::rounds('readers') as $got) {
+            $this->assertContains($got, [[true, false, false, false], [false, true, true, true]]);
         }
     }
 

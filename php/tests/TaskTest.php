@@ -20,6 +20,9 @@ final class TaskTest extends TestCase
         $this->assertSame([
             'Symfony lock' => 'begin end begin end begin end',
             'Laravel lock' => 'begin end begin end begin end',
+            'readers first' => 'begin begin end end begin end',
+            'writer first' => 'begin end begin end',
+            'funnel' => 'begin end begin end begin end',
             'Laravel timeout' => 'true timeout',
             'remember' => 'begin end 7 7 7',
             'Laravel remember' => 'begin end 7 7 7',

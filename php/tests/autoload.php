@@ -6,7 +6,7 @@ declare(strict_types=1);
 require __DIR__ . '/ours.php';
 $packages = [
     'Cache/IntegrationTests', 'Symfony/Component/RateLimiter', 'Symfony/Component/Cache', 'Symfony/Component/Lock',
-    'Illuminate', 'PhpParser', 'PHPStan/PhpDocParser',
+    'Symfony/Component/Semaphore', 'Illuminate', 'PhpParser', 'PHPStan/PhpDocParser',
 ];
 foreach ($packages as $package) {
     require_once "$package/autoload.php";
@@ -15,3 +15,4 @@ require __DIR__ . '/contracts.php';
 require __DIR__ . '/Process.php';
 require __DIR__ . '/Server.php';
 require __DIR__ . '/LimitAfter.php';
+require __DIR__ . '/Metrics.php';

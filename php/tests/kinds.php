@@ -12,9 +12,9 @@ use Symfony\Component\Lock\LockFactory;
 use Symfony\Component\RateLimiter\RateLimiterFactory;
 
 if (isset($argv[2])) {
-    // The polyfill with the signatures of release 0.2.0. It throws for a kind, as that release does.
+    // The polyfill with the signatures of release 0.2.0. It throws for a kind and has no ephpm_kv_lock(), as that release.
     $functions = file_get_contents(__DIR__ . '/../src/Polyfill/functions.php');
-    eval(strtr($functions, ['<?php' => '', ', ?string $kind = null' => '', ', $kind)' => ', null)']));
+    eval(strtr($functions, ['<?php' => '', ', ?string $kind = null' => '', ', $kind)' => ', null)', 'function ephpm_kv_lock(' => 'function absent(']));
 }
 require __DIR__ . '/autoload.php';
 
@@ -72,6 +72,13 @@ function use_around(Closure $write, Closure $clear): array
 }
 
 $scenarios = [
+    'metrics and readers' => function (): array {
+        $metrics = (new Ephpm\Kv\Tests\Metrics('app:'))->update('counter', 1.5, ['url' => str_repeat('x', 2000)])->set(2.5);
+        $lock = fn() => (new LockFactory(new Symfony\LockStore()))->createLock('job', 3600, false);
+        array_map(fn() => $lock()->acquireRead(), range(1, 30));
+        flood();
+        return [...array_values($metrics->scrape()), $lock()->acquire()];
+    },
     'defaults' => fn() => kinds_of([
         'set' => fn() => ephpm_kv_set('k', 'text', 60),
         'set of an integer' => fn() => ephpm_kv_set('k', '5'),

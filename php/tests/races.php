@@ -7,6 +7,8 @@ use Ephpm\Kv\Extension;
 use Ephpm\Kv\Laravel\Provider;
 use Ephpm\Kv\Laravel\Throttle;
 use Ephpm\Kv\Symfony\Limiter;
+use Ephpm\Kv\Symfony\LockStore;
+use Ephpm\Kv\Symfony\SemaphoreStore;
 use Ephpm\Kv\Tests\LimitAfter;
 use Illuminate\Cache\CacheServiceProvider;
 use Illuminate\Cache\RateLimiter;
@@ -15,6 +17,8 @@ use Illuminate\Config\Repository;
 use Illuminate\Foundation\Application;
 use Illuminate\Http\Response;
 use Illuminate\Routing\Middleware\ThrottleRequests;
+use Symfony\Component\Lock\LockFactory;
+use Symfony\Component\Semaphore\SemaphoreFactory;
 
 require __DIR__ . '/autoload.php';
 
@@ -67,6 +71,11 @@ $races = [
     'throttle after' => fn() => rounds(fn(string $key) => $request(ThrottleRequests::class, $key, $after())),
     'throttle' => fn() => rounds(fn(string $key) => $request(ThrottleRequests::class, $key, Limit::perHour(9)->by('a'), Limit::perHour(2)->by('b'))),
     'Symfony' => fn() => rounds(fn(string $key) => (new Limiter($key, 2, 3600))->consume()->isAccepted()),
+    'weights' => fn() => rounds(fn(string $key) => (new SemaphoreFactory(new SemaphoreStore()))->createSemaphore($key, 5, 2, 300, false)->acquire()),
+    'readers' => fn() => rounds(function (string $key): bool {
+        $lock = (new LockFactory(new LockStore()))->createLock($key, 300, false);
+        return HOST === 0 ? $lock->acquire() : $lock->acquireRead();
+    }),
     'decrement' => fn() => rounds(
         fn(string $key) => [$limiter->decrement($key) >= 0, meet(), $limiter->attempts($key)],
         fn(string $key) => $limiter->increment($key, 600, 2),

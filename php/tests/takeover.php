@@ -23,14 +23,24 @@ namespace Ephpm\Kv {
     {
         return !ephpm_kv_degraded() && \ephpm_kv_setnx(...$arguments);
     }
+
+    function ephpm_kv_lock(mixed ...$arguments): string|false
+    {
+        return ephpm_kv_degraded() ? false : \ephpm_kv_lock(...$arguments);
+    }
+
+    function ephpm_kv_extend_lock(mixed ...$arguments): bool
+    {
+        return ephpm_kv_degraded() ? false : \ephpm_kv_extend_lock(...$arguments);
+    }
+
+    function ephpm_kv_unlock(mixed ...$arguments): bool
+    {
+        return ephpm_kv_degraded() ? false : \ephpm_kv_unlock(...$arguments);
+    }
 }
 
 namespace Ephpm\Kv\Laravel {
-    function ephpm_kv_cas(mixed ...$arguments): bool
-    {
-        return !\Ephpm\Kv\ephpm_kv_degraded() && \ephpm_kv_cas(...$arguments);
-    }
-
     require __DIR__ . '/autoload.php';
 
     function after(int $seconds, \Closure $call): array

@@ -9,6 +9,11 @@ namespace Ephpm\Kv {
     {
         return isset($GLOBALS['outage']);
     }
+
+    function ephpm_kv_unlock(string $key, string $token): bool
+    {
+        return !ephpm_kv_degraded() && \ephpm_kv_unlock($key, $token);
+    }
 }
 
 namespace Ephpm\Kv\Symfony {
@@ -20,13 +25,6 @@ namespace Ephpm\Kv\Symfony {
     function ephpm_kv_cas(mixed ...$arguments): bool
     {
         return !ephpm_kv_degraded() && \ephpm_kv_cas(...$arguments);
-    }
-}
-
-namespace Ephpm\Kv\Laravel {
-    function ephpm_kv_cas(mixed ...$arguments): bool
-    {
-        return \Ephpm\Kv\Symfony\ephpm_kv_cas(...$arguments);
     }
 }
 
@@ -69,6 +67,17 @@ namespace Ephpm\Kv\Tests {
     });
     $seen['Laravel lock'] = $thrice(static fn(Closure $sleep, Closure $note) => $store->lock('cart', 10)
         ->betweenBlockedAttemptsSleepFor(5)->block(5, $work($sleep, $note)));
+    $mode = static fn(string $acquire): Closure => static function (Closure $sleep, Closure $note) use ($locks, $work, $acquire): void {
+        ($lock = $locks->createLock('catalog', 10))->$acquire(true);
+        [$work($sleep, $note)(), $lock->release()];
+    };
+    $seen['readers first'] = scene($mode('acquireRead'), $mode('acquireRead'), $mode('acquire'));
+    $seen['writer first'] = scene($mode('acquire'), $mode('acquireRead'));
+    $seen['funnel'] = $thrice(static function (Closure $sleep, Closure $note) use ($repository, $work): void {
+        $funnel = $repository->funnel('export');
+        [$funnel->maxLocks, $funnel->timeout] = [1, 5];
+        $funnel->then($work($sleep, $note));
+    });
     $seen['Laravel timeout'] = scene(static function (Closure $sleep, Closure $note) use ($store): void {
         try {
             $note($store->lock('held', 10)->block(0));

@@ -4,14 +4,16 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Cleanup;
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Locks;
 use Ephpm\Kv\Task;
 use Illuminate\Contracts\Cache\LockTimeoutException;
 
 /**
  * A lock that one process of the whole cluster holds. Where no owner of the key can be reached, no process gets it.
  *
- * A lock around a callback ends with its process. Any other outlives it, since Laravel hands such locks to queued jobs.
+ * A lock around a callback ends with its request or process. Any other outlives them, since Laravel hands such locks to queued jobs.
  */
 final class Lock extends \Illuminate\Cache\Lock
 {
@@ -20,31 +22,32 @@ final class Lock extends \Illuminate\Cache\Lock
 
     public function get($callback = null)
     {
-        return $this->around($callback, fn() => parent::get($callback));
+        return $this->around($callback, $this->acquire(...));
     }
 
     public function block($seconds, $callback = null)
     {
-        return $this->around($callback, fn() => Task::isConcurrent() ? $this->await($seconds, $callback) : parent::block($seconds, $callback));
+        $until = hrtime(true) + $seconds * 1e9;
+        return $this->around($callback, fn(): bool => $this->acquire() || $this->take(Locks::secondsUntil($until)) || throw new LockTimeoutException());
     }
 
+    /** Only a command waits for a takeover, as in {@see Extension::claim()}. */
     public function acquire()
     {
-        return Extension::claim($this->name, $this->token . $this->owner, $this->seconds, 'lock');
+        return Task::isCommand() ? Extension::overTakeover($this->take(...)) : $this->take() === true;
     }
 
     /** Only its owner can. */
     public function release()
     {
-        return @ephpm_kv_cas($this->name, $this->token . $this->owner, null)
-            || ($value = $this->ownValue()) !== null && $this->replace($value, null);
+        return Locks::release($this->name, $this->token . $this->owner)
+            || $this->ifOwned(fn(string $value): ?bool => Locks::release($this->name, $value));
     }
 
     /** Lets the lock last so many seconds from now; 0: without an end. Only its owner can. */
     public function refresh($seconds = null)
     {
-        $value = $this->ownValue();
-        return $value !== null && $this->replace($value, $value, Extension::ttl($seconds ?? $this->seconds));
+        return $this->ifOwned(fn(string $value): ?bool => Locks::extend($this->name, $value, (float)($seconds ?? $this->seconds)));
     }
 
     public function forceRelease()
@@ -58,36 +61,24 @@ final class Lock extends \Illuminate\Cache\Lock
         return $value === null ? null : self::ownerIn($value);
     }
 
-    /** Laravel's own block() sleeps with the whole process. */
-    private function await(mixed $seconds, mixed $callback): mixed
+    private function take(float $wait = 0): ?bool
     {
-        for ($until = hrtime(true) + $seconds * 1e9; !$this->acquire(); Task::sleep((int)($this->sleepMilliseconds * 1000))) {
-            hrtime(true) < $until || throw new LockTimeoutException();
-        }
-        if (!is_callable($callback)) {
-            return true;
-        }
-        try {
-            return $callback();
-        } finally {
-            $this->release();
-        }
+        return Locks::take($this->name, $this->token . $this->owner, (float)$this->seconds, $wait);
     }
 
-    /** The stored value, if it has this owner. A restored lock does not know the token in it. */
-    private function ownValue(): ?string
+    /**
+     * Changes the lock if it has this owner. It waits for a takeover, or a lock without an end would stay for ever.
+     *
+     * @param \Closure(string): ?bool $change gets the stored value, since a restored lock does not know the token in it
+     */
+    private function ifOwned(\Closure $change): bool
     {
         $value = Extension::fresh($this->name);
-        return $value !== null && self::ownerIn($value) === (string)$this->owner ? $value : null;
+        return $value !== null && self::ownerIn($value) === (string)$this->owner && Extension::overTakeover(static fn(): ?bool => $change($value));
     }
 
-    /** Waits for a takeover, or a lock without an end would stay for ever. */
-    private function replace(string $value, ?string $new, float $seconds = 0): bool
-    {
-        return Extension::overTakeover(fn(): bool => @ephpm_kv_cas($this->name, $value, $new, $seconds, ...Extension::kind('lock')));
-    }
-
-    private function around(mixed $callback, \Closure $run): mixed
+    /** @param \Closure(): bool $acquire */
+    private function around(mixed $callback, \Closure $acquire): mixed
     {
         $before = $this->token;
         // The library may be newer than the extension.
@@ -95,7 +86,8 @@ final class Lock extends \Illuminate\Cache\Lock
             $this->token = ephpm_kv_lock_token() . ' owner=';
         }
         try {
-            return $run();
+            $taken = $acquire();
+            return $taken && is_callable($callback) ? Cleanup::after($callback, $this->release(...)) : $taken;
         } finally {
             $this->token = $before;
         }

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Laravel;
 
 use Closure;
+use Illuminate\Cache\Limiters\ConcurrencyLimiterBuilder;
 
 /** Laravel's repository, in which one process computes a missing value while the others wait. */
 class Repository extends \Illuminate\Cache\Repository
@@ -32,9 +33,19 @@ class Repository extends \Illuminate\Cache\Repository
 
     public function flexible($key, $ttl, $callback, $lock = null, $alwaysDefer = false)
     {
-        // A request with a fatal error keeps its lock, so the lock needs an end.
+        // A dead host keeps its lock, so the lock needs an end.
         $lock = ($lock ?? []) + ['seconds' => 60];
         return $this->once($key, [self::CREATED, ''], fn() => parent::flexible($key, $ttl, $callback, $lock, $alwaysDefer));
+    }
+
+    /** Laravel has it since version 12. Before that, an application may have a macro of this name. */
+    public function funnel($name)
+    {
+        return match (true) {
+            !class_exists(ConcurrencyLimiterBuilder::class) => $this->__call('funnel', func_get_args()),
+            $this->store instanceof Store => new Funnel($this, $name instanceof \UnitEnum ? $name->value ?? $name->name : $name),
+            default => parent::funnel($name),
+        };
     }
 
     /** @param non-empty-list<string> $prefixes */

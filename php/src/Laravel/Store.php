@@ -84,8 +84,9 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function many(array $keys)
     {
-        $read = fn($key): mixed => $this->space->get($this->name((string)$key), in_array((string)$key, $this->freshKeys(), true))[0] ?? null;
-        return array_combine($keys, array_map($read, $keys));
+        $names = array_map(fn($key): string => $this->name((string)$key), array_values($keys));
+        $stored = array_intersect($keys, $this->freshKeys()) ? array_map(Extension::fresh(...), $names) : Extension::many($names);
+        return array_combine($keys, array_map(fn(?string $value): mixed => $this->space->decode($value)[0] ?? null, $stored));
     }
 
     public function put($key, $value, $seconds)
@@ -96,9 +97,10 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function putMany(array $values, $seconds)
     {
-        $all = true;
-        foreach ($values as $key => $value) {
-            $all = $this->put($key, $value, $seconds) && $all;
+        $names = array_map(fn($key): string => $this->nameToWrite((string)$key), array_keys($values));
+        [$stored, $all] = [array_combine($names, array_map(Space::encode(...), $values)), true];
+        foreach (Extension::cacheAtOnce($stored, max(1, $seconds)) ? [] : $stored as $name => $value) {
+            $all = Extension::cache($name, $value, max(1, $seconds)) && $all;
         }
         return $all;
     }
@@ -186,7 +188,8 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function flushLocks(): bool
     {
-        return Extension::deletePrefix("{$this->space->prefix}lock:");
+        // The second prefix is that of the further places of funnels.
+        return Extension::deletePrefix("{$this->space->prefix}lock:") && Extension::deletePrefix("place:{{$this->space->prefix}lock:");
     }
 
     public function hasSeparateLockStore(): bool
@@ -207,7 +210,13 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function lock($name, $seconds = 0, $owner = null)
     {
         $this->space->announce();
-        return new Lock(Extension::key("{$this->space->prefix}lock:$name"), $seconds, $owner);
+        return new Lock($this->lockName((string)$name), $seconds, $owner);
+    }
+
+    /** @internal the key of the cluster that stands for a lock */
+    public function lockName(string $name): string
+    {
+        return Extension::key("{$this->space->prefix}lock:$name");
     }
 
     public function restoreLock($name, $owner)

@@ -1,0 +1,101 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv;
+
+/**
+ * Locks of named holders. The holder is the stored value, so `setnx` and `cas` of releases before 0.3.0 work on the same locks.
+ *
+ * A result of null is a refusal, which is logged. After a false, `ephpm_kv_degraded()` says whether the lock had no owner.
+ *
+ * @internal
+ */
+final class Locks
+{
+    /** The most places of a semaphore, and its longest key. */
+    public const PLACES_MAX = 1_000;
+    public const SEMAPHORE_KEY_MAX = 1_000;
+    private const HOLDER_MAX = 200;
+    /** The longest wait for a change, in seconds. On a host without a cluster, only an attempt notices a dead holder. */
+    private const WAIT_MAX = 0.1;
+    /** The pause between attempts where no change can be awaited, in microseconds. */
+    private const PAUSE = 5_000;
+
+    /** Whether the extension has `ephpm_kv_lock()`. */
+    public static function areNative(): bool
+    {
+        return function_exists('ephpm_kv_lock');
+    }
+
+    /** A unique name. It is an integer if it can be: releases before 0.3.0 evict any other value when memory is full. */
+    public static function newHolder(bool $endsWithProcess): string
+    {
+        return $endsWithProcess ? ephpm_kv_lock_token() : (string)random_int(1, PHP_INT_MAX);
+    }
+
+    /** Takes a lock for `$ttl` seconds. A signal does not end the wait. */
+    public static function take(string $key, string $holder, float $ttl, float $wait = 0): ?bool
+    {
+        [$ttl, $until] = [Extension::ttl($ttl), hrtime(true) + $wait * 1e9];
+        $attempt = static fn(): bool => self::accepts($holder)
+            ? ephpm_kv_lock($key, $ttl, self::blockingTime($until), 1, $holder) !== false
+            : ephpm_kv_setnx($key, $holder, $ttl, ...Extension::kind('lock'));
+        while (!($taken = Extension::logged($attempt)) && hrtime(true) < $until) {
+            self::awaitChange($key, @ephpm_kv_get($key), self::secondsUntil($until));
+        }
+        return $taken;
+    }
+
+    public static function extend(string $key, string $holder, float $ttl): ?bool
+    {
+        return self::accepts($holder)
+            ? Extension::logged(static fn(): bool => ephpm_kv_extend_lock($key, $holder, Extension::ttl($ttl)))
+            : self::replace($key, $holder, $holder, $ttl);
+    }
+
+    public static function release(string $key, string $holder): ?bool
+    {
+        return self::accepts($holder) ? Extension::logged(static fn(): bool => ephpm_kv_unlock($key, $holder)) : self::replace($key, $holder, null, 0);
+    }
+
+    /** Hands a lock to another holder in one step. Null is a free lock. */
+    public static function replace(string $key, ?string $holder, ?string $next, float $ttl): ?bool
+    {
+        return Extension::logged(static fn(): bool => ephpm_kv_cas($key, $holder, $next, Extension::ttl($ttl), ...Extension::kind('lock')));
+    }
+
+    /** Frees a lock if `$holder` is a process that has ended. True if the lock is free then. */
+    public static function freeIfDead(string $key, string $holder): bool
+    {
+        return str_starts_with($holder, 'holder:') && self::take($key, $probe = ephpm_kv_lock_token(), 1) && self::release($key, $probe);
+    }
+
+    /** Sleeps until the lock has another holder than `$holder`, or another attempt is due. */
+    public static function awaitChange(string $key, ?string $holder, float $seconds = self::WAIT_MAX): void
+    {
+        $state = $holder !== null && function_exists('ephpm_kv_wait') ? @ephpm_kv_wait($key, 0, 0) : false;
+        $state && $state['value'] === $holder
+            ? Task::awaitChange($key, $state['version'], (int)ceil(1000 * min($seconds, self::WAIT_MAX)))
+            : Task::sleep(self::PAUSE);
+    }
+
+    /** The `$wait` for `ephpm_kv_lock()`. That blocks the whole thread, and the holder may be one of its tasks. */
+    public static function blockingTime(float $until): float
+    {
+        $seconds = self::secondsUntil($until);
+        return $seconds > 0 && !Task::isConcurrent() ? $seconds : 0;
+    }
+
+    /** @param float $until by hrtime() */
+    public static function secondsUntil(float $until): float
+    {
+        return Extension::ttl(($until - hrtime(true)) / 1e9);
+    }
+
+    /** Whether `ephpm_kv_lock()` takes this name. The owner of a Laravel lock can be any string. */
+    private static function accepts(string $holder): bool
+    {
+        return self::areNative() && $holder !== '' && strlen($holder) <= self::HOLDER_MAX && !str_contains($holder, ' place:');
+    }
+}
