@@ -118,7 +118,8 @@ impl Patience {
             let is_expected = member.phase == Phase::Ready || node.expects_joiner.load(Ordering::Relaxed);
             is_expected && !member.phase.leaves() && node.peers.is_up(&member.info.node_id)
         };
-        if view.quorum && !view.me().info.client && members(&view).any(is_successor) {
+        let has_keys_for_joiner = || node.expects_joiner.load(Ordering::Relaxed) && node.ownership.holds_any();
+        if (view.quorum || has_keys_for_joiner()) && !view.me().info.client && members(&view).any(is_successor) {
             node.segment.annex().is_handing_over.store(1, Ordering::Release);
             self.deadline = self.deadline.max(self.latest.min(Instant::now() + self.timeout));
         }
@@ -154,7 +155,9 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, deadline: Instan
 fn vote_is_needed(node: &Node) -> bool {
     let view = node.peers.view();
     let stays = |node_id: &str| view.member(node_id).is_some_and(|member| !member.phase.leaves());
-    view.quorum && view.voters.any(|voter| view.is_me(voter)) && has_successor(node) && !view.voters.is_quorum(stays)
+    // A member that leaves later needs its lease until a joining one has taken its slots.
+    let goes_on = !no_successor_expected(node, false);
+    view.quorum && view.voters.any(|voter| view.is_me(voter)) && goes_on && !view.voters.is_quorum(stays)
 }
 
 /// Waits until other members have this node's slots and shares. Returns whether the node has been without a quorum.

@@ -333,3 +333,20 @@ fn the_survivors_of_a_quorum_that_has_gone_unseen_wait_for_an_operator() {
         assert!(deploy.lock(3));
     }
 }
+
+/// Needs a leaving voter that stays for a member which is still joining.
+#[test]
+fn the_last_old_member_keeps_its_quorum_until_a_new_one_is_ready() {
+    for mut deploy in (1..=3).map(Deploy::new) {
+        deploy.run.play(Fault::Leave(0));
+        deploy.run.pass(1_500);
+        deploy.cut(2, 3, false);
+        for (fault, pause_ms) in [(Fault::Start(3), 300), (Fault::Leave(1), 100), (Fault::Leave(2), 1_600)] {
+            deploy.run.play(fault);
+            deploy.run.pass(pause_ms);
+        }
+        assert!(deploy.machine(2).holds_lease_at(deploy.run.now));
+        deploy.assert_heals();
+        assert_eq!(deploy.run.running().count(), 1);
+    }
+}
