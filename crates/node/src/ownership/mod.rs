@@ -164,7 +164,8 @@ impl Ownership {
         let names = view.voters.names();
         let has_lost_quorum = !names.is_empty() && !view.voters.is_quorum(|_| true);
         // The quorum that this node could not reach has left, or was forgotten.
-        let stays = |voter: &str| view.member(voter).is_some_and(|member| !member.phase.leaves());
+        let stays =
+            |voter: &str| view.voters.any(|it| it == voter) && view.member(voter).is_some_and(|it| !it.phase.leaves());
         let is_forgotten = |old: Voters| view.quorum && !old.is_quorum(stays);
         let has_forgotten_quorum = inner.out_of_reach.take().is_some_and(is_forgotten) && !inner.has_lost_quorum;
         inner.out_of_reach = (!names.is_empty() && !view.quorum).then(|| view.voters.clone());
