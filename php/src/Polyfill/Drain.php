@@ -64,7 +64,7 @@ final class Drain
             }
         }
         $this->expireMarks();
-        return $gains === [] && $after !== null ? $this->collect($committed, null) : [$gains, null];
+        return [$gains, null];
     }
 
     private function expireMarks(): void

@@ -111,7 +111,7 @@ impl Host {
         committed: u64,
         mut cursor: Option<Cursor>,
     ) -> Result<(Batch, bool), DrainError> {
-        let (access, mut is_resumed) = (self.access()?, cursor.is_some());
+        let access = self.access()?;
         let bytes_max = access.config.value_max as usize / 2;
         let keys_max = (bytes_max / GAIN_BYTES.1).clamp(1, PAGE_KEYS) as u32;
         let counters = PageQuery { keys_max, ..keys_with(prefix) };
@@ -124,7 +124,8 @@ impl Host {
                 gains.push(gain);
             }
             (cursor, is_partial) = (next, is_partial || self.degraded());
-            if cursor.is_none() && !(gains.is_empty() && std::mem::take(&mut is_resumed)) {
+            // Also an empty batch ends its round. Otherwise `more` could stay true for as long as the counters grow.
+            if cursor.is_none() {
                 self.expire_marks(prefix)?;
                 break;
             }

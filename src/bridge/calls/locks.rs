@@ -133,8 +133,12 @@ impl Host {
         if place != 0 {
             token.extend([PLACE, place.to_string().as_bytes()].concat());
         }
-        let token = Bytes::from(token);
-        if !self.set_nx(Some(Kind::Lock), key.place(place).as_key(), &token, request.ttl_ms)? {
+        let (token, place) = (Bytes::from(token), key.place(place));
+        // Without a cluster no node frees the lock of a dead process, and `set_nx` replaces it only for a process's token.
+        let must_check_holder = !self.access()?.clustered && Holder::parse(&token).is_none();
+        let is_granted = self.set_nx(Some(Kind::Lock), place.as_key(), &token, request.ttl_ms)?
+            || must_check_holder && self.take_over(place.as_key(), &token, request.ttl_ms)?;
+        if !is_granted {
             return Ok(None);
         }
         if request.holder.is_none() {

@@ -40,10 +40,12 @@ pub enum Taken {
 }
 
 impl Host {
-    /// The owner's value. Errors: NoOwner if only a copy was read, and the store's refusals.
+    /// The owner's value. Errors: NoOwner if only a copy or a placeholder was read, and the store's refusals.
     pub(super) fn get_at_owner(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let state = self.access()?.state(key, Read::FRESH_VALUE)?;
-        if self.degraded() { Err(Refusal::NoOwner) } else { Ok(state.as_ref().and_then(text_of)) }
+        // A caller that took a placeholder for a missing key would repeat its `cas` without end.
+        let lacks_bytes = matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
+        if self.degraded() || lacks_bytes { Err(Refusal::NoOwner) } else { Ok(state.as_ref().and_then(text_of)) }
     }
 
     /// Deletes a value, and returns it. Errors: those of [`Self::cas`].

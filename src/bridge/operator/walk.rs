@@ -107,8 +107,14 @@ impl Host {
         let with =
             |owners| origins.clone().map(|origin| Cursor { origin, position, owners }).find(|it| it.number() == number);
         let cursor = with(0).or_else(|| with(access.owners()?));
-        let (found, next) =
-            access.next_page(&PageQuery { keys_max, whole_groups: true, ..listing(pattern) }, cursor, scope)?;
+        let query = |keys_max| PageQuery { keys_max, whole_groups: true, ..listing(pattern) };
+        let (mut found, mut next) = access.next_page(&query(keys_max), cursor, scope)?;
+        // An owner of release 0.2.0 stops within a group, where no integer can point.
+        while next.is_some_and(|next| next.position as u32 != 0) {
+            let (more, after) = access.next_page(&query(1), next, scope)?;
+            found.extend(more);
+            next = after;
+        }
         Ok((found, next.map_or(0, Cursor::number)))
     }
 
