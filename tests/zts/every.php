@@ -30,9 +30,14 @@ foreach (get_extension_funcs('ephpm_kv') as $function) {
         foreach ($seconds as $second) {
             $lists[] = [$first, $second];
             $lists[] = [$first, $second, $thirds[$calls++ % count($thirds)]];
+            $lists[] = [$first, $second, 0, 3];
         }
     }
     foreach ($lists as $list) {
+        // A lock that is taken would wait for so many seconds.
+        if ($function === 'ephpm_kv_lock' && ($list[2] ?? 0) > 1) {
+            $list[2] = 0.001;
+        }
         try {
             $function(...$list);
         } catch (Throwable) {

@@ -1,0 +1,33 @@
+--TEST--
+ephpm_kv_lock(): a wait takes no processor time, and ends with its time, an expiry or a signal
+--EXTENSIONS--
+ephpm_kv
+pcntl
+--FILE--
+<?php
+require __DIR__ . "/show.inc";
+function processor_seconds(): float
+{
+    $used = getrusage();
+    return $used["ru_utime.tv_sec"] + $used["ru_stime.tv_sec"] + ($used["ru_utime.tv_usec"] + $used["ru_stime.tv_usec"]) / 1e6;
+}
+foreach ([1, 2] as $holders) {
+    $expired = ephpm_kv_lock("k", 0.2, 0, $holders);
+    $begun = hrtime(true);
+    show(is_string(ephpm_kv_lock("k", 600, 20, $holders)), hrtime(true) - $begun < 10e9, ephpm_kv_unlock("k", $expired));
+    [$begun, $used, $sleeps] = [hrtime(true), processor_seconds(), getrusage()["ru_nvcsw"]];
+    show(ephpm_kv_lock("k", 60, 1, $holders), hrtime(true) - $begun >= 1e9, processor_seconds() - $used < 0.1, getrusage()["ru_nvcsw"] - $sleeps < 50);
+}
+pcntl_signal(SIGALRM, fn() => null);
+pcntl_alarm(1);
+// The signal must not come at the moment of a periodic attempt.
+usleep(450_000);
+$begun = hrtime(true);
+show(ephpm_kv_lock("k", 60, 20), hrtime(true) - $begun < 10e9, ephpm_kv_degraded());
+?>
+--EXPECT--
+true true false
+false true true true
+true true false
+false true true true
+false true false
