@@ -54,6 +54,15 @@ final class CommandLineTest extends TestCase
         ["set hits ''", '^OK$', ['hits' => '']],
         ['incr hits --by -3', ' 4$', ['hits' => '4']],
         ['incr --by=5 hits', ' 12$', ['hits' => '12']],
+        ['incr hits --by -7 --min 0', ' 0$', ['hits' => '0']],
+        ['incr hits --min=8 --max=8', ' 8$', ['hits' => '8']],
+        ['mget page:2 none hits', '^1\) two\n2\) \(nil\)\n3\) 7$'],
+        ['mget none hits --json', '^\[\s+null,\s+"7"\s+]$'],
+        ['strlen page:1', ' 3$'],
+        ['persist hits', ' 0$'],
+        ['locks', '^no lock found$'],
+        ['unlock page:1 one', '^OK$', ['page:1' => null]],
+        ['drains', '^no drain found$'],
         ['keys --local page:*', '^1\) page:1\n2\) page:2$'],
         ['count page: --local', ' 2$'],
         ['limits --count 1', '^REFUSED.*\n.*login:anne$'],
@@ -138,6 +147,14 @@ final class CommandLineTest extends TestCase
         ['incr hits --by 1.5', "--by needs a whole number, not '1.5'"],
         ['incr hits --by 1e3', "not '1e3'"],
         ['incr hits --by 9223372036854775808', "not '9223372036854775808'"],
+        ['incr hits --max 7', 'the result would be out of bounds', 1],
+        ['incr hits --by -8 --min 0', 'the result would be out of bounds', 1],
+        ['incr hits --min 9 --max 8', '--min is greater than --max'],
+        ['incr hits --max many', "--max needs a whole number, not 'many'"],
+        ['incr page:1 --min 0', 'the value is not an integer', 1],
+        ['unlock page:1 two', 'this token does not hold the lock', 1],
+        ['unlock page:1', 'it needs KEY TOKEN'],
+        ["mget hits ''", 'must not be empty'],
         ['limits --count 0', "--count needs a whole number from 1 on, not '0'"],
         ['del hits -n LONG', '--namespace needs a name of at most 64 bytes'],
         ['del hits --socket=', "--socket needs @name or an absolute path of at most 107 bytes, not ''"],
@@ -197,6 +214,30 @@ final class CommandLineTest extends TestCase
         [$status, $output, $errors, $changed] = $this->type($line);
         $this->assertSame([$expected, '', []], [$status, $output, $changed], $errors);
         $this->assertStringContainsString($cause, $errors);
+    }
+
+    public function testItListsAndReleasesLocks(): void
+    {
+        $server = new Server();
+        $pid = $server->run('ephpm_kv_lock("7", 0, holder: ephpm_kv_lock_token()); ephpm_kv_lock("job", 600, holder: "cron");
+            ephpm_kv_lock("ex*", 600, holder: "anne"); ephpm_kv_lock("ex*", 600, 0, 2, "ben"); ephpm_kv_set("text", "x"); return getmypid();');
+        $this->assertMatchesRegularExpression(
+            "/^KEY +PLACE +HOLDER +TTL +TOKEN\n7 +0 +process $pid on this host +none +holder:\S+\nex\* +0 +anne +\d{3}s +anne\nex\* +1 +ben +\d{3}s +ben place:1$/",
+            $server->command('locks')[1],
+        );
+        $tokens = static fn(string $key): array => array_column(json_decode($server->command('locks', $key, '--json')[1], true), 'token');
+        $this->assertSame([['cron'], ['anne', 'ben place:1'], []], array_map($tokens, ['job', 'ex*', 'e*']));
+        $this->assertSame([0, "OK\n", ''], $server->command('unlock', 'ex*', 'ben place:1'));
+        $this->assertSame(['anne'], $tokens('ex*'));
+        $this->assertSame(["(integer) 1\n", -1], [$server->command('persist', 'job')[1], $server->run('return ephpm_kv_ttl("job");')]);
+    }
+
+    public function testItShowsDrains(): void
+    {
+        $server = new Server();
+        $server->run('ephpm_kv_incr("views:a"); ephpm_kv_drain("views:", 0); ephpm_kv_incr("views:b"); ephpm_kv_drain("views:", 1);
+            ephpm_kv_set("drain:pipe", "blocked");');
+        $this->assertSame([0, "PREFIX  BATCH  KEYS  MARKS\nviews:  2      2     1\n", ''], $server->command('drains'));
     }
 
     public function testEveryOptionAndCommandHasItsRows(): void
