@@ -77,7 +77,7 @@ struct OwnershipState {
     spent_term: u64,
     /// A quorum of the voters has been replaced.
     has_lost_quorum: bool,
-    /// The voters of the last view, if it had no quorum of them.
+    /// The voters of the last view, if this node was one of them and had no quorum.
     out_of_reach: Option<Voters>,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: BTreeSet<u16>,
@@ -161,14 +161,13 @@ impl Ownership {
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
-        let names = view.voters.names();
-        let has_lost_quorum = !names.is_empty() && !view.voters.is_quorum(|_| true);
+        let has_lost_quorum = !view.voters.names().is_empty() && !view.voters.is_quorum(|_| true);
         // The quorum that this node could not reach has left, or was forgotten.
         let stays =
             |voter: &str| view.voters.any(|it| it == voter) && view.member(voter).is_some_and(|it| !it.phase.leaves());
         let is_forgotten = |old: Voters| view.quorum && !old.is_quorum(stays);
         let has_forgotten_quorum = inner.out_of_reach.take().is_some_and(is_forgotten) && !inner.has_lost_quorum;
-        inner.out_of_reach = (!names.is_empty() && !view.quorum).then(|| view.voters.clone());
+        inner.out_of_reach = (!view.quorum && view.voters.any(|voter| view.is_me(voter))).then(|| view.voters.clone());
         if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {
             let known = self.peers.highest_term(&(0..SLOTS as u16).collect::<Vec<_>>());
             inner.spent_term = known.max(inner.spent_term) + (TERMS_OF_A_LOST_QUORUM << 32);
