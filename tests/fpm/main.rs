@@ -17,6 +17,7 @@ mod frameworks;
 mod graceful_shutdown;
 mod kill_storm;
 mod late_increments;
+mod locks;
 mod one_count;
 mod operator;
 mod preload;

@@ -4,11 +4,13 @@ pub mod accounts;
 pub mod checker;
 pub mod cluster;
 pub mod control;
+pub mod cut;
 pub mod fpm;
 pub mod host;
 pub mod load;
 pub mod ports;
 pub mod relay;
+mod script;
 pub mod sources;
 
 use std::time::{Duration, Instant};

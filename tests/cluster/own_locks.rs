@@ -1,0 +1,47 @@
+//! A thread takes the locks of its own host's keys with one witness. See `docs/design/direct.md`.
+
+use std::time::Duration;
+
+use support::cluster::Cluster;
+use support::{poll, signal};
+
+/// Each gives `true` if it has taken and released the lock of `$key`.
+const LOCK: &str = "$token = ephpm_kv_lock($key, 5); $done = $token && ephpm_kv_unlock($key, $token);";
+const SESSION: &str = "use_sessions(); session_id($key); $done = session_start() && ($_SESSION['n'] = mt_rand(1, 1 << 30)) && session_write_close();";
+
+#[test]
+fn a_paused_witness_refuses_no_lock_and_no_session() {
+    // One of the other two hosts is the witness.
+    for (paused, code) in [(1, LOCK), (2, LOCK), (1, SESSION), (2, SESSION)] {
+        let mut cluster = Cluster::with(3, |spec| {
+            spec.ini.extend([("runtime".into(), "process".into()), ("timeout_ms".into(), "500".into())]);
+        });
+        let host = &mut cluster.hosts[0];
+        let key = (0..).map(|at| format!("own{at}")).find(|key| host.owner(key) == "host0").expect("a key");
+        host.run(&format!("ephpm_kv_set('session:{{{key}}}', 'n|i:0;', 600);"));
+        let repeat = |times: u32| {
+            format!(
+                "$key = '{key}'; for ($i = 0; $i < {times}; $i++) {{ {code} echo $done && !ephpm_kv_degraded() ? '' : 'refused '; }}"
+            )
+        };
+        let node = host.eval("ephpm_kv_info()['node_pid']").parse().expect("a process");
+        poll("a lock without this host's node", Duration::from_secs(40), || {
+            host.run(&repeat(20));
+            signal(node, libc::SIGSTOP);
+            let printed = host.run(&repeat(1));
+            signal(node, libc::SIGCONT);
+            if printed.is_empty() {
+                return Ok(());
+            }
+            // After a timeout, writes go through the node for a while.
+            std::thread::sleep(Duration::from_secs(4));
+            Err(printed)
+        });
+        cluster.hosts[paused].stop();
+        poll("locks until the paused host has left the view", Duration::from_secs(20), || {
+            let members = cluster.hosts[0].info().members;
+            assert_eq!(cluster.hosts[0].run(&repeat(5)), "", "host{paused} is paused: {code}");
+            if members == 2 { Ok(()) } else { Err(format!("{members} members")) }
+        });
+    }
+}
