@@ -78,7 +78,7 @@ fn a_released_owner_decides_no_bounded_increment_but_copies_those_of_others() {
 fn walks_over_the_owners_find_all_keys_beside_a_released_host() {
     let mut cluster = mixed("2");
     cluster.hosts[1].run("for ($i = 0; $i < 1500; $i++) ephpm_kv_incr(\"key:$i\");");
-    for host in &mut cluster.hosts[1..] {
+    for host in &mut cluster.hosts {
         assert_eq!(
             host.eval("[count(ephpm_kv_keys('key:*')), ephpm_kv_degraded()]"),
             "[1500,false]",

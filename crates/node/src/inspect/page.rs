@@ -55,7 +55,13 @@ pub struct PageQuery {
     /// The page ends after so many keys.
     pub keys_max: u32,
     /// It may have more, so that the lower half of the next position is 0.
+    #[serde(deserialize_with = "false_if_missing")]
     pub whole_groups: bool,
+}
+
+/// A query of release 0.2.0 ends before this field.
+fn false_if_missing<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    Ok(bool::deserialize(deserializer).unwrap_or(false))
 }
 
 /// A listed key.
