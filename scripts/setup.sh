@@ -93,11 +93,13 @@ test)
     want php-symfony-rate-limiter has_file /usr/share/php/Symfony/Component/RateLimiter/autoload.php
     want php-symfony-cache has_file /usr/share/php/Symfony/Component/Cache/autoload.php
     want php-symfony-lock has_file /usr/share/php/Symfony/Component/Lock/autoload.php
+    want php-symfony-semaphore has_file /usr/share/php/Symfony/Component/Semaphore/autoload.php
     want php-nyholm-psr7 has_file /usr/share/php/Nyholm/Psr7/autoload.php
     want php-laravel-framework has_file /usr/share/php/Illuminate/Foundation/Application.php
     want wordpress has_file /usr/share/wordpress/wp-settings.php
     want mariadb-server-core has_file /usr/sbin/mariadbd
     want "php$version-mysql" extension_file mysqli
+    want "php$version-sqlite3" extension_file pdo_sqlite
     # The tests parse the stub file with PHPStan's parsers.
     want php-phpstan-phpdoc-parser has_file /usr/share/php/PHPStan/PhpDocParser/autoload.php
     want php-parser has_file /usr/share/php/PhpParser/autoload.php
