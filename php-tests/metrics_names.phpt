@@ -26,6 +26,7 @@ ephpm_kv_ops_total counter
 ephpm_kv_remote_seconds histogram
 ephpm_kv_lost_total counter
 ephpm_kv_ejections_total counter
+ephpm_kv_outcomes_total counter
 ephpm_kv_dropped_total counter
 ephpm_kv_degraded_reasons_total counter
 ephpm_kv_refused_total counter
@@ -52,4 +53,4 @@ ephpm_kv_memory_total_bytes gauge
 ephpm_kv_kind_bytes gauge
 ephpm_kv_kind_evictions_total counter
 ephpm_kv_kind_refusals_total counter
-incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full last_copy undo lock_watch request_id refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra allowance cache integers counters locks limits new_sessions sessions tombstones | local remote degraded allowed rejected
+incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full last_copy lock incr_within drain concurrency count_status worker_time ban undo lock_watch request_id refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving data gossip fixed sliding gcra allowance cache integers counters locks limits new_sessions sessions tombstones | local remote degraded granted taken undecided counted new repeated empty failed allowed refused refunded automatic rejected

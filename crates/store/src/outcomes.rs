@@ -25,4 +25,15 @@ outcomes! {
     DrainRepeated: "drain", "repeated";
     DrainEmpty: "drain", "empty";
     DrainFailed: "drain", "failed";
+    ConcurrencyAllowed: "concurrency", "allowed";
+    ConcurrencyRefused: "concurrency", "refused";
+    ConcurrencyUndecided: "concurrency", "undecided";
+    StatusCounted: "count_status", "counted";
+    StatusRefunded: "count_status", "refunded";
+    TimeAllowed: "worker_time", "allowed";
+    TimeRefused: "worker_time", "refused";
+    TimeUncharged: "worker_time", "failed";
+    BanAutomatic: "ban", "automatic";
+    BanByHand: "ban", "by_hand";
+    BanRefused: "ban", "refused";
 }

@@ -58,6 +58,11 @@ impl Key<'_> {
         Some(Self { name: &rest[..rest.iter().rposition(|byte| *byte == b'}')?], ..*self })
     }
 
+    /// Whether this is a place of `ephpm_ratelimit.concurrency`.
+    pub fn is_request_place(&self) -> bool {
+        self.is_limit() && self.semaphore().unwrap_or(*self).name.starts_with(b"request:concurrency=")
+    }
+
     /// Whether this is the data of a PHP session.
     pub fn is_session(&self) -> bool {
         self.name.starts_with(SESSION_PREFIX) && self.name.ends_with(b"}") && !self.is_limit()

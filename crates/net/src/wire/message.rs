@@ -42,9 +42,11 @@ impl Call {
     }
 
     /// Whether it waits for a slow owner, because its caller takes a refusal for "taken". The session handler does not:
-    /// it tells the two apart, and retries by itself.
+    /// it tells the two apart, and retries by itself. The place of a request in flight does not either: the
+    /// request goes on degraded.
     pub fn waits_for_slow_owner(&self) -> bool {
-        self.op.is_conditional() && !self.key.as_key().is_session() && !self.key.as_key().is_session_lock()
+        let key = self.key.as_key();
+        self.op.is_conditional() && !key.is_session() && !key.is_session_lock() && !key.is_request_place()
     }
 }
 

@@ -43,6 +43,8 @@ impl Kind {
     /// The kind of a live entry of `key` that is written as this kind. The names of limits and sessions decide.
     pub(crate) fn for_key(self, key: Key<'_>) -> Self {
         match self {
+            // The places of requests in flight and the bans by hand must outlast a flood.
+            Self::Lock if key.is_limit() => Self::Lock,
             _ if key.is_limit() => Self::Limit,
             Self::Counter => Self::Counter,
             _ if key.is_session_lock() || key.is_session_user() => Self::Session,
