@@ -403,10 +403,39 @@ function ephpm_ratelimit_reset(string $key): bool {}
  * them at the request's start, as under php-fpm, it counts nothing and changes nothing.
  *
  * @param array<mixed> $server the request's variables, named as in $_SERVER. Without REMOTE_ADDR the request has no limit
- * @return array{status: ?int, headers: array<string, string>, body: string} with a status, the whole response of a refusal.
- *     Without one the request may go on, and its response gets the headers
+ * @return array{status: ?int, headers: array<string, string>, body: string, ticket?: int} with a status, the whole response of a refusal.
+ *     Without one the request may go on, and its response gets the headers. Pass a ticket to {@see ephpm_ratelimit_finish()}
  */
 function ephpm_ratelimit_request(array $server): array {}
+
+/**
+ * Ends a request of a long-running server: frees its place, charges its time, and refunds it if its status does not count.
+ *
+ * @param int $ticket of {@see ephpm_ratelimit_request()}, in the same process and thread
+ * @param int $status the HTTP status of the response. With any other number the request stays counted
+ * @return bool whether the ticket was open
+ */
+function ephpm_ratelimit_finish(int $ticket, int $status = 0): bool {}
+
+/**
+ * Refuses a client's requests before their scripts run, on all hosts. It replaces an earlier block of that client.
+ *
+ * @param string $client an address (of IPv6: its network of `ephpm_ratelimit.ipv6_prefix` bits), a network, a value of
+ *     `ephpm_ratelimit.key`, or a `request:` key of {@see ephpm_ratelimit_top()}. 1 to 1,024 bytes
+ * @param int|float $seconds above 0, at most ten years
+ * @return bool false on a refusal, with a warning
+ * @throws ValueError if the client is empty, too long or has an invalid prefix length, or the time is out of range
+ */
+function ephpm_ratelimit_block(string $client, int|float $seconds): bool {}
+
+/**
+ * Lists the current bans of all hosts, by client.
+ *
+ * @param bool $all_namespaces also those of other pools
+ * @return list<array{client: string, namespace: string, rule: string, retry_after: float}> `rule` is empty for a block by
+ *     hand. `retry_after` is in seconds
+ */
+function ephpm_ratelimit_bans(bool $all_namespaces = false): array {}
 
 /**
  * The keys of this namespace that match a pattern, in no order. It takes no lock, and other requests do not wait for it.
@@ -472,7 +501,7 @@ function ephpm_kv_del_prefix(string $prefix): int {}
 function ephpm_ratelimit_top(int $count = 20, bool $all_namespaces = false): array {}
 
 /**
- * Resets every limit of a client, on all hosts. It cannot find a client in a key that the application has hashed.
+ * Resets every limit of a client and lifts its bans, on all hosts. It cannot find a client in a key that the application has hashed.
  *
  * @param string $client an address in any spelling, which also finds its network; a whole part of a key, as `anne` in
  *     `login:anne`; or a key of {@see ephpm_ratelimit_top()}. 1 to 1,024 bytes

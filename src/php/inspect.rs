@@ -66,12 +66,6 @@ functions! {
         give(result, top, |top| PhpValue::list(top, refused));
     }
 
-    /// `ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int`
-    fn unblock(args, result) {
-        let given = args.by_spec(c"S|b")?;
-        give(result, host().unblock((!given.flag(1)).then(ini::limit_namespace), given.key()?), Int);
-    }
-
     /// `ephpm_kv_session_user(string $user): bool`
     fn session_user(args, result) {
         let named = session::set_user(user(args)?);
@@ -118,7 +112,7 @@ functions! {
 }
 
 /// Returns the converted result. A refusal returns an empty one, and warns.
-fn give<T: Default>(result: &mut Zval, found: Result<T, Refusal>, convert: impl FnOnce(T) -> PhpValue) {
+pub fn give<T: Default>(result: &mut Zval, found: Result<T, Refusal>, convert: impl FnOnce(T) -> PhpValue) {
     let refusal = found.as_ref().err().copied();
     convert(found.unwrap_or_default()).return_in(result);
     refusal.into_iter().for_each(warn_without_key);

@@ -142,7 +142,7 @@ pub fn limit_key(key: &[u8]) -> Key<'_> {
 }
 
 /// The decision after an error: the hit is allowed.
-pub fn undecided(rule: &Rule) -> Decision {
+fn undecided(rule: &Rule) -> Decision {
     Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }
 }
 

@@ -7,10 +7,12 @@
 
 mod arg_info;
 mod args;
+mod bans;
 mod counters;
 mod ffi;
 mod functions;
 mod handler;
+mod http_answer;
 mod info;
 mod ini;
 mod ini_entries;
@@ -92,7 +94,7 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         FREE_HEAP.get_or_init(|| || unsafe { ffi::shutdown_memory_manager(true, true) });
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
-        if alone && ini::request_limits().limit > 0 {
+        if alone && ini::request_limits().has_limit() {
             log(
                 libc::LOG_NOTICE,
                 format_args!("ephpm_ratelimit.limit applies to this host only: ephpm_kv.bind is not set"),

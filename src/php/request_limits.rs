@@ -12,33 +12,29 @@ use std::fmt::Display;
 use std::panic::catch_unwind;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
+use std::time::UNIX_EPOCH;
 
 use ext_php_rs::ffi::{
     _zend_compile_position_ZEND_COMPILE_POSITION_AFTER_OPEN_TAG as AFTER_OPEN_TAG, TRACK_VARS_SERVER,
-    ext_php_rs_process_globals, ext_php_rs_sapi_globals, ext_php_rs_sapi_module, php_output_write, sapi_header_line,
-    sapi_header_op, sapi_header_op_enum_SAPI_HEADER_DELETE_ALL as DELETE_ALL,
-    sapi_header_op_enum_SAPI_HEADER_REPLACE as REPLACE, sapi_header_op_enum_SAPI_HEADER_SET_STATUS as SET_STATUS,
-    zend_compile_string, zend_is_auto_global, zend_op_array,
+    ext_php_rs_process_globals, ext_php_rs_sapi_module, zend_compile_string, zend_is_auto_global, zend_op_array,
 };
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 use kv_request_limits::Variables;
+use kv_request_limits::blocks::Index;
 use kv_request_limits::client::Client;
-use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
 use kv_request_limits::location::Location;
 use kv_request_limits::proxy_watch::ProxyWatch;
-use kv_request_limits::settings::{Degraded, Part, RequestLimitSettings};
-use kv_store::error::Refusal;
+use kv_request_limits::settings::{Part, RequestLimitSettings};
 use kv_store::log_throttle::LogThrottle;
-use kv_store::ratelimit::Rule;
 use parking_lot::Mutex;
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::handler::run;
-use super::limit::{limit_key, undecided};
+use super::http_answer::{HttpAnswer, response_status};
 use super::text::{Shown, StackText};
-use super::value::PhpValue;
 use super::{ffi, host, ini, log, log_throttled, unlimited_server};
+use crate::bridge::Verdict;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -55,11 +51,9 @@ enum Stage {
 thread_local! {
     /// The stage of this thread's request.
     static STAGE: Cell<Stage> = const { Cell::new(Stage::NoClient) };
+    /// The ticket of PHP's own request.
+    static TICKET: Cell<Option<u64>> = const { Cell::new(None) };
 }
-
-/// The headers and the body of every refusal.
-const REFUSAL_FIELDS: [&[u8]; 2] = [b"Content-Type: text/plain; charset=utf-8", b"Cache-Control: no-store"];
-const REFUSAL_BODY: &[u8] = b"Too many requests. Please try again later.\n";
 
 /// Whether the compiler has been wrapped since the last module startup.
 static WRAPPED: AtomicBool = AtomicBool::new(false);
@@ -101,6 +95,10 @@ pub fn begin(real: bool) {
 /// The request ends.
 pub fn end() {
     STAGE.set(Stage::NoClient);
+    if let Some(ticket) = TICKET.take() {
+        host().finish_request(ticket, response_status());
+    }
+    host().drop_unfinished_requests(true);
 }
 
 /// `ephpm_ratelimit_request(array $server): array`
@@ -114,8 +112,30 @@ pub unsafe extern "C" fn request(frame: *mut ExecuteData, result: *mut Zval) {
         unlimited_server::note_middleware();
         let given = |name: &str| variable(server, name);
         // A request with a client of its own was decided at its start.
-        let answer = (STAGE.get() == Stage::NoClient).then(|| decide(rule(&given)?, &given)).flatten();
+        let answer = (STAGE.get() == Stage::NoClient).then(|| decide(&Scope::of(&given)?, &given)).flatten();
+        if host().drop_unfinished_requests(false) {
+            static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+            log_throttled(
+                &THROTTLE,
+                format_args!("too many unfinished requests: call ephpm_ratelimit_finish() for each"),
+            );
+        }
         HttpAnswer::as_value(answer.as_ref()).return_in(result);
+        Ok(())
+    });
+}
+
+/// `ephpm_ratelimit_finish(int $ticket, int $status = 0): bool`
+///
+/// # Safety
+/// Only PHP calls it.
+pub unsafe extern "C" fn finish(frame: *mut ExecuteData, result: *mut Zval) {
+    run(frame, result, |args, result| {
+        let given = args.by_spec(c"l|l")?;
+        let status = given.int(1).filter(|status| (100..600).contains(status)).map(|status| status as u16);
+        // A script must not end the limits of PHP's own request.
+        let ticket = given.int(0).and_then(|ticket| ticket.try_into().ok()).filter(|_| TICKET.get().is_none());
+        result.set_bool(ticket.is_some_and(|ticket| host().finish_request(ticket, status)));
         Ok(())
     });
 }
@@ -127,6 +147,7 @@ unsafe extern "C" fn compile_file(file: *mut c_void, kind: c_int) -> *mut zend_o
             if answer.refused.is_some() {
                 STAGE.set(Stage::Refused);
             }
+            TICKET.set(answer.ticket);
             answer.send();
         }
     }
@@ -150,13 +171,6 @@ fn empty_script() -> *mut zend_op_array {
     }
 }
 
-/// The status and headers for the client. They are on the stack, because PHP may `longjmp` while it sends them.
-struct HttpAnswer {
-    /// The status of a refusal.
-    refused: Option<u16>,
-    fields: [StackText<160>; 3],
-}
-
 /// Applies the limit to PHP's own request.
 fn decide_at_start() -> Option<HttpAnswer> {
     let server = server_variables(false);
@@ -166,56 +180,64 @@ fn decide_at_start() -> Option<HttpAnswer> {
         unlimited_server::watch();
         return None;
     }
-    let rule = rule(&sapi_variable)?;
-    let needs_all = ini::request_limits().key.iter().any(|part| *part != Part::Ip);
-    let server = if needs_all { server_variables(true) } else { server };
-    decide(rule, &|name| variable(server, name))
+    let scope = Scope::of(&sapi_variable)?;
+    if server.is_some() || ini::request_limits().key.iter().all(|part| *part == Part::Ip) {
+        return decide(&scope, &|name| variable(server, name));
+    }
+    // PHP may `longjmp` while it builds `$_SERVER`.
+    drop(scope);
+    let server = server_variables(true);
+    decide(&Scope::of(&sapi_variable)?, &|name| variable(server, name))
 }
 
-/// The rule of a request, and the location's limit that it comes from. `None`: unlimited.
-fn rule(given: Variables) -> Option<(Rule, Option<Location>)> {
-    let location = location(given).inspect_err(log_unlimited).ok()?;
-    Some((ini::request_limits().rule(location.as_ref()).inspect_err(log_unlimited).ok()??, location))
+/// What can refuse a request, before its client is known.
+struct Scope {
+    location: Location,
+    has_limits: bool,
+    blocks: Option<Index>,
+}
+
+impl Scope {
+    /// `None`: nothing can.
+    fn of(given: Variables) -> Option<Self> {
+        let settings = ini::request_limits();
+        let location = location(given).inspect_err(log_unlimited).ok().filter(|location| !location.is_off)?;
+        let blocks = host().blocks(ini::limit_namespace());
+        let checked = blocks.map_or(Ok(()), |_| settings.check(&location)).and_then(|()| settings.limits(&location));
+        let scope = checked.map(move |has_limits| Self { location, has_limits, blocks });
+        scope.inspect_err(log_unlimited).ok().filter(|scope| scope.has_limits || blocks.is_some())
+    }
 }
 
 /// Counts a request. `None`: the response stays unchanged.
-fn decide((rule, location): (Rule, Option<Location>), given: Variables) -> Option<HttpAnswer> {
-    let settings = ini::request_limits();
+fn decide(scope: &Scope, given: Variables) -> Option<HttpAnswer> {
+    let (settings, namespace) = (ini::request_limits(), ini::limit_namespace());
     let given = |name: &str| given(name).filter(|value| !value.is_empty());
     let client = Client::of(settings, &given)?;
-    let Some(limited) = settings.limited(rule, location.as_ref().and_then(Location::name), &client, &given) else {
+    let is_excluded = settings.is_excluded(&client, &given);
+    if let Some(blocks) = scope.blocks.filter(|_| !is_excluded)
+        && let Some(left_ms) = host().refuse_banned(namespace, &blocks.keys(settings, &client, &given))
+    {
+        return Some(HttpAnswer::of(settings, &Verdict::banned(left_ms)));
+    }
+    if !scope.has_limits {
+        return None;
+    }
+    if is_excluded || settings.is_free_preflight(&given) {
         watch(settings, &client, &given, false);
         return None;
-    };
-    let decided = host().limit_request(limit_key(&limited.key), &limited.rule);
-    if let Err(refusal) = decided {
-        if refusal == Refusal::Disabled {
-            return None;
-        }
-        log_unlimited(&refusal);
     }
-    let (mut decision, degraded) = decided.unwrap_or_else(|_| (undecided(&limited.rule), true));
-    watch(settings, &client, &given, !decision.allowed);
-    match settings.degraded {
-        Degraded::Open if degraded => decision.allowed = true,
-        Degraded::Closed if degraded => (decision.allowed, decision.remaining) = (false, 0),
-        _ => {}
-    }
-    let allowed = decision.allowed;
-    if !settings.enforce || allowed && !settings.headers {
-        return None;
-    }
-    let retry = if allowed {
-        StackText::new(format_args!(""))
-    } else {
-        StackText::new(format_args!("{}", RetryAfter(&decision)))
-    };
-    let fields = [
-        StackText::new(format_args!("{}", RateLimitPolicy(&limited))),
-        StackText::new(format_args!("{}", RateLimit(&limited, &decision))),
-        retry,
-    ];
-    Some(HttpAnswer { refused: (!allowed).then_some(settings.status), fields })
+    let plan = settings.plan(&scope.location, &settings.identity(&client, &given), unix_ms);
+    let verdict = host().admit(namespace, settings, &plan)?;
+    let (answer, Verdict { failure, is_over_limit, .. }) = (HttpAnswer::of(settings, &verdict), verdict);
+    drop(plan);
+    failure.iter().for_each(log_unlimited);
+    watch(settings, &client, &given, is_over_limit);
+    Some(answer)
+}
+
+fn unix_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 fn log_unlimited(why: &impl Display) {
@@ -236,14 +258,14 @@ fn watch(settings: &RequestLimitSettings, client: &Client, given: Variables, is_
 
 /// Reads the limit that the web server sets for this location. A client cannot set it: its headers start with `HTTP_`.
 /// Error: the value is invalid.
-fn location(given: Variables) -> Result<Option<Location>, String> {
+fn location(given: Variables) -> Result<Location, String> {
     let [name, _] = Location::VARIABLES;
     let text = Location::VARIABLES.into_iter().find_map(given).unwrap_or_default();
     if text.trim_ascii().is_empty() {
-        return Ok(None);
+        return Ok(Location::default());
     }
     let location = str::from_utf8(&text).ok().and_then(Location::parse);
-    location.map(Some).ok_or_else(|| format!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED))
+    location.ok_or_else(|| format!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED))
 }
 
 /// Reads one request variable, if the SAPI has `getenv`.
@@ -276,57 +298,5 @@ fn variable(server: Option<&ZendHashTable>, name: &str) -> Option<Vec<u8>> {
             server.get(name).and_then(|value| value.dereference().zend_str()).map(|text| text.as_bytes().to_vec())
         }
         None => sapi_variable(name),
-    }
-}
-
-impl HttpAnswer {
-    fn send(&self) {
-        let header = |line: &[u8]| {
-            // SAFETY: all-zero is a valid value. The fields after these two differ between PHP versions.
-            let mut field: sapi_header_line = unsafe { std::mem::zeroed() };
-            (field.line, field.line_len) = (line.as_ptr().cast(), line.len());
-            // SAFETY: PHP copies the line.
-            unsafe { sapi_header_op(REPLACE, (&raw mut field).cast()) };
-        };
-        // A warning about the request itself may have sent the headers already.
-        // SAFETY: PHP's globals of this thread exist while PHP calls us.
-        if unsafe { (*ext_php_rs_sapi_globals()).headers_sent } == 0 {
-            self.set_headers(header);
-        }
-        if self.refused.is_some() {
-            // SAFETY: PHP copies the text, or sends it at once.
-            unsafe { php_output_write(REFUSAL_BODY.as_ptr().cast(), REFUSAL_BODY.len()) };
-        }
-    }
-
-    fn set_headers(&self, header: impl Fn(&[u8])) {
-        if let Some(status) = self.refused {
-            // SAFETY: the first takes no argument, the second a number in the place of a pointer.
-            unsafe {
-                sapi_header_op(DELETE_ALL, ptr::null_mut());
-                sapi_header_op(SET_STATUS, ptr::without_provenance_mut(status.into()));
-            }
-        }
-        self.lines().for_each(header);
-    }
-
-    /// The headers, each as `Name: value`.
-    fn lines(&self) -> impl Iterator<Item = &[u8]> {
-        let of_refusal = REFUSAL_FIELDS.into_iter().filter(|_| self.refused.is_some());
-        of_refusal.chain(self.fields.iter().map(StackText::as_bytes).filter(|line| !line.is_empty()))
-    }
-
-    /// The result of [`request`].
-    fn as_value(answer: Option<&Self>) -> PhpValue {
-        let refused = answer.and_then(|answer| answer.refused);
-        let headers = answer.into_iter().flat_map(Self::lines).filter_map(|line| {
-            let (name, value) = str::from_utf8(line).ok()?.split_once(": ")?;
-            Some((name.into(), PhpValue::text(value)))
-        });
-        PhpValue::Map(vec![
-            ("status", refused.map_or(PhpValue::Null, |status| PhpValue::Int(status.into()))),
-            ("headers", PhpValue::Table(headers.collect())),
-            ("body", PhpValue::text(if refused.is_some() { REFUSAL_BODY } else { b"" })),
-        ])
     }
 }

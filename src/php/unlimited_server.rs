@@ -76,7 +76,7 @@ pub fn start() {
 
 /// A script without a client begins. It may be a server.
 pub fn watch() {
-    if ini::request_limits().limit == 0 {
+    if !ini::request_limits().has_limit() {
         return;
     }
     if std::env::var_os("RR_MODE").is_some_and(|mode| mode == "http") {

@@ -37,3 +37,4 @@ mod typed_settings;
 mod upgrade;
 mod users;
 mod waiting;
+mod whole_request;

@@ -49,7 +49,7 @@ impl Networks {
 }
 
 /// A network of IPv4-mapped addresses becomes IPv4, as the addresses do.
-fn unmapped(network: IpNet) -> IpNet {
+pub(crate) fn unmapped(network: IpNet) -> IpNet {
     let IpNet::V6(v6) = network else { return network };
     let v4 = |address: Ipv4Addr| Ipv4Net::new(address, v6.prefix_len().checked_sub(96)?).ok();
     v6.addr().to_ipv4_mapped().and_then(v4).map_or(network, IpNet::V4)

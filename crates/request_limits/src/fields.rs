@@ -60,8 +60,12 @@ mod tests {
     #[test]
     fn t_is_the_time_until_one_more_request_has_room() {
         for (policy, expected) in [(Policy::Gcra, [20, 20, 20, 20]), (Policy::Sliding, [120, 90, 80, 80])] {
-            let limited =
-                RequestLimit { name: "a".into(), rule: Rule { limit: 3, window_ms: 60_000, policy }, key: Vec::new() };
+            let limited = RequestLimit {
+                name: "a".into(),
+                rule: Rule { limit: 3, window_ms: 60_000, policy },
+                key: Vec::new(),
+                left_ms: None,
+            };
             let mut state = (Vec::new(), 0);
             for (request, t) in expected.into_iter().enumerate() {
                 let (decision, next) = limited.rule.weigh(Hit { cost: 1, counts: true }, Some((&state.0, state.1)));
@@ -76,7 +80,7 @@ mod tests {
     #[test]
     fn times_are_whole_seconds_that_are_long_enough() {
         let rule = Rule { limit: 5, window_ms: 1_500, policy: Policy::Fixed };
-        let limited = RequestLimit { name: "login".into(), rule, key: Vec::new() };
+        let limited = RequestLimit { name: "login".into(), rule, key: Vec::new(), left_ms: None };
         let decision = Decision { allowed: true, remaining: 0, reset_ms: 1_001, retry_ms: 0 };
         assert_eq!(RateLimitPolicy(&limited).to_string(), "RateLimit-Policy: \"login\";q=5;w=2");
         assert_eq!(RateLimit(&limited, &decision).to_string(), "RateLimit: \"login\";r=0;t=2");

@@ -3,18 +3,22 @@
 //!
 //! [`settings`] has the `ephpm_ratelimit.` entries of php.ini, [`location`] parses the web server's per-location limit,
 //! [`client`] identifies the client, [`proxy_watch`] notices when that fails, and [`fields`] formats the response headers.
+//! [`plan`] lists the limits of one request, and [`blocks`] names the bans by hand that would refuse it.
 
 mod address;
+pub mod blocks;
 pub mod client;
 pub mod fields;
 mod forwarded;
 pub mod location;
+pub mod plan;
 pub mod proxy_watch;
+pub mod rate;
 pub mod settings;
 
 use client::{Client, Peer, Source};
 use ipnet::IpNet;
-use kv_store::ratelimit::{Policy, Rule};
+use kv_store::ratelimit::{Decision, Rule};
 use settings::{Part, RequestLimitSettings};
 use sha2::{Digest, Sha256};
 
@@ -31,6 +35,16 @@ pub struct RequestLimit {
     /// The `ephpm_ratelimit()` key of the request: `request:RULE:CLIENT` or `request:RULE NAME:CLIENT`. It includes the
     /// rule, because two rules on one key would corrupt each other's state.
     pub key: Vec<u8>,
+    /// The time until its day or month ends, if the window follows the calendar.
+    pub left_ms: Option<u64>,
+}
+
+impl RequestLimit {
+    /// Gives a decision the times of the calendar, if the window follows it.
+    pub fn within_period(&self, decision: Decision) -> Decision {
+        let until = |ms| Decision { reset_ms: ms, retry_ms: if decision.allowed { 0 } else { ms }, ..decision };
+        self.left_ms.map_or(decision, until)
+    }
 }
 
 /// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
@@ -41,30 +55,24 @@ const CLIENT_MAX: usize = 64;
 const VALUE_MARK: &[u8] = b"%=";
 
 impl RequestLimitSettings {
-    /// Returns the limit for a request of `client` under `rule`; `None`: the request is exempt. `name` is that of the
-    /// location's limit.
-    pub fn limited(&self, rule: Rule, name: Option<&str>, client: &Client, given: Variables) -> Option<RequestLimit> {
-        let is_preflight = given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
+    /// Whether the request is a CORS preflight that no limit counts.
+    pub fn is_free_preflight(&self, given: Variables) -> bool {
+        !self.count_preflights
+            && given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
             && given("REQUEST_METHOD").is_some_and(|method| method == b"OPTIONS")
             && given("CONTENT_LENGTH").is_none_or(|len| len == b"0")
-            && given("HTTP_TRANSFER_ENCODING").is_none();
-        if is_preflight && !self.count_preflights || self.is_excluded(client, given) {
-            return None;
-        }
+            && given("HTTP_TRANSFER_ENCODING").is_none()
+    }
+
+    /// The client as the keys of its limits name it.
+    pub fn identity(&self, client: &Client, given: Variables) -> Vec<u8> {
         let network = || client.peer.network(self.ipv6_prefix).into_bytes();
         let values = self.key.iter().map(|part| match part {
             Part::Ip => network(),
             // Falls back to the address, so that clients without the variable do not share one limit.
             Part::Variable(name) => given(name).map_or_else(network, |value| self.value_in_key(name, &value)),
         });
-        let identity = shortened(values.collect::<Vec<_>>().join(&b'|'));
-        let mut written = format!("{}/{}", rule.limit, rule.window_ms as f64 / 1_000.0);
-        if rule.plain().policy != Policy::Fixed {
-            written = format!("{written} {}", rule.policy.name());
-        }
-        let suffix = name.map_or(String::new(), |name| format!(" {name}"));
-        let key = [format!("request:{written}{suffix}:").as_bytes(), &identity].concat();
-        Some(RequestLimit { name: name.map_or(written, str::to_owned), rule, key })
+        shortened(values.collect::<Vec<_>>().join(&b'|'))
     }
 
     /// Whether the client's address is a part of this request's key.
@@ -75,7 +83,8 @@ impl RequestLimitSettings {
         })
     }
 
-    fn is_excluded(&self, client: &Client, given: Variables) -> bool {
+    /// Whether no limit and no ban applies to the client.
+    pub fn is_excluded(&self, client: &Client, given: Variables) -> bool {
         let in_key = match (client.source, &self.key[..]) {
             (Source::Unknown, _) => return false,
             // A trusted proxy that sends no address header may name the client in the key's header. A client gains
@@ -147,10 +156,13 @@ mod tests {
 
     fn key(settings: &RequestLimitSettings, location: Option<&str>, request: &[(&str, &str)]) -> Option<String> {
         let variable = variables(request);
-        let location = location.map(|text| Location::parse(text).expect(text));
-        let rule = settings.rule(location.as_ref()).expect("clear settings")?;
+        let location = location.map(|text| Location::parse(text).expect(text)).unwrap_or_default();
         let client = Client::of(settings, &variable)?;
-        let limited = settings.limited(rule, location.as_ref().and_then(Location::name), &client, &variable)?;
+        let is_exempt = settings.is_free_preflight(&variable) || settings.is_excluded(&client, &variable);
+        if !settings.limits(&location).expect("clear settings") || is_exempt {
+            return None;
+        }
+        let limited = settings.plan(&location, &settings.identity(&client, &variable), || 0).rules.remove(0);
         Some(String::from_utf8(limited.key).expect("text"))
     }
 

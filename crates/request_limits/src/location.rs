@@ -3,24 +3,28 @@
 use kv_store::config::parse;
 use kv_store::ratelimit::Policy;
 
-use super::settings::{self, limit, seconds};
+use super::rate::Rate;
+use super::settings::{self, ITEMS_MAX, Statuses};
 
-/// The limit of one location.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Location {
-    /// `off`
-    Unlimited,
-    /// `LIMIT/SECONDS`, then optionally a policy and `name=NAME` in any order. Only a blank ends a name.
-    RequestLimit {
-        /// Locations with the same rule share a count, unless their names differ.
-        name: Option<String>,
-        /// Requests in a window.
-        limit: u64,
-        /// Length of the window in milliseconds.
-        window_ms: u64,
-        /// `None`: the policy from php.ini.
-        policy: Option<Policy>,
-    },
+/// The limits of one location. What is `None` or empty comes from the pool's setting of that name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Location {
+    /// `off`: no limit and no ban applies.
+    pub is_off: bool,
+    /// Locations with the same limit share a count, unless their names differ. Only a blank ends a name.
+    pub(crate) name: Option<String>,
+    pub(crate) rules: Vec<Rate>,
+    pub(crate) policy: Option<Policy>,
+    pub(crate) count_status: Option<Statuses>,
+    pub(crate) concurrency: Option<u32>,
+    pub(crate) worker_time: Option<Option<Rate>>,
+    pub(crate) ban: Option<Vec<u64>>,
+    pub(crate) ban_after: Option<Rate>,
+}
+
+/// `None`: the value is invalid, or is the second one.
+fn set_once<T>(field: &mut Option<T>, value: Option<T>) -> Option<()> {
+    field.replace(value?).is_none().then_some(())
 }
 
 impl Location {
@@ -28,13 +32,20 @@ impl Location {
     pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"];
 
     /// Describes the syntax of [`parse`](Self::parse), for warnings.
-    pub const ALLOWED: &str = "off, or LIMIT/SECONDS with an optional policy and name=NAME after it";
+    pub const ALLOWED: &str = "off, or any of LIMIT/WINDOW with an optional policy, count_status=, concurrency=, \
+        worker_time=, ban= and ban_after=, with an optional name=NAME";
 
-    /// The name that the web server gave the limit.
-    pub fn name(&self) -> Option<&str> {
-        match self {
-            Self::Unlimited => None,
-            Self::RequestLimit { name, .. } => name.as_deref(),
+    /// Whether the location has its own value for this `ephpm_ratelimit.` entry.
+    pub(crate) fn replaces(&self, entry: &str) -> bool {
+        match entry {
+            "limit" | "window" | "rules" => !self.rules.is_empty(),
+            "policy" => self.policy.is_some(),
+            "count_status" => self.count_status.is_some(),
+            "concurrency" => self.concurrency.is_some(),
+            "worker_time" => self.worker_time.is_some(),
+            "ban" => self.ban.is_some(),
+            "ban_after" => self.ban_after.is_some(),
+            _ => false,
         }
     }
 
@@ -46,23 +57,36 @@ impl Location {
             words.extend(parse::items(list));
             names.extend(name.get("name=".len()..));
         }
-        let (rule, policies) = words.split_first()?;
-        if parse::word(rule) == "off" {
-            return (policies.is_empty() && names.is_empty()).then_some(Self::Unlimited);
+        let mut location = Self::default();
+        if parse::word(words.first()?) == "off" {
+            return (words.len() == 1 && names.is_empty()).then_some(Self { is_off: true, ..location });
         }
-        let (count, window) = rule.split_once('/')?;
-        let (limit, window_ms) = (limit(count).filter(|limit| *limit > 0)?, seconds(window)?);
-        let name = match names[..] {
-            [] => None,
-            [name] => Some(parse::id(name).filter(|id| !id.contains(['"', '\\', ':']))?),
-            _ => return None,
+        // The further items of a list, as in `count_status=401,403`.
+        let continues = |word: &str| word.starts_with(|c: char| c.is_ascii_digit()) && !word.contains('/');
+        for item in words.chunk_by(|_, next| continues(next)) {
+            location.add(&item.join(","))?;
+        }
+        for name in names {
+            set_once(&mut location.name, parse::id(name).filter(|id| !id.contains(['"', '\\', ':'])))?;
+        }
+        Some(location)
+    }
+
+    fn add(&mut self, item: &str) -> Option<()> {
+        let Some((entry, value)) = item.split_once('=').filter(|(_, value)| !value.is_empty()) else {
+            return match Rate::of_requests(item) {
+                Some(rate) => (self.rules.len() < ITEMS_MAX).then(|| self.rules.push(rate)),
+                None => set_once(&mut self.policy, settings::policy(item).filter(|_| !self.rules.is_empty())),
+            };
         };
-        let policy = match policies {
-            [] => None,
-            [policy] => Some(settings::policy(policy)?),
-            _ => return None,
-        };
-        Some(Self::RequestLimit { name, limit, window_ms, policy })
+        match parse::word(entry).as_str() {
+            "count_status" => set_once(&mut self.count_status, Statuses::parse(value)),
+            "concurrency" => set_once(&mut self.concurrency, settings::concurrency(value)),
+            "worker_time" => set_once(&mut self.worker_time, settings::worker_time(value)),
+            "ban" => set_once(&mut self.ban, settings::ban(value)),
+            "ban_after" => set_once(&mut self.ban_after, settings::ban_after(value)),
+            _ => None,
+        }
     }
 }
 
@@ -74,13 +98,14 @@ mod tests {
     fn locations_are_understood_or_refused() {
         let limited = |name: &str, limit, window_ms, policy| {
             let name = (!name.is_empty()).then(|| name.to_owned());
-            Some(Location::RequestLimit { name, limit, window_ms, policy })
+            let rules = vec![Rate { amount: limit, window: crate::rate::Window::Ms(window_ms) }];
+            Some(Location { name, rules, policy, ..Location::default() })
         };
         assert_eq!(Location::parse("100/60"), limited("", 100, 60_000, None));
         assert_eq!(Location::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Some(Policy::Gcra)));
         assert_eq!(Location::parse("5/1 name=a sliding"), limited("a", 5, 1_000, Some(Policy::Sliding)));
-        assert_eq!(Location::parse("off"), Some(Location::Unlimited));
-        assert_eq!(Location::parse(" 'OFF' "), Some(Location::Unlimited));
+        assert_eq!(Location::parse("off"), Some(Location { is_off: true, ..Location::default() }));
+        assert_eq!(Location::parse(" 'OFF' "), Some(Location { is_off: true, ..Location::default() }));
         assert_eq!(Location::parse("5/1, Sliding;Name=A"), limited("A", 5, 1_000, Some(Policy::Sliding)));
         assert_eq!(Location::parse("5/1 name=a,name=b;"), limited("a,name=b;", 5, 1_000, None));
         for bad in [
@@ -100,6 +125,16 @@ mod tests {
             "4294967296/1",
             "1/1e3",
             "1/.",
+            "1/week",
+            "1/1 5",
+            "gcra",
+            "name=a",
+            "concurrency=",
+            "concurrency=1,2",
+            "concurrency=1 concurrency=1",
+            "1/1 count_status=40",
+            "worker_time=5",
+            "bann=5",
             "1/315576001",
         ] {
             assert_eq!(Location::parse(bad), None, "{bad}");

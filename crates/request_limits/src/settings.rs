@@ -1,18 +1,25 @@
 //! The settings of `ephpm_ratelimit.` in php.ini.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_store::config::parse;
 use kv_store::config::settings::{Setting, put};
-use kv_store::ratelimit::{LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use kv_store::ratelimit::{LIMIT_MAX, Policy, WINDOW_MS_MAX};
 use kv_store::settings;
 
 use super::address::Networks;
 use super::forwarded::X_FORWARDED_FOR;
-use super::location::Location;
+use super::rate::{Rate, Window};
 
 /// The names of the entries whose value is a list.
-pub const LISTS: [&str; 3] = ["ephpm_ratelimit.key", "ephpm_ratelimit.trusted_proxies", "ephpm_ratelimit.exclude"];
+pub const LISTS: [&str; 6] = [
+    "ephpm_ratelimit.key",
+    "ephpm_ratelimit.trusted_proxies",
+    "ephpm_ratelimit.exclude",
+    "ephpm_ratelimit.rules",
+    "ephpm_ratelimit.count_status",
+    "ephpm_ratelimit.ban",
+];
 
 /// One part of a client's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,8 +46,22 @@ pub enum Degraded {
 pub struct RequestLimitSettings {
     /// Requests in a window; 0: no limit.
     pub limit: u64,
-    /// Length of the window in milliseconds.
-    pub window_ms: u64,
+    /// Its window.
+    pub window: Window,
+    /// Further limits with their windows.
+    pub rules: Vec<Rate>,
+    /// The answers that `limit` and `rules` count.
+    pub count_status: Statuses,
+    /// Requests in flight; 0: no limit.
+    pub concurrency: u32,
+    /// A request counts as in flight for at most so many milliseconds.
+    pub concurrency_ttl_ms: u64,
+    /// The budget of worker time.
+    pub worker_time: Option<Rate>,
+    /// The lengths of a client's bans in milliseconds; empty: no automatic bans.
+    pub ban: Vec<u64>,
+    /// The refusals that begin a ban.
+    pub ban_after: Rate,
     /// How they are counted.
     pub policy: Policy,
     /// The parts that identify a client.
@@ -71,7 +92,14 @@ impl Default for RequestLimitSettings {
     fn default() -> Self {
         Self {
             limit: 0,
-            window_ms: 60_000,
+            window: Window::Ms(60_000),
+            rules: Vec::new(),
+            count_status: Statuses::default(),
+            concurrency: 0,
+            concurrency_ttl_ms: 300_000,
+            worker_time: None,
+            ban: Vec::new(),
+            ban_after: Rate { amount: 10, window: Window::Ms(60_000) },
             policy: Policy::Fixed,
             key: vec![Part::Ip],
             trusted_proxies: Networks::default(),
@@ -99,26 +127,68 @@ impl RequestLimitSettings {
         })
     }
 
-    /// The rule of a request. `location` is the web server's override. `None`: unlimited.
-    ///
-    /// Error: an entry that this limit depends on is unclear. The caller must not refuse the request then, because the
-    /// entry's default may make all visitors one client, or enforce a limit that was only to be observed.
-    pub fn rule(&self, location: Option<&Location>) -> Result<Option<Rule>, &str> {
-        let Self { limit, window_ms, policy, .. } = *self;
-        let (rule, overridden): (_, &[&str]) = match location {
-            Some(Location::Unlimited) => return Ok(None),
-            Some(&Location::RequestLimit { limit, window_ms, policy: None, .. }) => {
-                (Rule { limit, window_ms, policy }, &[".limit", ".window"])
-            }
-            Some(&Location::RequestLimit { limit, window_ms, policy: Some(policy), .. }) => {
-                (Rule { limit, window_ms, policy }, &[".limit", ".window", ".policy"])
-            }
-            None if limit == 0 && !self.faults.contains_key("ephpm_ratelimit.limit") => return Ok(None),
-            None => (Rule { limit, window_ms, policy }, &[]),
-        };
-        let mut faults = self.faults.iter().filter(|(name, _)| !overridden.iter().any(|end| name.ends_with(end)));
-        faults.next().map_or(Ok(Some(rule)), |(_, fault)| Err(fault))
+    /// Whether the pool has any limit.
+    pub fn has_limit(&self) -> bool {
+        self.limit != 0 || !self.rules.is_empty() || self.concurrency != 0 || self.worker_time.is_some()
     }
+}
+
+/// A set of HTTP statuses, each as `401` or `4xx`. The empty set stands for any status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Statuses(BTreeSet<String>);
+
+impl Statuses {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let status = |item: &str| {
+            let item = item.to_ascii_lowercase();
+            matches!(item.as_bytes(), [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'] | [b'1'..=b'5', b'x', b'x'])
+                .then_some(item)
+        };
+        Some(Self(list(text, status)?.into_iter().collect()))
+    }
+
+    /// Whether every answer counts.
+    pub fn is_any(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether an answer with this status counts.
+    pub fn contains(&self, status: u16) -> bool {
+        self.is_any() || self.0.contains(&status.to_string()) || self.0.contains(&format!("{}xx", status / 100))
+    }
+
+    /// Keeps a rule's count apart from that of the same rule with other statuses.
+    pub(super) fn in_key(&self) -> String {
+        self.0.iter().enumerate().flat_map(|(at, status)| [if at == 0 { " status=" } else { "," }, status]).collect()
+    }
+}
+
+/// Most items of a list. Each rule costs a call, and the other lists are parts of keys.
+pub(super) const ITEMS_MAX: usize = 8;
+
+fn is_off(text: &str) -> bool {
+    parse::switch(text) == Some(false)
+}
+
+fn list<T>(text: &str, item: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
+    let items = parse::items(if is_off(text) { "" } else { text }).map(item).collect::<Option<Vec<_>>>();
+    items.filter(|items| items.len() <= ITEMS_MAX)
+}
+
+pub(super) fn concurrency(text: &str) -> Option<u32> {
+    if is_off(text) { Some(0) } else { parse::integer(text, 0..=1_000).map(|places| places as u32) }
+}
+
+pub(super) fn worker_time(text: &str) -> Option<Option<Rate>> {
+    if is_off(text) { Some(None) } else { Rate::of_time(&parse::word(text)).map(Some) }
+}
+
+pub(super) fn ban(text: &str) -> Option<Vec<u64>> {
+    list(text, seconds)
+}
+
+pub(super) fn ban_after(text: &str) -> Option<Rate> {
+    Rate::of_requests(&parse::word(text)).filter(|rate| matches!(rate.window, Window::Ms(_)))
 }
 
 /// Parses a number of requests.
@@ -181,11 +251,11 @@ fn degraded(text: &str) -> Option<Degraded> {
 
 /// The table, in the order of the documentation.
 pub fn all() -> &'static [Setting<RequestLimitSettings>] {
-    static ALL: [Setting<RequestLimitSettings>; 13] = settings! { "ephpm_ratelimit.":
+    static ALL: [Setting<RequestLimitSettings>; 20] = settings! { "ephpm_ratelimit.":
         "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295",
             |settings, value| put(&mut settings.limit, limit(value));
-        "window", "60", "length of the window in seconds", "0.001 to 315576000",
-            |settings, value| put(&mut settings.window_ms, seconds(value));
+        "window", "60", "length of the window in seconds, or that of the calendar in UTC", "0.001 to 315576000, day or month",
+            |settings, value| put(&mut settings.window, Window::parse(value));
         "policy", "fixed", "how requests are counted", "fixed, sliding, gcra or allowance",
             |settings, value| put(&mut settings.policy, policy(value));
         "key", "ip", "what identifies a client", "a list of ip, header:NAME and server:NAME",
@@ -211,6 +281,24 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
             |settings, value| put(&mut settings.headers, parse::switch(value));
         "count_preflights", "0", "whether browsers' CORS preflights count and can be refused", "1 or 0",
             |settings, value| put(&mut settings.count_preflights, parse::switch(value));
+        "rules", "", "further limits that hold at the same time",
+            "a list of up to 8 LIMIT/WINDOW, such as 10/1 or 5000/day, or empty",
+            |settings, value| put(&mut settings.rules, list(value, Rate::of_requests));
+        "count_status", "", "the answers that `limit` and `rules` count; empty for all",
+            "a list of up to 8 statuses, such as 401 or 4xx, or empty",
+            |settings, value| put(&mut settings.count_status, Statuses::parse(value));
+        "concurrency", "0", "requests that a client may have in flight; 0 for no limit", "0 to 1000",
+            |settings, value| put(&mut settings.concurrency, concurrency(value));
+        "concurrency_ttl", "300", "seconds after which a request no longer counts as in flight", "0.001 to 315576000",
+            |settings, value| put(&mut settings.concurrency_ttl_ms, seconds(value));
+        "worker_time", "", "seconds that a client's requests may take in a window",
+            "SECONDS/WINDOW with up to 2000000 seconds, such as 30/60, or empty",
+            |settings, value| put(&mut settings.worker_time, worker_time(value));
+        "ban", "", "seconds of a client's first ban, its second and so on; empty for no automatic bans",
+            "a list of up to 8 numbers from 0.001 to 315576000, or empty",
+            |settings, value| put(&mut settings.ban, ban(value));
+        "ban_after", "10/60", "so many refusals in so many seconds begin a ban", "REFUSALS/SECONDS",
+            |settings, value| put(&mut settings.ban_after, ban_after(value));
     };
     &ALL
 }
@@ -218,6 +306,7 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::location::Location;
 
     #[test]
     fn the_defaults_of_the_table_are_the_default_settings() {
@@ -238,21 +327,25 @@ mod tests {
         for entry in all() {
             let mut settings = RequestLimitSettings { limit: 7, ..RequestLimitSettings::default() };
             let fault = settings.set(entry, "? ?").unwrap_err();
-            assert_eq!(settings.rule(None), Err(fault.as_str()));
+            assert_eq!(settings.limits(&Location::default()), Err(fault.as_str()));
             let is_among = |names: &[&str]| names.contains(&entry.name.trim_start_matches("ephpm_ratelimit."));
-            assert_eq!(settings.rule(Some(&own_rule)).is_ok(), is_among(&["limit", "window"]), "{fault}");
-            assert_eq!(settings.rule(Some(&own_policy)).is_ok(), is_among(&["limit", "window", "policy"]), "{fault}");
-            assert_eq!(settings.rule(Some(&Location::Unlimited)), Ok(None));
+            assert_eq!(settings.limits(&own_rule).is_ok(), is_among(&["limit", "window", "rules"]), "{fault}");
+            assert_eq!(
+                settings.limits(&own_policy).is_ok(),
+                is_among(&["limit", "window", "rules", "policy"]),
+                "{fault}"
+            );
+            assert_eq!(settings.limits(&Location::parse("off").unwrap()), Ok(false));
             settings.set(entry, entry.default).unwrap();
-            assert!(settings.rule(None).is_ok(), "a pool can correct {}", entry.name);
+            assert!(settings.limits(&Location::default()).is_ok(), "a pool can correct {}", entry.name);
         }
     }
 
     #[test]
     fn without_a_limit_only_an_unclear_limit_matters() {
         let mut settings = RequestLimitSettings::default();
-        assert!(set(&mut settings, ".mode", "?").is_err() && settings.rule(None) == Ok(None));
-        assert!(set(&mut settings, ".limit", "?").is_err() && settings.rule(None).is_err());
+        assert!(set(&mut settings, ".mode", "?").is_err() && settings.limits(&Location::default()) == Ok(false));
+        assert!(set(&mut settings, ".limit", "?").is_err() && settings.limits(&Location::default()).is_err());
     }
 
     #[test]

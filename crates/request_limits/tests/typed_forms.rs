@@ -86,6 +86,14 @@ const LIMITS: &[Row] = &[
     ("degraded", &["open", "Open", " 'open' "], &["", "1", "allow"]),
     ("headers", OFF, NO_SWITCH),
     ("count_preflights", ON, NO_SWITCH),
+    ("window", &["day", " 'Day' "], &["week", "1 day"]),
+    ("rules", &["10/1,9/month", "10/1.0 9/Month;"], &["10", "0/1", "10 / 1", "10/s", "10/1 gcra"]),
+    ("count_status", &["401,5xx", "5XX 401 401"], &["40", "600", "40x", "401-403", "1"]),
+    ("concurrency", &["4", "04"], &["-1", "1001", "4/1"]),
+    ("concurrency_ttl", &["1.5"], &["", "0", "1m"]),
+    ("worker_time", &["1.5/60", " '1.50/60' "], &["30", "30s/60", "0/60", "2000001/month"]),
+    ("ban", &["60,600", "60 600.0"], &["1m", "60,0", "1 2 3 4 5 6 7 8 9"]),
+    ("ban_after", &["3/10", " '3/10' "], &["", "3", "0/10", "3/day"]),
 ];
 
 fn check<D: Default + Debug + PartialEq>(entries: Vec<&Setting<D>>, rows: &[Row]) {

@@ -114,6 +114,24 @@ impl SegmentAccess {
 
     fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
         self.segment.decisions(rule.policy)[usize::from(!decision.allowed)].fetch_add(1, Ordering::Relaxed);
+        self.note_refusal(key, rule, decision);
+    }
+
+    /// Denies a hit if this host knows that it has no room. It counts no hit.
+    pub(super) fn refuse_without_call(&self, key: Key<'_>, rule: &Rule) -> Option<Decision> {
+        let peek = Hit { cost: 1, counts: false };
+        let known = match self.route(key) {
+            Route::Here(role, true) => self.store.limit(key, rule, peek, role).ok(),
+            Route::Here(_, false) => None,
+            Route::Node => self.store.denied(key, rule, peek).ok().inspect(|_| {
+                self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
+            }),
+        };
+        known.filter(|decision| !decision.allowed).inspect(|decision| self.count_decision(key, rule, decision))
+    }
+
+    /// Adds a denial to the most refused clients.
+    pub(super) fn note_refusal(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
         if !decision.allowed {
             self.segment.annex().refusals.record(key, rule, decision, self.store.clock().now_ms());
         }

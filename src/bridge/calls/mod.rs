@@ -1,8 +1,11 @@
 //! The calls of a script: keys, limits, sessions and waits. Start with `ops`.
 
+pub(super) mod admission;
 pub(super) mod backlog;
+pub(super) mod bans;
 pub(super) mod drain;
 pub(super) mod held_locks;
+pub(super) mod in_flight;
 pub(super) mod limit;
 pub(super) mod locks;
 pub(super) mod ops;

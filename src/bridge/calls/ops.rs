@@ -403,8 +403,9 @@ impl SegmentAccess {
     }
 
     /// Notes a lock that this thread has taken. A session's lock guards only the session, which has its own rules.
+    /// The locks of limits guard no data.
     fn note_lock(&self, key: Key<'_>, ttl_ms: Option<u64>) {
-        if self.clustered && !key.is_session_lock() {
+        if self.clustered && !key.is_session_lock() && !key.is_limit() {
             held_locks::take(key, ttl_ms, self.store.clock().now_ms());
         }
     }

@@ -101,12 +101,19 @@ impl Host {
         Ok(top)
     }
 
-    /// Resets every limit of `client`, in this namespace of limits or in all. Returns their number.
-    pub fn unblock(&self, namespace: Option<&[u8]>, client: &[u8]) -> Result<u64, Refusal> {
-        let found = self
-            .access()?
-            .walk(&query(namespace, Selection::Client(client.to_vec()), Action::List), Scope::Owners)?
-            .found;
+    /// Resets every limit of `client` and the key of its `block`, in this namespace of limits or in all. Returns their
+    /// number.
+    pub fn unblock(&self, namespace: Option<&[u8]>, client: &[u8], block: Option<&[u8]>) -> Result<u64, Refusal> {
+        let find = |client: &[u8]| {
+            let query = query(namespace, Selection::Client(client.to_vec()), Action::List);
+            Ok::<_, Refusal>(self.access()?.walk(&query, Scope::Owners)?.found)
+        };
+        let mut found = find(client)?;
+        // Walks again only if the key spells the client differently.
+        if let Some(block) = block.filter(|block| !block.ends_with(client)) {
+            found.retain(|found| found.name != block);
+            found.extend(find(block)?);
+        }
         self.for_each(&found, |found| {
             self.reset_limit(Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name })
         })

@@ -1,0 +1,115 @@
+//! The keys of *blocks*: bans by hand, of an address, a network or a value of `ephpm_ratelimit.key`.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::address::{address, unmapped};
+use super::client::{Client, Peer};
+use super::settings::{Part, RequestLimitSettings};
+use super::{Variables, address_in, identity_of, shortened};
+
+/// How the keys of all bans begin. In that of a block, a colon and the client follow.
+pub const BANNED: &[u8] = b"request:banned";
+
+/// The key of the [`Index`]. It exists while any block may.
+pub const INDEX_KEY: &[u8] = b"request:blocks:";
+
+/// How the values of blocks begin. The store takes such a value for a lock, also if it arrives without its kind.
+pub const HELD: &[u8] = b"held:";
+
+/// What is blocked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// All addresses of a network.
+    Network(IpNet),
+    /// A client as the keys of its limits name it.
+    Identity(Vec<u8>),
+}
+
+impl Target {
+    /// Reads a client, or the key of one of its limits. `None`: a network with an invalid prefix length.
+    pub fn parse(client: &[u8], ipv6_prefix: u8) -> Option<Self> {
+        let in_key = client.strip_prefix(b"request:").and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
+        let text = str::from_utf8(in_key.unwrap_or(client)).unwrap_or_default().trim();
+        let network = match address(text.split('/').next()?) {
+            Some(_) if text.contains('/') => unmapped(text.parse().ok()?),
+            Some(address) => IpNet::new(address, if address.is_ipv6() { ipv6_prefix } else { 32 }).ok()?,
+            None => return Some(Self::Identity(in_key.map_or_else(|| identity_of(client), |it| shortened(it.into())))),
+        };
+        Some(Self::Network(network.trunc()))
+    }
+
+    /// The key of its block.
+    pub fn key(&self) -> Vec<u8> {
+        let key = |client: &[u8]| [BANNED, b":", client].concat();
+        match self {
+            Self::Network(IpNet::V4(one)) if one.prefix_len() == 32 => key(one.addr().to_string().as_bytes()),
+            Self::Network(network) => key(network.to_string().as_bytes()),
+            Self::Identity(identity) => key(identity),
+        }
+    }
+}
+
+/// The prefix lengths that blocks have, so that a request looks up only those.
+///
+/// It has a bit for each, and then a version. With [`HELD`] it fits the least `ephpm_kv.small_value_max`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Index {
+    bits: [u8; 21],
+    version: u32,
+}
+
+const IDENTITY_BIT: u8 = 33 + 129;
+
+fn network_bit(address: IpAddr, prefix_len: u8) -> u8 {
+    prefix_len + if address.is_ipv6() { 33 } else { 0 }
+}
+
+impl Index {
+    /// Reads the result of [`Self::encode`].
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        let (bits, version) = value.strip_prefix(HELD)?.split_first_chunk()?;
+        Some(Self { bits: *bits, version: u32::from_le_bytes(version.try_into().ok()?) })
+    }
+
+    /// The value of the next version. So a `cas` notices another writer that has changed only the TTL.
+    pub fn encode(&self) -> Vec<u8> {
+        [HELD, &self.bits, &self.version.wrapping_add(1).to_le_bytes()].concat()
+    }
+
+    /// The index that also finds `target`.
+    pub fn with(mut self, target: &Target) -> Self {
+        let bit = match target {
+            Target::Network(network) => network_bit(network.addr(), network.prefix_len()),
+            Target::Identity(_) => IDENTITY_BIT,
+        };
+        self.bits[usize::from(bit / 8)] |= 1 << (bit % 8);
+        self
+    }
+
+    fn has(&self, bit: u8) -> bool {
+        self.bits[usize::from(bit / 8)] & 1 << (bit % 8) != 0
+    }
+
+    /// The keys of all blocks that would refuse a request.
+    pub fn keys(&self, settings: &RequestLimitSettings, client: &Client, given: Variables) -> Vec<Vec<u8>> {
+        let (mut peers, mut targets) = (vec![client.peer.clone()], Vec::new());
+        for part in &settings.key {
+            if let Part::Variable(name) = part
+                && let Some(value) = given(name)
+            {
+                peers.extend(address_in(name, &value));
+                targets.extend(self.has(IDENTITY_BIT).then(|| Target::Identity(identity_of(&value))));
+            }
+        }
+        targets.extend(self.has(IDENTITY_BIT).then(|| Target::Identity(settings.identity(client, given))));
+        targets.dedup();
+        for peer in peers {
+            let Peer::Address(address) = peer else { continue };
+            let lengths = (0..=IpNet::from(address).prefix_len()).filter(|len| self.has(network_bit(address, *len)));
+            targets.extend(lengths.filter_map(|len| Some(Target::Network(IpNet::new(address, len).ok()?.trunc()))));
+        }
+        targets.iter().map(Target::key).collect()
+    }
+}

@@ -1,0 +1,182 @@
+//! Writes, finds and lists bans. A ban is a key with a TTL. See `docs/design/limits.md`.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use kv_node::caller::ReadRoute;
+use kv_node::inspect::{Action, Selection};
+use kv_request_limits::blocks::{BANNED, HELD, INDEX_KEY, Index, Target};
+use kv_request_limits::plan::Ban;
+use kv_store::error::Refusal;
+use kv_store::kind::Kind;
+use kv_store::outcomes::CallOutcome;
+use kv_store::ratelimit::{Decision, Hit, Policy, Rule, WINDOW_MS_MAX};
+use kv_store::record::{Key, State};
+use kv_store::store::{Ttl, Value, text_of};
+
+use super::thread_stats;
+use super::values::Read;
+use crate::bridge::host::{Host, SegmentAccess};
+use crate::bridge::operator::walk::{Scope, query};
+
+/// So long after the end of a ban, a client's next one is its first again.
+const FORGIVEN_AFTER_MS: u64 = 86_400_000;
+
+/// The index outlives a block by up to this time, so that a series of blocks writes it once.
+const INDEX_SPARE_MS: u64 = 60_000;
+
+/// A host that lacks copies believes an owner's answer for so long.
+const CACHED_MS: u64 = 1_000;
+
+/// Stands for a ban among the cached denials and the most refused clients.
+pub(super) const NO_RULE: Rule = Rule { limit: 0, window_ms: 0, policy: Policy::Fixed };
+
+thread_local! {
+    /// The index that an owner has sent, and until when it counts. A process has one namespace.
+    static FETCHED: Cell<Option<(Index, u64)>> = const { Cell::new(None) };
+}
+
+/// A current ban.
+pub struct Banned {
+    /// The namespace of limits.
+    pub namespace: Vec<u8>,
+    /// The client, with session ids masked.
+    pub client: Vec<u8>,
+    /// The settings that have caused it; empty for a block.
+    pub rule: Vec<u8>,
+    /// The time until it ends.
+    pub left_ms: u64,
+}
+
+/// A refusal that lasts for `retry_ms`.
+pub(super) fn denial(retry_ms: u64) -> Decision {
+    Decision { allowed: false, remaining: 0, reset_ms: retry_ms, retry_ms }
+}
+
+impl Host {
+    /// Bans `target` by hand. Errors: NoOwner if the index cannot be changed, and the store's refusals.
+    pub fn block(&self, namespace: &[u8], target: &Target, ttl_ms: u64) -> Result<(), Refusal> {
+        self.add_to_index(Key { namespace, name: INDEX_KEY }, target, ttl_ms)?;
+        self.set_as(Some(Kind::Lock), Key { namespace, name: &target.key() }, HELD, Some(ttl_ms))?;
+        self.count(CallOutcome::BanByHand);
+        Ok(())
+    }
+
+    fn add_to_index(&self, key: Key<'_>, target: &Target, ttl_ms: u64) -> Result<(), Refusal> {
+        let access = self.access()?;
+        let deadline = Instant::now() + Duration::from_millis(access.config.conditional_timeout_ms);
+        loop {
+            let state = access.state(key, Read::FRESH_VALUE)?.filter(|state| !state.is_tombstone());
+            let (old, left_ms) = (state.as_ref().and_then(text_of), state.and_then(|it| it.ttl_ms).unwrap_or(0));
+            let index = old.as_deref().and_then(Index::decode).unwrap_or_default();
+            if index.with(target) == index && left_ms >= ttl_ms + INDEX_SPARE_MS / 2 {
+                return Ok(());
+            }
+            let (new, ttl_ms) = (index.with(target).encode(), left_ms.max(ttl_ms + INDEX_SPARE_MS).min(WINDOW_MS_MAX));
+            if self.cas_as(Some(Kind::Lock), key, old.as_deref(), Some(&new), Some(ttl_ms))? {
+                access.store.forget_denied(key);
+                FETCHED.set(None);
+                return Ok(());
+            } else if Instant::now() >= deadline {
+                return Err(Refusal::Busy);
+            }
+        }
+    }
+
+    /// The index, if the namespace may have blocks. Every request calls this, so under a web server it does not wait
+    /// for a join.
+    pub fn blocks(&self, namespace: &[u8]) -> Option<Index> {
+        let (access, key) = (self.current().ok()?, Key { namespace, name: INDEX_KEY });
+        // A server on the command line finds its segment and starts its node only at a use.
+        let access = if access.sapi.is_cli() { self.access().ok()? } else { access };
+        if access.has_copy_of(key) {
+            let decode = |value: Value<'_>| if let Value::Bytes(bytes) = value { Index::decode(&bytes) } else { None };
+            return access.store.read(key, decode).ok()??;
+        }
+        let now_ms = access.store.clock().now_ms();
+        if let Some((index, _)) = FETCHED.get().filter(|(_, until_ms)| now_ms < *until_ms) {
+            return Some(index);
+        }
+        // A cached denial says that there is no index, to all processes of the host.
+        let ask = access.store.denied(key, &NO_RULE, Hit::LOOK).err()?;
+        let index = access.fetch(key).and_then(|state| Index::decode(&text_of(&state)?));
+        match index {
+            Some(index) => FETCHED.set(Some((index, now_ms + CACHED_MS))),
+            None => access.store.remember_denied(ask, key, &NO_RULE, Hit::LOOK, &denial(CACHED_MS), CACHED_MS),
+        }
+        index
+    }
+
+    /// If a ban with one of these keys exists, counts a refusal and returns the time until the last one ends.
+    pub fn refuse_banned(&self, namespace: &[u8], keys: &[Vec<u8>]) -> Option<u64> {
+        let access = self.current().ok()?;
+        let bans = keys.iter().filter_map(|name| Some((access.ban_left_ms(Key { namespace, name })?, name)));
+        let (left_ms, name) = bans.max()?;
+        access.note_refusal(Key { namespace, name }, &NO_RULE, &denial(left_ms));
+        self.count(CallOutcome::BanRefused);
+        Some(left_ms)
+    }
+
+    /// Counts a refusal towards a ban. Returns the length of the ban that it begins.
+    pub(super) fn escalate(&self, namespace: &[u8], ban: &Ban) -> Result<Option<u64>, Refusal> {
+        let names = [ban.refusals_key(), ban.level_key(), ban.key()];
+        let [refusals, level, banned] = names.each_ref().map(|name| Key { namespace, name });
+        // Of simultaneous refusals, exactly one gets this count.
+        if self.incr(refusals, 1, Some(ban.after.window.longest_ms()))? != ban.after.amount as i64 {
+            return Ok(None);
+        }
+        let number = self.incr(level, 1, Some(FORGIVEN_AFTER_MS))?.clamp(1, ban.lengths_ms.len() as i64);
+        let length_ms = ban.lengths_ms[number as usize - 1];
+        self.expire(level, Some((length_ms + FORGIVEN_AFTER_MS).min(WINDOW_MS_MAX)))?;
+        // After a reset, hosts that do not have the ban yet would count towards the next one.
+        self.expire(refusals, Some(length_ms))?;
+        // The ban is a limit that is used up by its second hit, because a flood evicts those last.
+        let rule = Rule { limit: 2, window_ms: length_ms, policy: Policy::Fixed };
+        for _ in 0..rule.limit {
+            self.access()?.limit(banned, &rule, Hit { cost: 1, counts: true })?;
+        }
+        self.count(CallOutcome::BanAutomatic);
+        Ok(Some(length_ms))
+    }
+
+    /// The bans in this namespace of limits or in all, by client.
+    pub fn bans(&self, namespace: Option<&[u8]>) -> Result<Vec<Banned>, Refusal> {
+        let (access, with_prefix) = (self.access()?, Selection::Client([BANNED, b"..."].concat()));
+        let found = access.walk(&query(namespace, with_prefix, Action::List), Scope::Cluster)?.found;
+        let bans = found.iter().filter_map(|found| {
+            let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };
+            let shown = self.redact(key);
+            let mut parts = shown.strip_prefix(BANNED)?.splitn(2, |byte| *byte == b':');
+            let (rule, client) = (parts.next()?.trim_ascii().into(), parts.next()?.into());
+            Some(Banned { namespace: key.namespace.into(), client, rule, left_ms: access.ban_left_ms(key)? })
+        });
+        let mut bans: Vec<Banned> = bans.collect();
+        bans.sort_by(|a, b| (&a.client, &a.rule).cmp(&(&b.client, &b.rule)));
+        Ok(bans)
+    }
+}
+
+impl SegmentAccess {
+    fn has_copy_of(&self, key: Key<'_>) -> bool {
+        self.segment.table().is_complete() || matches!(self.route_read(key), ReadRoute::Here { .. })
+    }
+
+    /// Reads at the owner, and leaves the script's degraded flag as it is.
+    fn fetch(&self, key: Key<'_>) -> Option<State> {
+        let (was_degraded, state) = (thread_stats::degraded(), self.state(key, Read::VALUE));
+        thread_stats::set_degraded(was_degraded);
+        state.ok()?.filter(|state| !state.is_tombstone())
+    }
+
+    fn ban_left_ms(&self, key: Key<'_>) -> Option<u64> {
+        if self.has_copy_of(key) {
+            return if let Ok(Ttl::Ms(left_ms)) = self.store.ttl(key) { Some(left_ms) } else { None };
+        }
+        match self.store.denied(key, &NO_RULE, Hit::LOOK) {
+            Ok(cached) => Some(cached.retry_ms),
+            Err(ask) => self.fetch(key)?.ttl_ms.inspect(|left_ms| {
+                self.store.remember_denied(ask, key, &NO_RULE, Hit::LOOK, &denial(*left_ms), CACHED_MS);
+            }),
+        }
+    }
+}

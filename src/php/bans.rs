@@ -1,0 +1,59 @@
+//! Handlers of the functions that ban clients, list bans and lift them.
+
+use ext_php_rs::types::Zval;
+use ext_php_rs::zend::ExecuteData;
+use kv_request_limits::blocks::Target;
+use kv_store::error::Refusal;
+
+use super::args::value_error;
+use super::functions::functions;
+use super::handler::{run, warn_without_key};
+use super::inspect::give;
+use super::ttl::{ArgError, Number, milliseconds_positive};
+use super::value::PhpValue::{self, Int, Map, Text};
+use super::{host, ini};
+use crate::bridge::Banned;
+
+functions! {
+    /// `ephpm_ratelimit_block(string $client, int|float $seconds): bool`
+    fn block(args, result) {
+        let given = args.by_spec(c"Sn")?;
+        let client = given.key()?;
+        let ttl_ms = milliseconds_positive(given.number(1).unwrap_or(Number::Int(0))).map_err(|it| value_error(2, it))?;
+        let blocked = target(client).map(|target| host().block(ini::limit_namespace(), &target, ttl_ms));
+        let blocked = blocked.ok_or_else(|| value_error(1, ArgError(c"must have a valid prefix length after the slash")))?;
+        result.set_bool(blocked.is_ok());
+        blocked.unwrap_or_else(warn_without_key);
+    }
+
+    /// `ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int`
+    fn unblock(args, result) {
+        let given = args.by_spec(c"S|b")?;
+        give(result, lift(given.key()?, given.flag(1)), Int);
+    }
+
+    /// `ephpm_ratelimit_bans(bool $all_namespaces = false): array`
+    fn bans(args, result) {
+        let namespace = (!args.by_spec(c"|b")?.flag(0)).then(ini::limit_namespace);
+        give(result, host().bans(namespace), |bans| PhpValue::list(bans, banned));
+    }
+}
+
+fn target(client: &[u8]) -> Option<Target> {
+    Target::parse(client, ini::request_limits().ipv6_prefix)
+}
+
+/// The search for a client's keys does not know every spelling that `block` takes, so this adds the block's own key.
+fn lift(client: &[u8], all_namespaces: bool) -> Result<u64, Refusal> {
+    let block = target(client).map(|target| target.key());
+    host().unblock((!all_namespaces).then(ini::limit_namespace), client, block.as_deref())
+}
+
+fn banned(Banned { namespace, client, rule, left_ms }: Banned) -> PhpValue {
+    Map(vec![
+        ("client", Text(client)),
+        ("namespace", PhpValue::text(namespace.get(1..).unwrap_or_default())),
+        ("rule", Text(rule)),
+        ("retry_after", PhpValue::seconds(left_ms)),
+    ])
+}

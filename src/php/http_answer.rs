@@ -1,0 +1,126 @@
+//! What the request limits add to a response, and what they read from it.
+
+use std::ptr;
+
+use ext_php_rs::ffi::{
+    ext_php_rs_sapi_globals, php_output_write, sapi_header_line, sapi_header_op,
+    sapi_header_op_enum_SAPI_HEADER_DELETE_ALL as DELETE_ALL, sapi_header_op_enum_SAPI_HEADER_REPLACE as REPLACE,
+    sapi_header_op_enum_SAPI_HEADER_SET_STATUS as SET_STATUS, sapi_header_struct,
+};
+use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
+use kv_request_limits::settings::RequestLimitSettings;
+
+use super::text::StackText;
+use super::value::PhpValue;
+use crate::bridge::{Decider, Verdict};
+
+/// The headers of every refusal.
+const REFUSAL_FIELDS: [&[u8]; 2] = [b"Content-Type: text/plain; charset=utf-8", b"Cache-Control: no-store"];
+
+/// The status and headers for the client. They are on the stack, because PHP may `longjmp` while it sends them.
+pub struct HttpAnswer {
+    /// The status of a refusal.
+    pub refused: Option<u16>,
+    /// See [`Verdict::ticket`].
+    pub ticket: Option<u64>,
+    fields: [Option<StackText<160>>; 3],
+    body: &'static str,
+}
+
+fn refusal_body(decider: Decider<'_>) -> &'static str {
+    match decider {
+        Decider::Rule(_) => "Too many requests. Please try again later.\n",
+        Decider::Concurrency => "Too many requests at the same time. Please try again later.\n",
+        Decider::WorkerTime => "Your requests have taken too much time. Please try again later.\n",
+        Decider::Ban => "You are blocked for a while. Please try again later.\n",
+        Decider::NoOwner => "The server cannot check your limit. Please try again later.\n",
+    }
+}
+
+/// The status of PHP's own response.
+pub fn response_status() -> Option<u16> {
+    // SAFETY: PHP's globals of this thread exist while PHP calls us. It frees the headers after the modules' shutdown.
+    let response = unsafe { &(*ext_php_rs_sapi_globals()).sapi_headers };
+    // Under CGI a script's `Status:` header wins, and PHP's own number does not show it.
+    let named = response.headers.iter::<sapi_header_struct>().find_map(|field| {
+        // SAFETY: a listed header has a line of this length.
+        let line = unsafe { std::slice::from_raw_parts(field.header.cast::<u8>(), field.header_len) };
+        let (_, value) = line.split_at_checked(7).filter(|(name, _)| name.eq_ignore_ascii_case(b"status:"))?;
+        str::from_utf8(value.trim_ascii().get(..3)?).ok()?.parse().ok()
+    });
+    named.filter(|_| super::sapi_name().ends_with("-fcgi")).or(match response.http_response_code {
+        0 => Some(200),
+        code => code.try_into().ok(),
+    })
+}
+
+impl HttpAnswer {
+    /// The answer to a verdict.
+    pub fn of(settings: &RequestLimitSettings, verdict: &Verdict<'_>) -> Self {
+        let mut answer = Self { refused: None, ticket: verdict.ticket, fields: [const { None }; 3], body: "" };
+        let shown = verdict.decided.filter(|(_, it)| settings.enforce && (settings.headers || !it.allowed));
+        let Some((decider, decision)) = shown else { return answer };
+        if let Decider::Rule(limit) = decider {
+            answer.fields[0] = Some(StackText::new(format_args!("{}", RateLimitPolicy(limit))));
+            answer.fields[1] = Some(StackText::new(format_args!("{}", RateLimit(limit, &decision))));
+        }
+        if !decision.allowed {
+            answer.fields[2] = Some(StackText::new(format_args!("{}", RetryAfter(&decision))));
+            (answer.refused, answer.body) = (Some(settings.status), refusal_body(decider));
+        }
+        answer
+    }
+
+    /// Puts it into PHP's own response.
+    pub fn send(&self) {
+        let header = |line: &[u8]| {
+            // SAFETY: all-zero is a valid value. The fields after these two differ between PHP versions.
+            let mut field: sapi_header_line = unsafe { std::mem::zeroed() };
+            (field.line, field.line_len) = (line.as_ptr().cast(), line.len());
+            // SAFETY: PHP copies the line.
+            unsafe { sapi_header_op(REPLACE, (&raw mut field).cast()) };
+        };
+        // A warning about the request itself may have sent the headers already.
+        // SAFETY: PHP's globals of this thread exist while PHP calls us.
+        if unsafe { (*ext_php_rs_sapi_globals()).headers_sent } == 0 {
+            self.set_headers(header);
+        }
+        if self.refused.is_some() {
+            // SAFETY: PHP copies the text, or sends it at once.
+            unsafe { php_output_write(self.body.as_ptr().cast(), self.body.len()) };
+        }
+    }
+
+    fn set_headers(&self, header: impl Fn(&[u8])) {
+        if let Some(status) = self.refused {
+            // SAFETY: the first takes no argument, the second a number in the place of a pointer.
+            unsafe {
+                sapi_header_op(DELETE_ALL, ptr::null_mut());
+                sapi_header_op(SET_STATUS, ptr::without_provenance_mut(status.into()));
+            }
+        }
+        self.lines().for_each(header);
+    }
+
+    /// The headers, each as `Name: value`.
+    fn lines(&self) -> impl Iterator<Item = &[u8]> {
+        let of_refusal = REFUSAL_FIELDS.into_iter().filter(|_| self.refused.is_some());
+        of_refusal.chain(self.fields.iter().flatten().map(StackText::as_bytes))
+    }
+
+    /// The result of `ephpm_ratelimit_request()`.
+    pub fn as_value(answer: Option<&Self>) -> PhpValue {
+        let refused = answer.and_then(|answer| answer.refused);
+        let headers = answer.into_iter().flat_map(Self::lines).filter_map(|line| {
+            let (name, value) = str::from_utf8(line).ok()?.split_once(": ")?;
+            Some((name.into(), PhpValue::text(value)))
+        });
+        let mut fields = vec![
+            ("status", refused.map_or(PhpValue::Null, |status| PhpValue::Int(status.into()))),
+            ("headers", PhpValue::Table(headers.collect())),
+            ("body", PhpValue::text(answer.map_or("", |answer| answer.body))),
+        ];
+        fields.extend(answer.and_then(|answer| answer.ticket).map(|ticket| ("ticket", PhpValue::Int(ticket))));
+        PhpValue::Map(fields)
+    }
+}
