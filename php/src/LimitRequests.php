@@ -21,7 +21,12 @@ final class LimitRequests implements MiddlewareInterface
     {
         $answer = RequestLimit::apply($request->getServerParams(), $request->getHeaders());
         if ($answer['status'] === null) {
-            $response = $handler->handle($request);
+            $response = null;
+            try {
+                $response = $handler->handle($request);
+            } finally {
+                RequestLimit::finish($answer, $response?->getStatusCode());
+            }
         } else {
             $response = $this->responses->createResponse($answer['status']);
             $response->getBody()->write($answer['body']);

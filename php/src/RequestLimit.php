@@ -16,7 +16,7 @@ final class RequestLimit
      *
      * @param array<mixed> $server the server's parameters; Swoole has their names in lower case
      * @param array<list<?string>> $headers by name
-     * @return array{status: ?int, headers: array<string, string>, body: string} as `ephpm_ratelimit_request()`
+     * @return array{status: ?int, headers: array<string, string>, body: string, ticket?: int} as `ephpm_ratelimit_request()`
      */
     public static function apply(array $server, array $headers): array
     {
@@ -25,6 +25,19 @@ final class RequestLimit
             return ['status' => null, 'headers' => [], 'body' => ''];
         }
         return ephpm_ratelimit_request(self::variables($server, $headers));
+    }
+
+    /**
+     * Ends a request that {@see apply()} has allowed.
+     *
+     * @param array{ticket?: int} $answer
+     * @param ?int $status null after an exception. The request stays counted then, because any status may follow
+     */
+    public static function finish(array $answer, ?int $status): void
+    {
+        if (isset($answer['ticket'])) {
+            ephpm_ratelimit_finish($answer['ticket'], $status ?? 0);
+        }
     }
 
     /**

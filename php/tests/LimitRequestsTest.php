@@ -38,6 +38,11 @@ final class LimitRequestsTest extends TestCase
             ],
             'key' => [['key' => 'server:PHP_AUTH_USER'], array_map($user, ['anne', 'anne', 'bob', 'anne']), [200, 200, 200, 429]],
             'preflights' => [[], [$preflight, $withBody, $withBody, $preflight, $withBody], [200, 200, 200, 200, 429]],
+            'concurrency' => [['concurrency' => 1], array_fill(0, 3, ['GET', []]), [200, 200, 429]],
+            'another status' => [['count_status' => 401], array_fill(0, 3, ['GET', []]), [200, 200, 200]],
+            'a counted status' => [['count_status' => 200], array_fill(0, 3, ['GET', []]), [200, 200, 429]],
+            'worker time' => [['worker_time' => '0.001/3600'], array_fill(0, 2, ['GET', []]), [200, 429]],
+            'ban' => [['ban' => 7200, 'ban_after' => '1/60'], array_fill(0, 4, ['GET', []]), [200, 200, 429, 429]],
             'observe' => [['mode' => 'observe'], array_fill(0, 3, ['GET', []]), [200, 200, 200]],
         ];
     }
@@ -52,6 +57,13 @@ final class LimitRequestsTest extends TestCase
         foreach (['psr15', 'octane'] as $middleware) {
             $this->assertSame($expected, self::inScript(self::server($settings), $middleware, $requests), $middleware);
         }
+    }
+
+    public function testAnExceptionFreesThePlaceAndStaysCounted(): void
+    {
+        $server = self::server(['ephpm_ratelimit.concurrency' => 1, 'ephpm_ratelimit.count_status' => 401] + self::LIMIT);
+        $request = 'try { echo Ephpm\Kv\Tests\psr15("THROW", [])[0]; } catch (DomainException) { echo "thrown "; }';
+        $this->assertSame('thrown thrown 429', $server->script(self::APPLICATION . str_repeat($request, 3)));
     }
 
     public function testBothCountTogetherAndEachRequestOnce(): void

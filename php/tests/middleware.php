@@ -31,7 +31,7 @@ function psr15(string $method, array $headers): array
     $application = new class implements RequestHandlerInterface {
         public function handle(ServerRequestInterface $request): ResponseInterface
         {
-            return new Response(200, [], 'page');
+            return $request->getMethod() === 'THROW' ? throw new \DomainException() : new Response(200, [], 'page');
         }
     };
     $request = new ServerRequest($method, '/', $headers, serverParams: ['remote_addr' => '127.0.0.1', 'request_method' => $method]);

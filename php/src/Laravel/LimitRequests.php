@@ -18,7 +18,12 @@ final class LimitRequests
         if ($answer['status'] !== null) {
             return new Response($answer['body'], $answer['status'], $answer['headers']);
         }
-        $response = $next($request);
+        $response = null;
+        try {
+            $response = $next($request);
+        } finally {
+            RequestLimit::finish($answer, $response?->getStatusCode());
+        }
         foreach ($answer['headers'] as $name => $value) {
             $response->headers->has($name) || $response->headers->set($name, $value);
         }
