@@ -63,10 +63,13 @@ final class Worker
         return $this->receive();
     }
 
-    /** @param array<string, mixed> $query */
-    public function send(string $script, array $query): void
+    /**
+     * @param array<string, mixed> $query
+     * @param array<string, string> $variables further parameters
+     */
+    public function send(string $script, array $query, array $variables = []): void
     {
-        $parameters = [
+        $parameters = $variables + [
             'REQUEST_METHOD' => 'GET',
             'SCRIPT_FILENAME' => __DIR__ . "/www/$script",
             'QUERY_STRING' => http_build_query($query + $this->commonQuery),

@@ -9,6 +9,7 @@ require __DIR__ . '/network.php';
 require __DIR__ . '/fpm.php';
 require __DIR__ . '/side.php';
 require __DIR__ . '/measure.php';
+require __DIR__ . '/limits.php';
 
 // Outside those namespaces, this script would change the machine's own mounts and links.
 getmypid() === 1 || throw new LogicException('only benches/page.php may start this script');
@@ -42,4 +43,5 @@ echo json_encode([
     'round_trip' => median($roundTrips),
     'requests' => array_map(static fn(Side $side): int => $side->requests, $sides),
     'failures' => array_map(static fn(Side $side): array => $side->failures, $sides),
+    'request_limits' => measure_request_limits($sides[OURS], $rounds),
 ], JSON_THROW_ON_ERROR);

@@ -102,12 +102,13 @@ final class Side
      * Sends one request to the next worker.
      *
      * @param list<string> $parts
+     * @param array<string, string> $variables further FastCGI parameters
      * @return array<string, mixed> the response of www/index.php
      */
-    public function request(array $parts): array
+    public function request(array $parts, array $variables = []): array
     {
         $worker = $this->workers[$this->sent % WORKERS];
-        $this->send($worker, $parts);
+        $this->send($worker, $parts, $variables);
         return $this->receive($worker);
     }
 
@@ -160,13 +161,16 @@ final class Side
         return array_map(static fn(Worker $worker): mixed => $worker->setup($action), array_slice($this->workers, 0, $this->scenario->hosts));
     }
 
-    /** @param list<string> $parts */
-    private function send(Worker $worker, array $parts): void
+    /**
+     * @param list<string> $parts
+     * @param array<string, string> $variables
+     */
+    private function send(Worker $worker, array $parts, array $variables = []): void
     {
         [$visitor, $number] = [array_shift($this->idleVisitors), $this->sent++];
         // With full memory each write has a new key, so that the store must evict for it.
         $fragment = $this->scenario->isFull ? $number : $visitor;
-        $worker->send('index.php', ['parts' => $parts, 'visitor' => $visitor, 'number' => $number, 'fragment' => $fragment]);
+        $worker->send('index.php', ['parts' => $parts, 'visitor' => $visitor, 'number' => $number, 'fragment' => $fragment], $variables);
     }
 
     /** @return array<string, mixed> */

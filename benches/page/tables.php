@@ -48,7 +48,15 @@ function scenario_section(string $title, array $result): string
         . ratio_table(METRICS['time'], by_title($samples['time']), withSpread: false)
         . ratio_table(METRICS['cpu'], by_title($samples['cpu']))
         . count_table(by_title($samples['messages']), by_title($samples['wakeups']))
-        . ratio_table('the whole page', $load);
+        . ratio_table('the whole page', $load)
+        . request_limits_table($result['request_limits']);
+}
+
+/** @param array<string, float> $times by title */
+function request_limits_table(array $times): string
+{
+    $row = static fn(string $title, float $time): array => [$title, number_format($time), number_format(round($time) - round($times['off']))];
+    return markdown_table(['limits without code', 'an empty page, us', 'added, us'], array_map($row, array_keys($times), $times));
 }
 
 /** @param array<string, array<string, mixed>> $results by the scenario's title */
