@@ -38,3 +38,4 @@ mod typed_settings;
 mod upgrade;
 mod users;
 mod waiting;
+mod whole_request;
