@@ -583,7 +583,7 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 <?php $inNamespace = static fn(array $it): string => $it['namespace'] === '' ? '' : ' <small>in ' . name($it['namespace']) . '</small>' ?>
 <?= listing(array_map(static fn(array $it): array => [
     'Key' => name($it['key']) . $inNamespace($it),
-    'Rule' => e("$it[limit] in $it[window] s, $it[policy]"),
+    'Rule' => e($it['window'] > 0 ? "$it[limit] in $it[window] s, $it[policy]" : ($it['limit'] > 0 ? "$it[limit] at once" : 'ban')),
     'Last 2 min' => number($it['recent']),
     'Last 6 min' => number($it['refused']),
     'Left' => number($it['remaining']),

@@ -24,7 +24,7 @@ int(0)
 int(5)
 bool(false)
 bool(true)
-string(%d) "memory_full: this host has evicted limits, because its memory is full (ephpm_kv.memory)"
+string(%d) "memory_full: this host has evicted limits or refused a key, because its memory is full (ephpm_kv.memory)"
 bool(false)
 bool(true)
 bool(true)

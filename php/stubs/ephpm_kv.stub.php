@@ -568,6 +568,11 @@ function ephpm_kv_usage(): array {}
  * Adds $by only if the result is from $min to $max: a stock, seats, credit. A missing key starts at 0, and expires in $ttl
  * seconds. It is a conditional write. Plain increments of the key ignore the bounds.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param int $by the amount, which may be negative
+ * @param int $min the least result
+ * @param int $max the greatest result
+ * @param int|float $ttl seconds; 0: no expiry
  * @return int|false the new value, or false if that would be out of bounds. Errors: false on a refusal. ephpm_kv_degraded() is
  *     true if it could not decide: without an owner, with an owner of release 0.2.0, or in full memory.
  * @throws ValueError if an argument is out of range
@@ -579,6 +584,8 @@ function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|floa
  * and the number in one transaction, and pass that number as $committed next time; at first 0. Until then you get the same
  * batch again, so each amount arrives exactly once.
  *
+ * @param string $prefix 1 to 1000 bytes
+ * @param int $committed the last batch that the database has; at first 0
  * @return array{batch: int, amounts: array<int>, more: bool}|false batch, amounts by key, and whether more counters wait. A
  *     batch has up to about 1,000. Without amounts, batch is $committed. Errors: false on a refusal, if $committed is too old
  *     and, with no warning, without an owner. Call it again later.
@@ -599,6 +606,7 @@ function ephpm_kv_mget(array $keys): array|false {}
  * Stores $values by their keys for $ttl seconds, with one message for each owner. It is no transaction.
  *
  * @param array<scalar|Stringable|null> $values converted to strings
+ * @param int|float $ttl seconds; 0: no expiry
  * @return bool true. Errors: false on a refusal. Any of the other values may be stored then.
  * @throws ValueError if an argument is out of range
  */
@@ -607,6 +615,7 @@ function ephpm_kv_mset(array $values, int|float $ttl = 0): bool {}
 /**
  * Measures a value without fetching it.
  *
+ * @param string $key 1 to 1024 bytes
  * @return int its length in bytes, or 0 for a missing key. Errors: 0 on a refusal.
  * @throws ValueError if an argument is out of range
  */
@@ -615,6 +624,7 @@ function ephpm_kv_strlen(string $key): int {}
 /**
  * This is ephpm_kv_exists() for scripts of ePHPm. There are no hashes.
  *
+ * @param string $key 1 to 1024 bytes
  * @return string "string" or "none". Errors: "none" on a refusal.
  * @throws ValueError if an argument is out of range
  */
@@ -626,6 +636,11 @@ function ephpm_kv_type(string $key): string {}
  * semaphore of so many places. A lock for a named $holder (1 to 200 bytes) outlives the request, so another process can release
  * it. The token of a single holder is then that name.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param int|float $ttl seconds; 0: no expiry
+ * @param int|float $wait seconds; 0: one attempt
+ * @param int $holders 1 to 1000; with several, the key has at most 1000 bytes
+ * @param string|null $holder null: this request
  * @return string|false a token, or false if the lock is taken or a signal has ended the wait. Errors: false with
  *     ephpm_kv_degraded() true if it could not decide: without an owner, or on a refusal.
  * @throws ValueError if an argument is out of range
@@ -635,6 +650,8 @@ function ephpm_kv_lock(string $key, int|float $ttl, int|float $wait = 0, int $ho
 /**
  * Releases the lock or place of $token.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param string $token from {@see ephpm_kv_lock()}
  * @return bool whether the token still held it. Errors: as for ephpm_kv_lock(). Unless its holder is named, the lock is then
  *     released as soon as it has an owner again.
  * @throws ValueError if an argument is out of range
@@ -644,6 +661,9 @@ function ephpm_kv_unlock(string $key, string $token): bool {}
 /**
  * Lets the lock or place of $token end in $ttl seconds.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param string $token from {@see ephpm_kv_lock()}
+ * @param int|float $ttl seconds; 0: no expiry
  * @return bool whether the token still holds it. Errors: as for ephpm_kv_lock().
  * @throws ValueError if an argument is out of range
  */
@@ -652,6 +672,10 @@ function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool 
 /**
  * Replaces $expected with $value, as ephpm_kv_cas() does. A $ttl of -1 keeps the expiry.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param string $expected compared byte for byte
+ * @param string $value the new value
+ * @param int|float $ttl seconds; 0: no expiry
  * @return bool whether it replaced the value. Errors: as for ephpm_kv_setnx().
  * @throws ValueError if an argument is out of range
  */
@@ -660,6 +684,8 @@ function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|fl
 /**
  * Deletes a key if its value is $expected.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param string $expected compared byte for byte
  * @return bool whether it deleted the key. Errors: as for ephpm_kv_setnx().
  * @throws ValueError if an argument is out of range
  */
@@ -668,6 +694,7 @@ function ephpm_kv_del_if_eq(string $key, string $expected): bool {}
 /**
  * Deletes a key, and gives its value to one caller. For counts, use ephpm_kv_drain().
  *
+ * @param string $key 1 to 1024 bytes
  * @return ?string the value, or null for a missing key. Errors: null on a refusal, if other writes come first for a second and,
  *     with no warning, without an owner.
  * @throws ValueError if an argument is out of range
@@ -677,6 +704,8 @@ function ephpm_kv_getdel(string $key): ?string {}
 /**
  * Reads at the owner, and then lets the key expire in $ttl seconds. 0 removes the expiry.
  *
+ * @param string $key 1 to 1024 bytes
+ * @param int|float $ttl seconds; 0: no expiry
  * @return ?string the value, or null for a missing key. Errors: null on a refusal.
  * @throws ValueError if an argument is out of range
  */
@@ -685,6 +714,7 @@ function ephpm_kv_getex(string $key, int|float $ttl): ?string {}
 /**
  * Removes the expiry of a key.
  *
+ * @param string $key 1 to 1024 bytes
  * @return bool whether it had one. Errors: false on a refusal.
  * @throws ValueError if an argument is out of range
  */

@@ -63,6 +63,7 @@ final class CommandLineTest extends TestCase
         ['locks', '^no lock found$'],
         ['unlock page:1 one', '^OK$', ['page:1' => null]],
         ['drains', '^no drain found$'],
+        ['bans', '^no client is banned$'],
         ['keys --local page:*', '^1\) page:1\n2\) page:2$'],
         ['count page: --local', ' 2$'],
         ['limits --count 1', '^REFUSED.*\n.*login:anne$'],
@@ -121,6 +122,8 @@ final class CommandLineTest extends TestCase
         ['set hits 1 --by 2', '--by is not an option of set'],
         ['del --prefix page: --count 1', '--count is not an option of del'],
         ['unblock anne --prefix', '--prefix is not an option of unblock'],
+        ['block anne 1h', 'needs whole seconds'],
+        ['block 10.0.0.0/33 60', 'valid prefix length'],
         ['unblock anne --end', '--end is not an option of unblock'],
         ['del hits --version', '--version is not an option of del'],
 
@@ -230,6 +233,15 @@ final class CommandLineTest extends TestCase
         $this->assertSame([0, "OK\n", ''], $server->command('unlock', 'ex*', 'ben place:1'));
         $this->assertSame(['anne'], $tokens('ex*'));
         $this->assertSame(["(integer) 1\n", -1], [$server->command('persist', 'job')[1], $server->run('return ephpm_kv_ttl("job");')]);
+    }
+
+    public function testItBlocksANetworkUntilItIsUnblocked(): void
+    {
+        $server = new Server();
+        $this->assertSame([0, "blocked for 600s in the namespace ''\n", ''], $server->command('block', '10.1.2.3/8', '600'));
+        $this->assertMatchesRegularExpression('~^\d+s +by hand .*10\.0\.0\.0/8$~m', $server->command('bans')[1]);
+        $server->command('unblock', '10.0.0.0/8');
+        $this->assertSame([], $server->run('return ephpm_ratelimit_bans();'));
     }
 
     public function testItShowsDrains(): void

@@ -61,7 +61,7 @@ impl Reason {
             Self::Settings => "has unusable or different settings",
             Self::NoNode => "has no node that answers",
             Self::Moving => "is waiting for the key's slot or value to move",
-            Self::MemoryFull => "has evicted limits, because its memory is full (ephpm_kv.memory)",
+            Self::MemoryFull => "has evicted limits or refused a key, because its memory is full (ephpm_kv.memory)",
         }
     }
 }

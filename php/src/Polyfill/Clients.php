@@ -10,6 +10,9 @@ final class Clients
     /** Most keys that are tracked; the one that was refused longest ago goes first. */
     private const KEYS_MAX = 64;
 
+    /** How the key of a block begins. */
+    private const BLOCK = 'request:banned:';
+
     /** @var array<array{array{int, float, string}, array<int, int>}> by key: the rule, and the refusals of each minute */
     private static array $refused = [];
 
@@ -37,6 +40,44 @@ final class Clients
         return array_slice(array_filter($rows, static fn(array $row): bool => $row['refused'] > 0), 0, $count);
     }
 
+    /** The key of a client's block; null for a network with an invalid prefix length. */
+    public static function blockKey(string $client): ?string
+    {
+        $client = preg_replace('/^request:[^:]*:/', '', $client);
+        [$address, $length] = explode('/', $client, 2) + [1 => null];
+        $bits = self::bits($address);
+        if ($bits === null) {
+            return self::BLOCK . $client;
+        }
+        $length ??= (string)min(64, strlen($bits));
+        if (!preg_match('/^\d+$/D', $length) || (int)$length > strlen($bits)) {
+            return null;
+        }
+        $bytes = array_map(bindec(...), str_split(str_pad(substr($bits, 0, (int)$length), strlen($bits), '0'), 8));
+        return self::BLOCK . inet_ntop(pack('C*', ...$bytes)) . (strlen($bits) === 32 && $length === '32' ? '' : "/$length");
+    }
+
+    /** It refuses no request, because the polyfill limits none. */
+    public static function block(Store $limits, string $key, int|float $seconds): bool
+    {
+        $limits->set($key, Kind::TOKEN, $seconds, 'lock');
+        Host::here()->metrics->count('ephpm_kv_outcomes_total{of="ban",outcome="by_hand"}');
+        return true;
+    }
+
+    /** @return list<array{client: string, namespace: string, rule: string, retry_after: float}> */
+    public static function bans(Store $limits): array
+    {
+        $bans = [];
+        foreach ($limits->all() as $key => $_) {
+            if (str_starts_with($key, self::BLOCK)) {
+                $client = Finder::masked(substr($key, strlen(self::BLOCK)));
+                $bans[] = ['client' => $client, 'namespace' => '', 'rule' => '', 'retry_after' => $limits->left($key) / 1e3];
+            }
+        }
+        return $bans;
+    }
+
     public static function unblock(Store $limits, string $client): int
     {
         [$address, $word, $reset] = [self::bits(trim($client, '[] ')), preg_quote($client, '~'), 0];
@@ -44,7 +85,7 @@ final class Clients
             $part = preg_replace('/^request:[^:]*:/', '', $key);
             $isClients = $address !== null ? self::hasAddress($part, $address) : in_array($client, [$key, Finder::masked($key)], true)
                 || preg_match('~(^(?!' . $word . ':)|[][:| /{}=,])' . $word . '($|[][:| /{}=,])~D', $part);
-            $reset += (int)($isClients && $limits->delete($key));
+            $reset += (int)(($isClients || $key === self::blockKey($client)) && $limits->delete($key));
         }
         return $reset;
     }

@@ -22,7 +22,7 @@ final class Fault
             'key', 'client' => $value === '' ? 'must not be empty' : self::longer($value, 1024),
             'value', 'expected', 'new', 'token' => self::longer($value ?? '', Host::here()->valueMax),
             'ttl', 'wait' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
-            'window' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),
+            'window', 'seconds' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),
             'limit' => $value < 1 || $value > 4_294_967_295 ? 'must be between 1 and 4294967295' : null,
             'holders' => $value < 1 || $value > 1000 ? 'must be between 1 and 1000' : null,
             'holder' => $value !== null && ($value === '' || strlen($value) > 200 || preg_match(Locks::PLACE, $value))

@@ -256,6 +256,25 @@ function ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): 
     return $call->run('del', 0, static fn(Store $keys, Store $limits) => Clients::unblock($limits, $client));
 }
 
+function ephpm_ratelimit_finish(int $ticket, int $status = 0): bool
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return false;
+}
+
+function ephpm_ratelimit_block(string $client, int|float $seconds): bool
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    $key = Clients::blockKey($client) ?? $call->fail('client', 'must have a valid prefix length after the slash');
+    return $call->run('set', false, static fn(Store $keys, Store $limits) => Clients::block($limits, $key, $seconds), $client);
+}
+
+function ephpm_ratelimit_bans(bool $all_namespaces = false): array
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', [], static fn(Store $keys, Store $limits) => Clients::bans($limits));
+}
+
 function ephpm_kv_session_user(string $user): bool
 {
     new Call(__FUNCTION__, func_num_args(), get_defined_vars());
