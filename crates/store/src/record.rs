@@ -215,6 +215,12 @@ pub struct State {
 }
 
 impl State {
+    /// Whether it is a value that was set without an authority. Its bytes travel with it: a new owner may adopt any copy,
+    /// and the writer may have replaced them by then.
+    pub fn is_diverged_set(&self) -> bool {
+        self.diverged.is_some_and(|write| write.sets)
+    }
+
     /// Whether this has a larger (term, stamp) than `other`.
     pub fn comes_after(&self, other: &Self) -> bool {
         (self.term, self.stamp) > (other.term, other.stamp)

@@ -77,7 +77,9 @@ impl Receiver {
                 .iter()
                 .zip(replicas)
                 .map(|(copy, replicas)| match replicas {
-                    Some(replicas) if !replicas.contains(&node_id) => as_placeholder(copy),
+                    Some(replicas) if !replicas.contains(&node_id) && !copy.state.is_diverged_set() => {
+                        as_placeholder(copy)
+                    }
                     _ => copy.clone(),
                 })
                 .collect(),

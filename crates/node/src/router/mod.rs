@@ -371,8 +371,10 @@ impl Router {
         match (self.replicator.keeps(call.key.as_key(), len), len) {
             // A key that is not replicated to this host would become stale here.
             (Keeps::Nothing, _) => return,
-            (Keeps::Placeholder, Some(len)) => state.body = Body::Placeholder { len: len as u32 },
-            (Keeps::Whole, Some(len)) => {
+            (Keeps::Placeholder, Some(len)) if !state.is_diverged_set() => {
+                state.body = Body::Placeholder { len: len as u32 }
+            }
+            (_, Some(len)) => {
                 if let (Op::Set { value, .. }, Body::Placeholder { .. }) = (&call.op, &state.body)
                     && len == value.len()
                 {

@@ -199,3 +199,25 @@ fn requests_that_contend_for_one_session_lose_no_write() {
         assert!(writes.len() > 50 && writes.iter().zip(2..).all(|(wrote, next)| *wrote == next), "{writes:?}");
     }
 }
+
+/// Needs batches and replies that bring the bytes of a diverged set. With a placeholder, a later owner could adopt a value
+/// that no host has any more.
+#[test]
+fn a_large_value_of_an_owner_without_a_lease_reaches_its_side_whole() {
+    for (seed, is_written_by_owner) in [(1, true), (2, false)] {
+        let mut deploy = Deploy::before_founding(seed);
+        (deploy.run.world.config.small_value_max, deploy.run.world.config.replicas) = (4, 1);
+        [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
+        deploy.run.pass(3_000);
+        let order = placement::order(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let (owner, neighbour) = (order[0], order[4]);
+        for other in &order[1..4] {
+            [owner, neighbour].into_iter().for_each(|one| deploy.cut(one, *other, false));
+        }
+        deploy.run.pass(1_200);
+        deploy.begin(if is_written_by_owner { owner } else { neighbour }, set("large"));
+        assert!(deploy.succeeds(0) && deploy.run.workload.records[0].degraded);
+        deploy.run.pass(50);
+        assert!(deploy.has(owner, "large") && deploy.has(neighbour, "large"));
+    }
+}

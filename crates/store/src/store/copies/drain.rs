@@ -258,8 +258,7 @@ impl Store {
                     return Ok((copies, Some(cursor_at(group, reference))));
                 }
                 let state = self.state_up_to(key.as_key(), whole_max)?;
-                // A new owner would adopt a diverged placeholder, and the writer may have replaced its bytes by then.
-                let is_diverged = state.as_ref().and_then(|it| it.diverged).is_some_and(|write| write.sets);
+                let is_diverged = state.as_ref().is_some_and(State::is_diverged_set);
                 let is_needed = matches!(state, Some(State { body: Body::Placeholder { len }, .. }) if needs_bytes(key.as_key(), len));
                 if let Some(state) = if is_diverged || is_needed { self.state(key.as_key())? } else { state } {
                     bytes += 128 + key.as_bytes().len() + state.body.size();
