@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kv_store::kind::Kind;
 use kv_store::record::{Body, Incarnation, Share, State};
 use kv_store::store::{Op, counter_value};
 
@@ -197,6 +198,10 @@ impl Check<'_> {
     }
 
     fn decided_stays(&mut self, place: usize, state: Option<&State>) {
+        // The texts are cached values, which their owner may evict.
+        if state.is_some_and(|state| state.kind == Some(Kind::Evicted)) {
+            self.history.decided.clear();
+        }
         let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives && !self.may_be_outvoted(it);
         if !has_words(state, self.history.decided.iter().filter(must_stay).map(|it| &it.word)) {
             let decided = &self.history.decided;
