@@ -304,7 +304,7 @@ proptest! {
     #[test]
     fn a_peer_of_protocol_1_gets_no_kind_and_no_shortage(request in arb_request(), response in arb_response()) {
         // These go only to peers of protocol 2.
-        prop_assume!(!matches!(request, Request::Direct(_)) && !matches!(response, Response::Direct(_)));
+        prop_assume!(!matches!(request, Request::Direct(_) | Request::Witness(..)) && !matches!(response, Response::Direct(_)));
         let shown = format!("{:?} {:?}", request_for(1, &request), response_for(1, &response));
         prop_assert!(!shown.contains("kind: Some") && !shown.contains("shortage: Some"), "{}", shown);
         prop_assert!(!shown.contains("forgotten_delete") || shown.contains("forgotten_delete: 0 "), "{}", shown);
