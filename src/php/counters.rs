@@ -11,7 +11,7 @@ use super::host;
 use super::text::{Shown, StackText};
 use super::ttl::ArgError;
 use super::value::PhpValue;
-use crate::bridge::DrainError;
+use crate::bridge::{DrainError, Drained};
 
 functions! {
     /// `ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0): int|false`
@@ -40,10 +40,13 @@ functions! {
         let warn = |why: std::fmt::Arguments<'_>| emit(&StackText::new(format_args!("prefix \"{}\": {why}", Shown(prefix))));
         result.set_bool(false);
         match host().drain(in_namespace(prefix), committed as u64) {
-            Ok((batch, last)) => {
+            Ok(Drained { batch, last, lacks_room }) => {
                 as_value(batch).return_in(result);
                 if last < committed as u64 {
                     warn(format_args!("the store has lost the batches after {last}, so some amounts may come again"));
+                }
+                if lacks_room {
+                    warn(format_args!("new counters wait, because their marks have no room (ephpm_kv.memory)"));
                 }
             }
             Err(DrainError::Outdated { last }) => warn(format_args!("$committed is too old: the last batch is {last}")),

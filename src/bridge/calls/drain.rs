@@ -26,6 +26,16 @@ const GAIN_BYTES: (usize, usize) = (200, 1_224);
 /// A mark outlives its counter by so many milliseconds. The counter may be on a host that is cut off.
 const MARK_OUTLIVES_MS: u64 = 3_600_000;
 
+/// The result of [`Host::drain`].
+pub struct Drained {
+    /// The batch after the committed one. Without a gain it has the same number.
+    pub batch: Batch,
+    /// The number of the last batch before this call.
+    pub last: u64,
+    /// Counters without a mark were left out, because memory has no room for more marks.
+    pub lacks_room: bool,
+}
+
 /// Why a drain has no batch. No amount is lost.
 #[derive(Clone, Copy, Debug)]
 pub enum DrainError {
@@ -47,17 +57,16 @@ impl From<Refusal> for DrainError {
 }
 
 impl Host {
-    /// The batch after the one that is `committed`, and the number of the last batch before this call. Without a gain the
-    /// number stays. The call is degraded if it has left counters to a later batch.
-    pub fn drain(&self, prefix: Key<'_>, committed: u64) -> Result<(Batch, u64), DrainError> {
+    /// Hands out the batch after the one that is `committed`. The call is degraded if it has left counters to a later batch.
+    pub fn drain(&self, prefix: Key<'_>, committed: u64) -> Result<Drained, DrainError> {
         let drained = loop {
             if let Some(drained) = self.try_drain(prefix, committed).transpose() {
                 break drained;
             }
         };
         self.count(match &drained {
-            Ok((batch, _)) if batch.gains.is_empty() => CallOutcome::DrainEmpty,
-            Ok((batch, last)) if batch.number == *last => CallOutcome::DrainRepeated,
+            Ok(Drained { batch, .. }) if batch.gains.is_empty() => CallOutcome::DrainEmpty,
+            Ok(Drained { batch, last, .. }) if batch.number == *last => CallOutcome::DrainRepeated,
             Ok(_) => CallOutcome::DrainNew,
             Err(_) => CallOutcome::DrainFailed,
         });
@@ -65,12 +74,12 @@ impl Host {
     }
 
     /// `None`: another caller has replaced the last batch meanwhile.
-    fn try_drain(&self, prefix: Key<'_>, committed: u64) -> Result<Option<(Batch, u64)>, DrainError> {
+    fn try_drain(&self, prefix: Key<'_>, committed: u64) -> Result<Option<Drained>, DrainError> {
         let key = Batch::key(prefix);
         let stored = self.get_at_owner(key.as_key())?;
         let none = Batch { number: committed, ..Batch::default() };
         let last = stored.as_deref().map_or(Some(none), Batch::decode).ok_or(DrainError::Overwritten)?;
-        let (next, is_partial) = if last.number <= committed {
+        let (batch, lacks_room) = if last.number <= committed {
             self.write_marks(prefix, &last)?;
             self.collect(prefix, committed, last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes())))?
         } else if last.number == committed + 1 && !last.gains.is_empty() {
@@ -79,14 +88,25 @@ impl Host {
         } else {
             return Err(DrainError::Outdated { last: last.number });
         };
-        let is_written = self.replace_record(&key, stored, next.encode())?;
+        let is_partial = self.degraded();
+        let is_written = self.replace_record(Kind::Lock, &key, stored, batch.encode())?;
         thread_stats::set_degraded(is_partial);
-        Ok(is_written.then_some((next, last.number)))
+        if lacks_room {
+            self.flag_undecided(Refusal::MemoryFull);
+        }
+        Ok(is_written.then_some(Drained { batch, last: last.number, lacks_room }))
     }
 
-    /// A `cas` that full memory never evicts.
-    fn replace_record(&self, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
-        self.call(key.as_key(), Op::Cas { expected, new: Some(new), ttl_ms: None, kind: Some(Kind::Lock) }).into_bool()
+    /// Marks count as counters, so that they leave locks their room. Only one that exists already may take that.
+    fn replace_mark(&self, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
+        match self.replace_record(Kind::Counter, key, expected.clone(), new.clone()) {
+            Err(Refusal::MemoryFull) if expected.is_some() => self.replace_record(Kind::Lock, key, expected, new),
+            replaced => replaced,
+        }
+    }
+
+    fn replace_record(&self, kind: Kind, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
+        self.call(key.as_key(), Op::Cas { expected, new: Some(new), ttl_ms: None, kind: Some(kind) }).into_bool()
     }
 
     /// Moves the marks past a committed batch. A mark that has moved already is written again, for its quorum.
@@ -96,7 +116,7 @@ impl Host {
         for ((key, state), gain) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(&batch.gains) {
             let mut stored = state.as_ref().and_then(text_of);
             while !stored.as_deref().is_some_and(is_later)
-                && !self.replace_record(key, stored, gain.mark.encode(batch.number))?
+                && !self.replace_mark(key, stored, gain.mark.encode(batch.number))?
             {
                 stored = self.get_at_owner(key.as_key())?;
             }
@@ -104,7 +124,8 @@ impl Host {
         Ok(())
     }
 
-    /// Walks on from `cursor` until a batch is full. Also returns whether the walk has missed an owner.
+    /// Walks on from `cursor` until a batch is full. Also returns [`Drained::lacks_room`]. The call is degraded if the walk
+    /// has missed an owner.
     fn collect(
         &self,
         prefix: Key<'_>,
@@ -115,11 +136,15 @@ impl Host {
         let bytes_max = access.config.value_max as usize / 2;
         let keys_max = (bytes_max / GAIN_BYTES.1).clamp(1, PAGE_KEYS) as u32;
         let counters = PageQuery { keys_max, ..keys_with(prefix) };
-        let (mut gains, mut bytes, mut is_partial) = (Vec::new(), 0, false);
+        let (mut gains, mut bytes, mut is_partial, mut lacks_room) = (Vec::new(), 0, false, false);
         while gains.len() < GAINS_MAX && bytes <= bytes_max {
             let (found, next) = access.next_page(&counters, cursor, Scope::Owners)?;
             is_partial |= self.degraded();
-            for gain in self.gains_of(prefix, found.iter().map(|found| &found.name[..]), committed)? {
+            for (gain, has_mark) in self.gains_of(prefix, found.iter().map(|found| &found.name[..]), committed)? {
+                if !has_mark && !access.store.has_spare_room(bytes) {
+                    lacks_room = true;
+                    continue;
+                }
                 bytes += gain.name.len() + GAIN_BYTES.0;
                 gains.push(gain);
             }
@@ -133,17 +158,18 @@ impl Host {
         // A walk that has started again finds counters twice.
         gains.sort_by(|one, other| one.name.cmp(&other.name));
         gains.dedup_by(|one, other| one.name == other.name);
+        thread_stats::set_degraded(is_partial);
         let number = committed + u64::from(!gains.is_empty());
-        Ok((Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()) }, is_partial))
+        Ok((Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()) }, lacks_room))
     }
 
-    /// Reads counters and their marks at the owners. The call is degraded if it has left any out.
+    /// Reads the gains of counters at the owners, and whether each has a mark. The call is degraded if it has left any out.
     fn gains_of<'n>(
         &self,
         prefix: Key<'_>,
         names: impl Iterator<Item = &'n [u8]>,
         committed: u64,
-    ) -> Result<Vec<Gain>, DrainError> {
+    ) -> Result<Vec<(Gain, bool)>, DrainError> {
         let (keys, marks): (Vec<KeyBuf>, Vec<KeyBuf>) =
             names.map(|name| (KeyBuf::new(Key { name, ..prefix }), Mark::key(prefix, name))).unzip();
         let (counters, marks) = (self.read_each(&keys, Read::FRESH_STATE)?, self.read_each(&marks, Read::FRESH_VALUE)?);
@@ -156,7 +182,7 @@ impl Host {
             if last > committed {
                 return Err(DrainError::Outdated { last });
             }
-            gains.extend(mark.gain(key.as_key().name, &counter));
+            gains.extend(mark.gain(key.as_key().name, &counter).map(|gain| (gain, last != 0)));
         }
         Ok(gains)
     }

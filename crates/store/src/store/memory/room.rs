@@ -158,6 +158,11 @@ impl StoreCore {
 }
 
 impl Store {
+    /// Whether counters may take `bytes` more, and still leave a fiftieth of the memory to new ones.
+    pub fn has_spare_room(&self, bytes: usize) -> bool {
+        self.inner.may_grow(Kind::Counter, bytes + self.inner.area.capacity() as usize / 50)
+    }
+
     /// Frees tombstones if `bytes` of copies have used the slack. Returns what their owner should evict besides.
     pub fn shortage_after(&self, bytes: usize) -> Option<Shortage> {
         let inner = &self.inner;
