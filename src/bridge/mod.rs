@@ -12,7 +12,7 @@ mod transport;
 
 pub use calls::admission::{Decider, Verdict};
 pub use calls::bans::Banned;
-pub use calls::drain::DrainError;
+pub use calls::drain::{DrainError, Drained};
 pub use calls::locks::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holder_name};
 pub use calls::session_user::USER_LEN_MAX;
 pub use calls::values::{Read, Taken};

@@ -14,7 +14,7 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 
 use super::bans::{NO_RULE, denial};
-use super::in_flight::{CountedHit, InFlight, Place};
+use super::in_flight::{CountedHit, InFlight, Place, answered_key};
 use super::locks::LockRequest;
 use super::session::bytes_of;
 use super::thread_stats;
@@ -83,7 +83,7 @@ impl Host {
         }
         let (taken, verdict) = Default::default();
         let mut admission = Admission { host: self, access, namespace, settings, taken, verdict };
-        let passed = admission.pass(plan);
+        let passed = admission.pass(plan).map_err(|refusal| admission.excuse_running(plan, refusal));
         let Admission { taken, mut verdict, .. } = admission;
         match passed {
             Ok(()) => verdict.ticket = taken.open(namespace, plan),
@@ -113,6 +113,17 @@ impl<'p> Admission<'_, 'p> {
         plan.concurrency.iter().try_for_each(|concurrency| self.enter(concurrency))?;
         let may_refund = rules.len() > 1 || !plan.count_status.is_any();
         rules.iter().try_for_each(|limit| self.hit(limit, may_refund))
+    }
+
+    /// With `count_status`, requests that still run may have filled a rule. The client has only sent too many at once then.
+    fn excuse_running(&self, plan: &Plan, refusal: Decided<'p>) -> Decided<'p> {
+        let (Decider::Rule(limit), false, true) = (refusal.0, plan.count_status.is_any(), self.verdict.is_over_limit)
+        else {
+            return refusal;
+        };
+        let key = answered_key(Key { namespace: self.namespace, name: &limit.key });
+        let answered = self.access.limit(key.as_key(), &limit.rule.plain(), Hit { cost: 1, counts: false });
+        if answered.is_ok_and(|it| it.allowed) { (Decider::Concurrency, denial(RETRY_MS)) } else { refusal }
     }
 
     fn check_without_call(&mut self, limit: &'p RequestLimit) -> Result<(), Decided<'p>> {

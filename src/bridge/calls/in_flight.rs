@@ -101,7 +101,11 @@ impl Host {
         if !request.hits.is_empty() {
             let counts = status.is_none_or(|status| request.count_status.contains(status));
             self.count(if counts { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
-            request.hits.retain(|_| !counts);
+            for CountedHit { key, rule, .. } in request.hits.extract_if(.., |_| counts) {
+                let (key, hit) = (answered_key(key.as_key()), Hit { cost: 1, counts: true });
+                // If this fails, the client is refused all the same, and is only banned later.
+                _ = self.access().and_then(|access| access.limit(key.as_key(), &rule.plain(), hit));
+            }
         }
         self.give_back(request);
         thread_stats::set_degraded(was_degraded);
@@ -152,6 +156,14 @@ impl Host {
             _ = self.expire(key, Some(left_ms + CLOCKS_DIFFER_MS));
         }
     }
+}
+
+/// The key that counts the hits of `key` that have stayed, because their answers had a counted status.
+pub(super) fn answered_key(key: Key<'_>) -> KeyBuf {
+    KeyBuf::new(Key {
+        name: &[b"request:answered ", key.name.strip_prefix(b"request:").unwrap_or(key.name)].concat(),
+        ..key
+    })
 }
 
 fn take(ticket: u64) -> Option<InFlight> {

@@ -178,7 +178,7 @@ static PLAIN: [Setting; 30] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.runtime, parse::runtime(value));
     "timeout_ms", "50", "deadline of one remote operation in milliseconds", "1 to 60000",
         |draft, value| put(&mut draft.config.timeout_ms, parse::integer(value, 1..=60_000));
-    "conditional_timeout_ms", "1000", "deadline of a `setnx`, `cas` or `append` in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
+    "conditional_timeout_ms", "1000", "deadline of a lock or a conditional write in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
         |draft, value| put(&mut draft.config.conditional_timeout_ms, parse::integer(value, 1..=60_000));
     "gossip_interval_ms", "100", "time between two gossip rounds in milliseconds", "20 to 10000",
         |draft, value| put(&mut draft.config.gossip_interval_ms, parse::integer(value, 20..=10_000));
