@@ -122,6 +122,7 @@ final class CommandLineTest extends TestCase
         ['set hits 1 --by 2', '--by is not an option of set'],
         ['del --prefix page: --count 1', '--count is not an option of del'],
         ['unblock anne --prefix', '--prefix is not an option of unblock'],
+        ['block 203.0.113.999 60', 'is no address'],
         ['block anne 1h', 'needs whole seconds'],
         ['block 10.0.0.0/33 60', 'valid prefix length'],
         ['unblock anne --end', '--end is not an option of unblock'],
@@ -240,7 +241,7 @@ final class CommandLineTest extends TestCase
         $server = new Server();
         $this->assertSame([0, "blocked for 600s in the namespace ''\n", ''], $server->command('block', '10.1.2.3/8', '600'));
         $this->assertMatchesRegularExpression('~^\d+s +by hand .*10\.0\.0\.0/8$~m', $server->command('bans')[1]);
-        $server->command('unblock', '10.0.0.0/8');
+        $this->assertStringContainsString("BANNED\n10.0.0.0/8", $server->command('unblock', '10.1.2.3')[1]);
         $this->assertSame([], $server->run('return ephpm_ratelimit_bans();'));
     }
 
