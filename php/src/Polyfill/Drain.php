@@ -26,14 +26,14 @@ final class Drain
         [$last, $gains, $cursor] = $this->read("drain:$this->prefix") ?? [$committed, [], null];
         if ($last <= $committed) {
             foreach ($gains as $key => [, $incarnation, $value]) {
-                $this->write($this->marks . $key, $last, $incarnation, $value);
+                $this->write($this->marks . $key, Kind::Counters, $last, $incarnation, $value);
             }
             [$gains, $cursor] = $this->collect($committed, $cursor);
         } elseif ($last !== $committed + 1 || $gains === []) {
             throw self::outdated($last);
         }
         $number = $committed + (int)($gains !== []);
-        $this->write("drain:$this->prefix", $number, $gains, $cursor);
+        $this->write("drain:$this->prefix", Kind::Locks, $number, $gains, $cursor);
         $this->call->count($gains === [] ? 'empty' : ($number === $last ? 'repeated' : 'new'));
         if ($last < $committed) {
             $this->call->warn('prefix', $this->prefix, "the store has lost the batches after $last, so some amounts may come again");
@@ -101,9 +101,9 @@ final class Drain
         return is_array($content) ? [(int)$found[1], ...$content] : throw new Refusal('a script has overwritten a key of this drain', 'prefix');
     }
 
-    private function write(string $key, int $number, mixed ...$content): void
+    private function write(string $key, Kind $kind, int $number, mixed ...$content): void
     {
-        $this->keys->set($key, "batch $number\n" . serialize($content), 0, 'lock');
+        $this->keys->set($key, "batch $number\n" . serialize($content), 0, $kind);
     }
 
     private static function outdated(int $last): Refusal

@@ -27,9 +27,10 @@ enum Kind: string
     public const TOKEN = 'held:';
 
     /** The kind of a write with the argument `$named`. */
-    public static function of(string $key, ?string $named, self $default): self
+    public static function of(string $key, self|string|null $named, self $default): self
     {
-        return str_starts_with($key, 'session:{') ? self::Sessions : self::NAMED[$named ?? ''] ?? $default;
+        $kind = is_string($named) ? self::NAMED[$named] ?? null : $named;
+        return str_starts_with($key, 'session:{') ? self::Sessions : $kind ?? $default;
     }
 
     /** The default for a `set` over a key of the kind `$old`. */
