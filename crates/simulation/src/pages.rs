@@ -29,10 +29,13 @@ impl Pages {
     pub fn step(&mut self, now: u64, machine: &Machine, keys: &[KeyUse]) {
         let stats = machine.store.stats();
         let is_full = stats.bytes_used > stats.bytes_total / 10 * 9;
-        if !now.is_multiple_of(if is_full { FULL_MS } else { FILLING_MS }) || !machine.holds_lease_at(now) {
+        if !now.is_multiple_of(if is_full { FULL_MS } else { FILLING_MS }) {
             return;
         }
         keys.iter().for_each(|key| machine.store.count_read(key.key.as_key()));
+        if !machine.holds_lease_at(now) {
+            return;
+        }
         for _ in 0..16 {
             self.written += 1;
             let name = format!("page:{}", self.written);

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::kind::Kind;
 use kv_store::record::{Body, Incarnation, Share, State};
 use kv_store::store::{Op, counter_value};
 
@@ -41,10 +40,6 @@ struct Decided {
     called_at: u64,
     /// So many deaths of machines cannot lose it: one, or none if a host was a quorum alone.
     survives: usize,
-    /// The origins of the segments at that time.
-    origins: Vec<u64>,
-    /// Whether every member has had it before the first of these deaths.
-    has_spread: bool,
 }
 
 #[derive(Default)]
@@ -52,25 +47,13 @@ pub struct Keys {
     histories: Vec<KeyHistory>,
     /// The number of calls seen, and the conditional ones among them that have not returned.
     calls: usize,
-    open: Vec<(usize, Quorums)>,
+    /// Each with whether a host was a quorum alone when it began.
+    open: Vec<(usize, bool)>,
 }
 
-/// What the loss of a decided write depends on, at one moment.
-struct Quorums {
-    /// A host is a quorum alone.
-    alone: bool,
-    /// The origins of the segments.
-    origins: Vec<u64>,
-}
-
-impl Quorums {
-    fn now(run: &Run) -> Self {
-        let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
-        Self {
-            alone: views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id))),
-            origins: (0..run.hosts.len()).map(|place| run.origin(place)).collect(),
-        }
-    }
+fn is_any_host_a_quorum(run: &Run) -> bool {
+    let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
+    views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id)))
 }
 
 /// One key at the end of a step.
@@ -115,7 +98,7 @@ impl Keys {
                 }
             }
             check.bytes_exist();
-            check.note_spread();
+
             let Some(owner) = slots.now[key] else { continue };
             let state = copies.entry(owner.place, key).state.as_ref();
             check.decided_stays(owner.place, state);
@@ -131,27 +114,24 @@ impl Keys {
         let records = &run.workload.records;
         for (at, record) in records.iter().enumerate().skip(std::mem::replace(&mut self.calls, records.len())) {
             self.histories[record.key].called += record.delta();
-            self.open.extend(record.op.is_conditional().then(|| (at, Quorums::now(run))));
+            self.open.extend(record.op.is_conditional().then(|| (at, is_any_host_a_quorum(run))));
             // The run ends with a delete of every key.
             if record.op == Op::Del {
                 self.histories[record.key].decided.clear();
             }
         }
         let mut keys = BTreeSet::new();
-        for (at, before) in self.open.extract_if(.., |(at, _)| !records[*at].is_open()) {
+        for (at, was_alone) in self.open.extract_if(.., |(at, _)| !records[*at].is_open()) {
             let record = &records[at];
             if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value }, Ret::Value(_)) =
                 (&record.op, record.ret)
             {
                 // The owner may have died between its reply and the return of the call.
-                let after = Quorums::now(run);
-                let origins = before.origins.iter().zip(after.origins);
+                let is_alone = was_alone || is_any_host_a_quorum(run);
                 self.histories[record.key].decided.push(Decided {
                     word: value.clone(),
                     called_at: record.at,
-                    survives: usize::from(!before.alone && !after.alone),
-                    origins: origins.map(|(before, after)| if after == 0 { *before } else { after }).collect(),
-                    has_spread: false,
+                    survives: usize::from(!is_alone),
                 });
                 keys.insert(record.key);
             }
@@ -179,30 +159,8 @@ impl Check<'_> {
         }
     }
 
-    fn note_spread(&mut self) {
-        let mut decided = std::mem::take(&mut self.history.decided);
-        for write in decided.iter_mut().filter(|it| !it.has_spread && self.deaths_since(it.called_at) == 0) {
-            let mut members = self.run.hosts.iter().filter(|host| !host.client && host.machine.is_some());
-            write.has_spread =
-                members.all(|host| has_words(self.copies.entry(host.place, self.key).state.as_ref(), [&write.word]));
-        }
-        self.history.decided = decided;
-    }
-
-    /// Whether a member has started empty since a write that another host had missed. The two may be a quorum.
-    fn may_be_outvoted(&self, write: &Decided) -> bool {
-        let is_new = |(place, was): (usize, &u64)| {
-            *was != 0 && !self.run.hosts[place].client && ![0, *was].contains(&self.run.origin(place))
-        };
-        !write.has_spread && write.origins.iter().enumerate().any(is_new)
-    }
-
     fn decided_stays(&mut self, place: usize, state: Option<&State>) {
-        // The texts are cached values, which their owner may evict.
-        if state.is_some_and(|state| state.kind == Some(Kind::Evicted)) {
-            self.history.decided.clear();
-        }
-        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives && !self.may_be_outvoted(it);
+        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives;
         if !has_words(state, self.history.decided.iter().filter(must_stay).map(|it| &it.word)) {
             let decided = &self.history.decided;
             self.fail(Invariant::DecidedStays, format!("the owner n{place} has {state:?} after {decided:?}"));
