@@ -183,9 +183,11 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, patience: &mut P
         let is_done = send_pending(node) && !has_slots && (!was_member || others_own_all(node));
         // The node may notice a partition only during the leave.
         lost_quorum |= !node.peers.view().quorum;
-        // The first round of the membership after the change of phase finds the joiners.
-        let has_looked = node.peers.view().me().phase.leaves() && Instant::now() >= stays_until;
-        if is_done || has_looked && no_successor_expected(node, lost_quorum) {
+        // Until the next round of the membership, the view counts this node among those that stay, and lacks the joiners.
+        let view = node.peers.view();
+        let (has_looked, is_voter) = (view.me().phase.leaves(), view.voters.any(|voter| view.is_me(voter)));
+        let is_last = has_looked && Instant::now() >= stays_until && no_successor_expected(node, lost_quorum);
+        if is_done && (has_looked || !is_voter) || is_last {
             return lost_quorum;
         }
         if !patience.wait(node).await {

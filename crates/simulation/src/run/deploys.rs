@@ -350,3 +350,20 @@ fn the_last_old_member_keeps_its_quorum_until_a_new_one_is_ready() {
         assert_eq!(deploy.run.running().count(), 1);
     }
 }
+
+/// Needs a leave that sees its own phase before it counts the voters that stay. An ejected voter has no slots to wait for.
+#[test]
+fn an_ejected_voter_stays_while_the_others_need_its_vote() {
+    for mut deploy in (1..=3).map(Deploy::new) {
+        let [ejected, dead, last] = deploy.order[..] else { panic!("three hosts") };
+        deploy.cut(ejected, dead, false);
+        deploy.cut(ejected, last, false);
+        deploy.pass_until_it_holds(dead, deploy.run.workload.keys[0].slot);
+        deploy.run.play(Fault::KillHost(dead));
+        deploy.run.heal();
+        deploy.run.pass(1_600);
+        deploy.run.play(Fault::Leave(ejected));
+        deploy.assert_heals();
+        assert!(deploy.lock(last));
+    }
+}
