@@ -34,6 +34,8 @@ pub struct Vote {
     pub accepted: Option<Ballot>,
     /// The voters of all ballots that the node has promised for this set. Any of them may have been chosen.
     pub changes: BTreeSet<Voter>,
+    /// The voters that the node has seen leave, and that some member still has in its set.
+    pub left: BTreeSet<Voter>,
 }
 
 impl Vote {
@@ -63,6 +65,7 @@ impl Vote {
             match tag.split_at_checked(1)? {
                 ("v", "") => _ = vote.voters.insert(voter),
                 ("c", "") => _ = vote.changes.insert(voter),
+                ("l", "") => _ = vote.left.insert(voter),
                 ("p", round) => vote.promised = Some(Ballot { round: round.parse().ok()?, voter }),
                 ("a", round) => vote.accepted = Some(Ballot { round: round.parse().ok()?, voter }),
                 _ => return None,
@@ -93,7 +96,7 @@ impl Vote {
             promised: ballot(lines.next()?)?,
             accepted: ballot(lines.next()?)?,
             voters: lines.map(voter).collect(),
-            changes: BTreeSet::new(),
+            ..Self::default()
         })
     }
 
@@ -117,7 +120,7 @@ impl fmt::Display for Vote {
                 writeln!(f, "{tag}{round} {:x} {}", voter.id, voter.node_id)?;
             }
         }
-        for (tag, voters) in [('c', &self.changes), ('v', &self.voters)] {
+        for (tag, voters) in [('c', &self.changes), ('l', &self.left), ('v', &self.voters)] {
             voters.iter().try_for_each(|voter| writeln!(f, "{tag} {:x} {}", voter.id, voter.node_id))?;
         }
         Ok(())

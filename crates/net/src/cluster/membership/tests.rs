@@ -421,6 +421,37 @@ fn founders_have_no_quorum_until_all_agree() {
 }
 
 #[test]
+fn founders_go_on_without_a_silent_one_that_cannot_have_a_quorum() {
+    for (proposed, number) in [("abc", 2), ("bc", 0), ("cde", 0)] {
+        let mut membership = Membership::new(me("b"), true);
+        let (a, c) = (with_vote(set(0, "abc"), node("a", 2)), with_vote(set(0, proposed), node("c", 3)));
+        membership.observe(&seen([a.clone(), c.clone()]), 0);
+        declare_dead(&mut membership, &seen([a, dead(c)]), &["c"], 1);
+        membership.set_phase(Phase::Ready);
+        membership.elect(false, &|| false, 1);
+        assert_eq!(*membership.vote(), set(number, "abc"), "c has proposed {proposed}");
+    }
+}
+
+#[test]
+fn a_node_learns_from_others_that_voters_which_it_has_never_met_have_left() {
+    let leaver = |node_id, port| GossipPeer { phase: Phase::Gone, ..with_vote(set(1, "xy"), node(node_id, port)) };
+    let vote_after = |node_id: &str, leavers: &[GossipPeer], other: GossipPeer| {
+        let mut membership = Membership::new(me(node_id), true);
+        membership.observe(&seen(leavers), 0);
+        membership.elect(false, &|| false, 0);
+        let peers: Vec<GossipPeer> = leavers.iter().cloned().map(dead).chain([other]).collect();
+        declare_dead(&mut membership, &seen(peers), &["x", "y"], 1);
+        membership.elect(false, &|| false, 1);
+        Vote::parse(&membership.vote().to_string()).unwrap()
+    };
+    let unaware = vote_after("b", &[leaver("y", 5)], node("a", 2));
+    assert_eq!(unaware, set(1, "xy"));
+    let witness = vote_after("a", &[leaver("x", 4), leaver("y", 5)], with_vote(unaware, node("b", 3)));
+    assert_eq!(vote_after("b", &[leaver("y", 5)], with_vote(witness, node("a", 2))), set(0, "ab"));
+}
+
+#[test]
 fn a_vote_of_release_0_2_names_the_voters_that_this_node_knows() {
     let mut old = with_vote(Vote::parse_by_name(&set(2, "abc").by_name()).unwrap(), node("a", 2));
     old.info.voter_id = 0;

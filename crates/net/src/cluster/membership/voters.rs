@@ -1,11 +1,11 @@
 //! Connects the election to the known nodes, and computes the voters of a view.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
-use crate::cluster::{Vote, Voter, Voters};
+use crate::cluster::{Phase, Vote, Voter, Voters};
 
 /// A founder that falls silent may have agreed to the first voter set. The others wait this many milliseconds for it.
 const FOUNDER_KEPT_MS: u64 = 10_000;
@@ -36,10 +36,15 @@ impl Membership {
         let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
         let members: Vec<_> =
             self.members().map(|known| (known, known.peer.info.voter(), self.vote_of(known))).collect();
-        let others: Vec<Elector<'_>> = members
-            .iter()
-            .map(|(known, voter, vote)| Elector { voter, phase: known.peer.phase, present: known.in_view(), vote })
-            .collect();
+        let seen = members.iter().map(|(known, voter, vote)| Elector {
+            voter,
+            phase: known.peer.phase,
+            present: known.in_view(),
+            vote,
+        });
+        let (seen, no_vote): (Vec<Elector<'_>>, _) = (seen.collect(), Vote::default());
+        let gone = |voter| Elector { voter, phase: Phase::Gone, present: false, vote: &no_vote };
+        let others: Vec<Elector<'_>> = seen.iter().copied().chain(self.left_unseen(&seen).map(gone)).collect();
         // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
         let founds = |known: &&KnownNode| {
@@ -57,7 +62,15 @@ impl Membership {
             let facts = Facts { voter, phase, in_sync_ms, has_lease, slots_are_owned, knows_the_dead, now_ms };
             election.take_part(facts, &others);
         }
+        election.vote.left = left_voters(&seen);
         self.election = election;
+    }
+
+    /// The voters that other members have seen leave, and that this node has never met. It would wait for them for ever.
+    fn left_unseen<'a>(&self, seen: &[Elector<'a>]) -> impl Iterator<Item = &'a Voter> {
+        let left = seen.iter().filter(|other| other.present).flat_map(|other| &other.vote.left);
+        let unknown = left.filter(|it| it.node_id != self.me.node_id && !self.known.contains_key(&it.node_id));
+        unknown.map(|voter| (&voter.node_id, voter)).collect::<BTreeMap<_, _>>().into_values()
     }
 
     /// Removes voters without a quorum, because an operator knows that they are dead. An error means no change.
@@ -134,4 +147,12 @@ impl Membership {
     fn is_present(&self, voter: &Voter) -> bool {
         self.id_in_view(&voter.node_id) == Some(voter.id)
     }
+}
+
+/// See [`Vote::left`].
+fn left_voters(seen: &[Elector<'_>]) -> BTreeSet<Voter> {
+    let votes = || seen.iter().filter(|other| other.present).map(|other| other.vote);
+    let is_counted = |voter: &&Voter| votes().any(|vote| vote.voters.contains(voter) || vote.changes.contains(voter));
+    let left = seen.iter().filter(|other| !other.present && other.phase.leaves());
+    left.map(|other| other.voter).filter(is_counted).cloned().collect()
 }
