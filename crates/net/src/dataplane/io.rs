@@ -7,11 +7,12 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::seal::DecryptError;
+use crate::wire::frame::consume;
 use crate::wire::hello::HELLO_LEN_MAX;
 use crate::wire::{Frame, WireError, decode_frame};
 
@@ -94,7 +95,7 @@ pub(super) fn poll_write<S: Stream>(
     while !buffer.is_empty() {
         match ready!(Pin::new(&mut *stream).poll_write(cx, buffer))? {
             0 => return Poll::Ready(Err(Broken::Closed)),
-            count => buffer.advance(count),
+            count => consume(buffer, count),
         }
     }
     if buffer.capacity() > KEEP_MAX {

@@ -4,12 +4,13 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::io::{Broken, Stream, poll_read};
 use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake, MAGIC, OPENING_LEN, answer};
 use crate::seal::{DecryptError, Seals};
+use crate::wire::frame::consume;
 
 /// Bytes encrypted at a time. The caller sees no write progress until the whole chunk is written.
 const WRITE_CHUNK: usize = 32 << 10;
@@ -112,7 +113,7 @@ impl<S: Stream> AsyncRead for Channel<S> {
         }
         let count = plain_in.len().min(buffer.remaining());
         buffer.put_slice(&plain_in[..count]);
-        plain_in.advance(count);
+        consume(plain_in, count);
         Poll::Ready(Ok(()))
     }
 }
@@ -133,7 +134,7 @@ impl<S: Stream> AsyncWrite for Channel<S> {
         while !sealed_out.is_empty() {
             match ready!(Pin::new(&mut *stream).poll_write(cx, sealed_out))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                count => sealed_out.advance(count),
+                count => consume(sealed_out, count),
             }
         }
         Poll::Ready(Ok(*accepted))

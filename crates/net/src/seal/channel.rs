@@ -12,6 +12,7 @@ use kv_store::config::secret::SecretKey;
 use snow::{Builder, HandshakeState, TransportState};
 
 use super::DecryptError;
+use crate::wire::frame::consume;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
@@ -116,13 +117,13 @@ impl Cipher {
             if sealed.len() < 2 + len {
                 break;
             }
-            let record = sealed.split_to(2 + len);
             let start = plain.len();
-            plain.resize(start + len - TAG_LEN, 0);
-            if self.noise.read_message(&record[2..], &mut plain[start..]).is_err() {
-                plain.truncate(start);
-                return Err(DecryptError);
-            }
+            // With room for the tag too, snow decrypts in place and allocates nothing.
+            plain.resize(start + len, 0);
+            let opened = self.noise.read_message(&sealed[2..2 + len], &mut plain[start..]);
+            plain.truncate(start + opened.as_ref().map_or(0, |len| *len));
+            opened.map_err(|_| DecryptError)?;
+            consume(sealed, 2 + len);
             self.opened += 1;
             if self.opened.is_multiple_of(REKEY_AFTER) {
                 self.noise.rekey_incoming();

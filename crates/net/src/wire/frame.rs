@@ -36,6 +36,8 @@ pub fn frame_cap(value_max: u32) -> usize {
 /// [`WireError::TooShort`]. After an error `buffer` is unchanged and cannot be decoded further.
 pub fn decode_frame(buffer: &mut BytesMut, cap: usize) -> Result<Option<Frame>, WireError> {
     let Some(len) = buffer.first_chunk::<4>() else {
+        // As in `consume`, if no earlier frame is still in use.
+        _ = buffer.is_empty() && buffer.try_reclaim(buffer.capacity() + 1);
         return Ok(None);
     };
     let len = u32::from_le_bytes(*len);
@@ -52,6 +54,11 @@ pub fn decode_frame(buffer: &mut BytesMut, cap: usize) -> Result<Option<Frame>, 
     frame.advance(4);
     let (kind, id) = (frame.get_u8(), frame.get_u64_le());
     Ok(Some(Frame { kind, id, body: frame }))
+}
+
+/// Drops `count` bytes from the front. An empty buffer starts over, so that the next message finds it in the cache.
+pub fn consume(buffer: &mut BytesMut, count: usize) {
+    if count == buffer.len() { buffer.clear() } else { buffer.advance(count) }
 }
 
 /// Appends a frame with the sender's clock reading: the lower 32 bits, in milliseconds.
