@@ -179,35 +179,26 @@ pub type Outbox = Arc<Mutex<Vec<Arc<Mutex<Exchange>>>>>;
 pub async fn ask(store: Store, outbox: Outbox, calls: DirectCalls, timeout_ms: u64) -> Result<Vec<Reply>, Detour> {
     let (table, clock) = (store.segment().table(), store.clock());
     let until_ms = clock.now_ms() + deadline_of(timeout_ms).as_millis() as u64;
+    let patience_ms = Config::default().timeout_ms / u64::from(PART_FOR_WITNESS);
+    let send = |index, request| {
+        let is_witness = matches!(request, Request::Witness(..));
+        let until_ms = if is_witness { until_ms.min(clock.now_ms() + patience_ms) } else { until_ms };
+        send(&store, &outbox, callee(table, index), request, until_ms)
+    };
     match direct::target(&store, &calls).ok_or(Detour::Node)? {
-        Target::Owner(index) => {
-            let owner = callee(table, index);
-            direct::ask(&store, &owner, calls, |request| send(&store, &outbox, &owner, request, until_ms)).await
-        }
-        Target::Witness(index) => {
-            let [witness, node] = [index, table.self_index().ok_or(Detour::Node)?].map(|index| callee(table, index));
-            let patience_ms = Config::default().timeout_ms / u64::from(PART_FOR_WITNESS);
-            let send = |request| {
-                let sent = match request {
-                    Request::Witness(..) => send(&store, &outbox, &witness, request, clock.now_ms() + patience_ms),
-                    _ => send(&store, &outbox, &node, request, until_ms),
-                };
-                async { sent.await.1 }
-            };
-            direct::decide(&store, &witness, calls, send).await
-        }
+        Target::Owner(index) => direct::ask(&store, &callee(table, index), calls, send).await,
+        Target::Witness(index) => direct::decide(&store, &callee(table, index), calls, send).await,
     }
 }
 
 async fn send(
     store: &Store,
     outbox: &Outbox,
-    to: &Callee,
+    to: Callee,
     request: Request,
     until_ms: u64,
 ) -> (RequestId, CallResult<Response>) {
-    let exchange =
-        Arc::new(Mutex::new(Exchange { owner: to.clone(), request, until_ms, sent_as: None, response: None }));
+    let exchange = Arc::new(Mutex::new(Exchange { owner: to, request, until_ms, sent_as: None, response: None }));
     outbox.lock().push(exchange.clone());
     let (clock, mut seen_ms) = (store.clock(), store.clock().now_ms());
     poll_fn(move |_| {

@@ -2,6 +2,7 @@
 //! call that is not applied there goes to the node, and the node resolves calls with an unknown result.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -13,7 +14,8 @@ use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer};
 use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::{seals_of, settings_of};
-use kv_store::error::NoReply::Unknown;
+use kv_store::error::NoReply::{NotApplied, Unknown};
+use kv_store::error::{CallResult, Cause};
 use kv_store::placement;
 use kv_store::record::RequestId;
 use kv_store::segment::calls::CellGuard;
@@ -49,13 +51,19 @@ struct DirectLinks {
     /// The segment whose table numbers the lines.
     origin: u64,
     /// By the owner's index in the table.
-    links: Vec<DirectLink>,
+    links: Vec<Rc<DirectLink>>,
 }
 
 /// A link to one generation of one node.
 #[derive(Default)]
 struct DirectLink {
     generation: u64,
+    /// A call can use two links at once.
+    state: RefCell<LinkState>,
+}
+
+#[derive(Default)]
+struct LinkState {
     calls: u32,
     connection: Option<OwnerConnection>,
     /// Until then the node is asked.
@@ -115,60 +123,75 @@ impl SegmentAccess {
         deadline: Instant,
     ) -> Result<Vec<Reply>, Detour> {
         let until = node_deadline(deadline, self.config.timeout_ms);
-        let index = match direct::target(&self.store, &direct).ok_or(Detour::Node)? {
-            Target::Owner(index) => index,
-            Target::Witness(index) => return self.decide_with(index, direct, begun, deadline),
-        };
+        let target = direct::target(&self.store, &direct).ok_or(Detour::Node)?;
+        let (Target::Owner(index) | Target::Witness(index)) = target;
         let has_several_keys = direct.calls.len() > 1 && !direct.calls.iter().any(|call| call.op.is_conditional());
-        let asked = self.with_connection(
-            index,
-            has_several_keys,
-            begun,
-            deadline,
-            |OwnerConnection { blocking, owner, .. }, _| {
-                if blocking.version() < DIRECT_SINCE {
-                    return None;
-                }
-                let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
-                let send = |request| {
-                    blocking.stamp_next();
-                    let response = blocking.call(&request, until);
-                    match response {
-                        Ok(Response::Direct(_)) => {
-                            self.segment.table().member(owner.index).note_answer();
-                            self.segment.metrics().remote(blocking.latency().as_micros() as u64);
-                        }
-                        Err(Unknown(_)) => blocking.give_up(),
-                        _ => {}
-                    }
-                    std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
+        let asked = self.with_connection(index, has_several_keys, begun, deadline, |connection, _| {
+            let OwnerConnection { blocking, owner, .. } = connection;
+            if blocking.version() < DIRECT_SINCE {
+                return None;
+            }
+            let send = |to: u16, request: Request| {
+                let response = if to == index {
+                    self.exchange(blocking, owner, &request, until)
+                } else {
+                    self.ask_another(to, &request, deadline)
                 };
-                Some(run_blocking(direct::ask(&self.store, owner, DirectCalls { within_ms, ..direct }, send)))
-            },
-        );
+                std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
+            };
+            let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
+            let direct = DirectCalls { within_ms, ..direct };
+            Some(match target {
+                Target::Owner(_) => run_blocking(direct::ask(&self.store, owner, direct, send)),
+                Target::Witness(_) => run_blocking(direct::decide(&self.store, owner, direct, send)),
+            })
+        });
         asked.unwrap_or(Err(Detour::Node))
     }
 
-    /// Decides calls on this host's own keys, with the member at `index` as their witness.
-    fn decide_with(
+    /// Makes one request of direct calls.
+    fn exchange(
         &self,
-        index: u16,
-        direct: DirectCalls,
-        begun: Instant,
-        deadline: Instant,
-    ) -> Result<Vec<Reply>, Detour> {
-        let patience = Duration::from_millis(self.config.timeout_ms) / PART_FOR_WITNESS;
-        let decided =
-            self.with_connection(index, false, begun, deadline, |OwnerConnection { blocking, owner, .. }, _| {
-                let send = |request| {
-                    std::future::ready(match request {
-                        Request::Witness(..) => blocking.call(&request, Instant::now() + patience),
-                        _ => self.socket.ask(&request, deadline),
-                    })
-                };
-                Some(run_blocking(direct::decide(&self.store, owner, direct, send)))
-            });
-        decided.unwrap_or(Err(Detour::Node))
+        blocking: &mut Blocking,
+        to: &Callee,
+        request: &Request,
+        until: Instant,
+    ) -> CallResult<Response> {
+        let member = self.segment.table().member(to.index);
+        if let Request::Witness(..) = request {
+            // A host that has come back with another segment is not the voter that was chosen.
+            let is_chosen = member.origin.load(Ordering::Acquire) == to.origin;
+            let until = until.min(Instant::now() + self.witness_timeout());
+            return if is_chosen { blocking.call(request, until) } else { Err(NotApplied(Cause::Rejected)) };
+        }
+        blocking.stamp_next();
+        let response = blocking.call(request, until);
+        match response {
+            Ok(Response::Direct(_)) => {
+                member.note_answer();
+                self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+            }
+            Err(Unknown(_)) => blocking.give_up(),
+            _ => {}
+        }
+        response
+    }
+
+    /// Asks this host's node, or a second witness.
+    fn ask_another(&self, index: u16, request: &Request, deadline: Instant) -> CallResult<Response> {
+        if self.segment.table().self_index() == Some(index) {
+            return self.socket.ask(request, deadline);
+        }
+        let now = Instant::now();
+        let until = deadline.min(now + CONNECT_PART * self.witness_timeout());
+        self.with_connection(index, true, now, until, |OwnerConnection { blocking, owner, .. }, _| {
+            Some(self.exchange(blocking, owner, request, until))
+        })
+        .unwrap_or(Err(NotApplied(Cause::Disconnected)))
+    }
+
+    fn witness_timeout(&self) -> Duration {
+        Duration::from_millis(self.config.timeout_ms) / PART_FOR_WITNESS
     }
 
     /// Runs `ask` with this thread's connection to the member at `index`. If one `is_due`, the thread connects at
@@ -183,28 +206,23 @@ impl SegmentAccess {
     ) -> Option<T> {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
         self.launcher.as_ref()?;
-        let table = self.segment.table();
-
         // A thread that is being torn down has no connections any more.
-        LINKS
-            .try_with(|links| {
-                let mut links = links.try_borrow_mut().ok()?;
-                let link = DirectLinks::link(&mut links, self.segment.origin(), index, table);
-                if is_due {
-                    link.calls = link.calls.max(CALLS_FIRST);
-                }
-                let connection = self.connection(link, index, begun, deadline)?;
-                // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
-                let cell = self.segment.calls().enter(connection.cell);
-                let result = ask(connection, cell.as_ref());
-                if connection.blocking.is_lost() {
-                    link.rest(Instant::now());
-                } else if result.is_some() {
-                    link.pause = Duration::ZERO;
-                }
-                result
-            })
-            .ok()?
+        let (origin, table) = (self.segment.origin(), self.segment.table());
+        let link = LINKS.try_with(|links| DirectLinks::link(&mut links.borrow_mut(), origin, index, table)).ok()?;
+        let mut link = link.state.try_borrow_mut().ok()?;
+        if is_due {
+            link.calls = link.calls.max(CALLS_FIRST);
+        }
+        let connection = self.connection(&mut link, index, begun, deadline)?;
+        // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
+        let cell = self.segment.calls().enter(connection.cell);
+        let result = ask(connection, cell.as_ref());
+        if connection.blocking.is_lost() {
+            link.rest(Instant::now());
+        } else if result.is_some() {
+            link.pause = Duration::ZERO;
+        }
+        result
     }
 
     /// Sends an increment or a hit, together with those of other threads.
@@ -231,7 +249,7 @@ impl SegmentAccess {
     /// The thread's connection to the member at `index`; connects if that is due. `None`: the call must go through the node.
     fn connection<'a>(
         &self,
-        link: &'a mut DirectLink,
+        link: &'a mut LinkState,
         index: u16,
         now: Instant,
         deadline: Instant,
@@ -302,7 +320,7 @@ pub(crate) fn run_blocking<T>(steps: impl Future<Output = T>) -> T {
 impl DirectLinks {
     /// The link to the member at `index`. Drops links of another segment or process, and links to nodes that have
     /// ended.
-    fn link<'a>(links: &'a mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> &'a mut DirectLink {
+    fn link(links: &mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> Rc<DirectLink> {
         let usable = links.as_ref().and_then(OfProcess::get).is_some_and(|links| links.origin == origin);
         if !usable {
             // In a child this closes the child's ends, and takes nothing from the parent.
@@ -312,14 +330,17 @@ impl DirectLinks {
         let Some(Self { links, .. }) = links.get_mut() else { unreachable!("made by this process") };
         let index = usize::from(index);
         if links.len() <= index {
-            links.resize_with(index + 1, DirectLink::default);
+            links.resize_with(index + 1, Rc::default);
         }
         if !links[index].leads_to(&table.members[index]) {
             for (link, member) in links.iter_mut().zip(&table.members).filter(|(link, member)| !link.leads_to(member)) {
-                *link = DirectLink { generation: member.generation.load(Ordering::Acquire), ..DirectLink::default() };
+                *link = Rc::new(DirectLink {
+                    generation: member.generation.load(Ordering::Acquire),
+                    ..DirectLink::default()
+                });
             }
         }
-        &mut links[index]
+        links[index].clone()
     }
 }
 
@@ -327,7 +348,9 @@ impl DirectLink {
     fn leads_to(&self, member: &MemberCell) -> bool {
         self.generation == member.generation.load(Ordering::Acquire)
     }
+}
 
+impl LinkState {
     /// Hangs up, and leaves the owner to the node for a while.
     fn rest(&mut self, now: Instant) {
         self.connection = None;

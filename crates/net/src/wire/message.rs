@@ -119,6 +119,8 @@ pub struct DirectReplies {
     /// If set, the conditional call has succeeded only when the caller's host has stored the states and vouches for the
     /// owner. Otherwise that host needs the receipt to undo it.
     pub to_witness: Option<Receipt>,
+    /// The origin of a member that must do the same, because the owner and the caller's host are no quorum.
+    pub second_witness: Option<u64>,
 }
 
 /// A PHP process's direct call to the owner that got no reply. The host's node resolves it.

@@ -13,7 +13,7 @@ use kv_store::error::NoReply::Unknown;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::{Dropped, Lost};
 use kv_store::placement;
-use kv_store::record::{Body, KeyState, RequestId};
+use kv_store::record::{Body, KeyState, RequestId, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::mailbox::MESSAGE_MAX;
@@ -44,6 +44,9 @@ pub struct Callee {
     pub generation: u64,
 }
 
+/// The id of a request, and its result.
+pub type Exchanged = (RequestId, CallResult<Response>);
+
 /// Why direct calls have no replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detour {
@@ -58,7 +61,7 @@ pub enum Detour {
 pub enum Target {
     /// It owns their slot: see [`ask`].
     Owner(u16),
-    /// This host owns their slot, and is a quorum with that member: see [`decide`].
+    /// This host owns their slot, and that member is its first witness: see [`decide`].
     Witness(u16),
 }
 
@@ -91,30 +94,36 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
         && !store.is_buffered(key)
 }
 
-/// Has the owner decide `direct`, and stores the states that it returns. `send` makes one request, and also returns its
-/// id. If a write gets no answer, its reply is degraded.
-pub async fn ask<F>(
+/// Has the owner decide `direct`, and stores the states that it returns. `send` makes one request to the member at an
+/// index, and also returns its id. If a write gets no answer, its reply is degraded.
+pub async fn ask<F: Future<Output = Exchanged>>(
     store: &Store,
     owner: &Callee,
     direct: DirectCalls,
-    mut send: impl FnMut(Request) -> F,
-) -> Result<Vec<Reply>, Detour>
-where
-    F: Future<Output = (RequestId, CallResult<Response>)>,
-{
+    mut send: impl FnMut(u16, Request) -> F,
+) -> Result<Vec<Reply>, Detour> {
     let calls = direct.calls.clone();
     let at = calls.iter().position(|call| call.op.is_conditional()).unwrap_or(0);
     let lock = LockChange::begin(store, &calls[at])?;
     let sent_ms = store.clock().since_boot_ms();
-    let (request, response) = send(Request::Direct(direct)).await;
+    let (request, response) = send(owner.index, Request::Direct(direct)).await;
     let mut replies = match response {
         Ok(Response::Direct(answer)) if (1..=calls.len()).contains(&answer.replies.len()) => {
-            let receipt = answer.to_witness;
+            let (receipt, second_witness) = (answer.to_witness, answer.second_witness);
             let (mut replies, is_kept) = keep_states(store, &calls, answer);
             if let Some(receipt) = receipt {
                 let term = replies.get(at).and_then(|reply| reply.state.as_ref()).map_or(0, |state| state.term);
-                if !(is_kept && vouches(store, owner, &calls[at], term))
-                    && send(Request::Confirm(calls[at].key.clone(), term)).await.1 != Ok(Response::Done)
+                let mut is_witnessed = is_kept && vouches(store, owner, &calls[at], term);
+                if let Some(origin) = second_witness.filter(|_| is_witnessed) {
+                    is_witnessed = match index_of(store, origin).zip(copies_of(&calls[..=at], &replies)) {
+                        Some((index, copies)) => {
+                            send(index, Request::Witness(copies, term)).await.1 == Ok(Response::Done)
+                        }
+                        None => false,
+                    };
+                }
+                if !is_witnessed
+                    && send(owner.index, Request::Confirm(calls[at].key.clone(), term)).await.1 != Ok(Response::Done)
                 {
                     replies.truncate(at);
                     replies.push(withdraw(store, owner, &calls[at], receipt, sent_ms));
@@ -162,11 +171,8 @@ fn keep_states(store: &Store, calls: &[Call], answer: DirectReplies) -> (Vec<Rep
 
 fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
     let is_wanted = keeps != Keeps::Nothing && !matches!(call.op, Op::Get { .. });
-    let Some(mut state) = reply.state.clone().filter(|_| is_wanted) else { return true };
+    let Some(mut state) = state_after(call, reply).filter(|_| is_wanted) else { return true };
     if let Some(len) = state.byte_len() {
-        if let Some(value) = call.op.written().filter(|_| reply.outcome == Outcome::Done(true)) {
-            state.body = Body::Bytes(value.clone());
-        }
         let has_bytes = matches!(state.body, Body::Bytes(_));
         if !has_bytes || keeps == Keeps::Placeholder {
             // Only the node can keep bytes that a placeholder replaces.
@@ -180,6 +186,36 @@ fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
         }
     }
     matches!(store.apply_copy(&KeyState { key: call.key.clone(), state }, true), Applied::Stored | Applied::Stale)
+}
+
+/// The state in a reply, with the bytes that the owner has left out because the call has them.
+fn state_after(call: &Call, reply: &Reply) -> Option<State> {
+    let mut state = reply.state.clone()?;
+    if let Some(value) =
+        call.op.written().filter(|_| state.byte_len().is_some() && reply.outcome == Outcome::Done(true))
+    {
+        state.body = Body::Bytes(value.clone());
+    }
+    Some(state)
+}
+
+/// What a witness must store. `None`: a reply lacks it.
+fn copies_of(calls: &[Call], replies: &[Reply]) -> Option<Vec<KeyState>> {
+    let copy = |(at, call): (usize, &Call)| {
+        Some(KeyState { key: call.key.clone(), state: state_after(call, replies.get(at)?).filter(is_regular)? })
+    };
+    calls.iter().enumerate().map(copy).collect()
+}
+
+/// Whether it is an owner's state with its bytes.
+fn is_regular(state: &State) -> bool {
+    state.diverged.is_none() && !matches!(state.body, Body::Placeholder { .. })
+}
+
+/// The index of the member with this segment, if it takes calls.
+fn index_of(store: &Store, origin: u64) -> Option<u16> {
+    let mut members = store.segment().table().members.iter();
+    members.position(|member| member.origin.load(Relaxed) == origin && member.takes_calls()).map(|index| index as u16)
 }
 
 /// Whether this host would object to a takeover of the call's slot. The state is stored first, and the node stops

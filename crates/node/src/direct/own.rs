@@ -1,43 +1,41 @@
-//! Takes and releases a lock of this host's own slots without its node. The thread applies the calls, and has one other
-//! member store the result. See `docs/design/direct.md`.
+//! Takes and releases a lock of this host's own slots without its node. The thread applies the calls, and has one or two
+//! other members store the result. See `docs/design/direct.md`.
 
 use std::sync::atomic::Ordering::SeqCst;
 
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Receipt, Reply, Request, Response};
-use kv_store::error::CallResult;
 use kv_store::placement;
-use kv_store::record::{Body, KeyState, RequestId, State};
+use kv_store::record::{KeyState, RequestId, State};
 use kv_store::segment::bell::Ring;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Outcome, Store, WriteRole};
 
-use super::{Callee, Detour, LockChange, withdraw};
+use super::{Callee, Detour, Exchanged, LockChange, is_regular, withdraw};
 use crate::caller::still_holds_lease;
 
 /// A thread waits one part in this many of `ephpm_kv.timeout_ms` for the witness. Then its node asks all members.
 pub const PART_FOR_WITNESS: u32 = 4;
 
-/// The index of the member that can confirm `direct`, if this host may decide it.
+/// The index of the first witness of `direct`, if this host may decide it.
 pub(super) fn witness_of(store: &Store, direct: &DirectCalls) -> Option<u16> {
     let (table, calls) = (store.segment().table(), &direct.calls);
-    let index = store.segment().annex().witness.get()?;
+    let witnesses = store.segment().annex().witness.get()?;
     // The undo of any other conditional call depends on their order, which only the node keeps.
     let is_possible = direct.confirmation != Confirmation::Quorum
         && calls.iter().any(Call::may_be_lock)
         && table.owns(placement::slot(calls[0].key.as_key().name))
         && table.state() == NodeState::Ready
-        && table.member(index).takes_calls()
+        && witnesses.indices().all(|index| table.member(index).takes_calls())
         && !table.node_is_silent(store.clock().now_ms());
-    is_possible.then_some(index)
+    is_possible.then_some(witnesses.first)
 }
 
-/// Applies `direct` as the owner. `send` takes a [`Request::Witness`] to `witness`, and a [`Request::Confirm`] to this
-/// host's node.
-pub async fn decide<F: Future<Output = CallResult<Response>>>(
+/// Applies `direct` as the owner. `send` is as for [`ask`](super::ask), and also reaches this host's node.
+pub async fn decide<F: Future<Output = Exchanged>>(
     store: &Store,
     witness: &Callee,
     direct: DirectCalls,
-    send: impl FnMut(Request) -> F,
+    send: impl FnMut(u16, Request) -> F,
 ) -> Result<Vec<Reply>, Detour> {
     let at = direct.calls.iter().position(Call::may_be_lock).ok_or(Detour::Node)?;
     let lock = LockChange::begin(store, &direct.calls[at])?;
@@ -47,16 +45,17 @@ pub async fn decide<F: Future<Output = CallResult<Response>>>(
 }
 
 /// The conditional call has the index `at`. `None`: the calls are safe to repeat, and the node must decide them.
-async fn apply_and_confirm<F: Future<Output = CallResult<Response>>>(
+async fn apply_and_confirm<F: Future<Output = Exchanged>>(
     store: &Store,
     witness: &Callee,
     direct: &DirectCalls,
     at: usize,
-    mut send: impl FnMut(Request) -> F,
+    mut send: impl FnMut(u16, Request) -> F,
 ) -> Option<Vec<Reply>> {
     let (segment, call, begun_ms) = (store.segment(), &direct.calls[at], store.clock().since_boot_ms());
     let slot = placement::slot(call.key.as_key().name);
     segment.annex().witness.note_use(store.clock().now_ms());
+    let me = segment.table().self_index()?;
     let (term, before) = (segment.table().own_term(slot)?, store.state(call.key.as_key()).ok()?);
     if before.as_ref().is_some_and(|state| !is_regular(state)) {
         return None;
@@ -65,17 +64,22 @@ async fn apply_and_confirm<F: Future<Output = CallResult<Response>>>(
     // A handover or a vote that begins after this check sends the change first.
     std::sync::atomic::fence(SeqCst);
     let is_owner = still_holds_lease(segment.table(), slot, WriteRole::Owner { term }, store.clock().now_ms());
-    let has_witness = segment.annex().witness.get() == Some(witness.index);
+    let witnesses = segment.annex().witness.get().filter(|_| is_owner);
     let has_changed = replies.get(at).is_some_and(|reply| reply.outcome == Outcome::Done(true));
     if !has_changed || call.unlocks_session() && (!is_owner || direct.confirmation == Confirmation::OwnerAlone) {
         return is_owner.then_some(replies);
     }
     let copies = direct.calls[..=at].iter().map(|call| copy_of(store, call)).collect::<Option<Vec<KeyState>>>();
-    let is_witnessed = match copies.filter(|_| is_owner && has_witness) {
-        Some(copies) => send(Request::Witness(copies, term)).await == Ok(Response::Done),
-        None => false,
-    };
-    if !(is_witnessed || is_owner && send(Request::Confirm(call.key.clone(), term)).await == Ok(Response::Done)) {
+    let mut is_witnessed = false;
+    if let Some((witnesses, copies)) = witnesses.zip(copies) {
+        for index in witnesses.indices() {
+            is_witnessed = send(index, Request::Witness(copies.clone(), term)).await.1 == Ok(Response::Done);
+            if !is_witnessed {
+                break;
+            }
+        }
+    }
+    if !(is_witnessed || is_owner && send(me, Request::Confirm(call.key.clone(), term)).await.1 == Ok(Response::Done)) {
         let request = RequestId { stream: segment.origin(), id: segment.hlc(store.clock()) };
         let after = replies[at].state.as_ref().map(State::write_id).unwrap_or_default();
         replies.truncate(at);
@@ -100,9 +104,4 @@ fn apply(store: &Store, calls: &[Call], term: u64) -> Vec<Reply> {
 
 fn copy_of(store: &Store, call: &Call) -> Option<KeyState> {
     Some(KeyState { key: call.key.clone(), state: store.state(call.key.as_key()).ok()?.filter(is_regular)? })
-}
-
-/// Whether it is an owner's state with its bytes.
-fn is_regular(state: &State) -> bool {
-    state.diverged.is_none() && !matches!(state.body, Body::Placeholder { .. })
 }

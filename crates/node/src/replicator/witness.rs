@@ -3,14 +3,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{Member, Phase, View};
+use kv_net::cluster::{Member, NodeInfo, Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::Response;
 use kv_store::placement;
 use kv_store::record::KeyState;
-use kv_store::segment::table::Owner;
-use kv_store::segment::witness::Witness;
+use kv_store::segment::witness::{Witness, Witnesses};
 
 use super::{Replicator, Stored};
 use crate::direct::MAILED_MAX;
@@ -47,19 +46,34 @@ impl Replicator {
         is_chosen
     }
 
-    /// Names the witness for this host's own threads. Each host takes the next one, so that all have the same work.
+    /// The members that a thread can ask to be a witness. The one after `node_id` is first, so that all get the same work.
+    fn candidates<'v>(&'v self, view: &'v View, node_id: &'v str) -> impl Iterator<Item = &'v NodeInfo> {
+        let after = view.members.iter().filter(move |member| member.info.node_id.as_str() > node_id);
+        let before = view.members.iter().filter(move |member| member.info.node_id.as_str() < node_id);
+        let able = after.chain(before).filter(|member| self.may_witness(view, member, MAILED_MAX));
+        able.map(|member| &member.info).filter(|info| {
+            info.protocol >= DIRECT_SINCE
+                && self.peers.is_reachable(&info.node_id)
+                && !self.peers.is_watched(&info.node_id)
+        })
+    }
+
+    /// A member that is a quorum with this host and `node_id`.
+    pub fn witness_beside<'v>(&'v self, view: &'v View, node_id: &'v str) -> Option<&'v NodeInfo> {
+        self.candidates(view, node_id)
+            .find(|info| view.voters.is_quorum(|voter| view.is_me(voter) || voter == node_id || voter == info.node_id))
+    }
+
+    /// Names the witnesses for this host's own threads.
     pub fn publish_witness(&self) {
         let view = self.peers.view();
-        let mut others = view.members.iter().cycle().skip_while(|member| !member.is_me).take(view.members.len());
-        let chosen = others.find(|member| {
-            let node_id = &member.info.node_id;
-            view.voters.is_quorum(|voter| view.is_me(voter) || voter == node_id)
-                && self.may_witness(&view, member, MAILED_MAX)
-                && member.info.protocol >= DIRECT_SINCE
-                && self.peers.is_reachable(node_id)
-                && !self.peers.is_watched(node_id)
-        });
-        self.witness().set(chosen.and_then(|member| self.peers.index_of(&member.info.node_id)));
+        let (me, index) = (&view.me().info.node_id, |info: &NodeInfo| self.peers.index_of(&info.node_id));
+        let one = || Some(Witnesses { first: index(self.witness_beside(&view, me)?)?, second: None });
+        let two = || {
+            let first = self.candidates(&view, me).next()?;
+            Some(Witnesses { first: index(first)?, second: Some(index(self.witness_beside(&view, &first.node_id)?)?) })
+        };
+        self.witness().set(one().or_else(two));
     }
 
     /// Chooses no witness for a while. Returns whether the last one has had its time.
@@ -70,20 +84,19 @@ impl Replicator {
         now_ms >= self.witness().used_at_ms() + CHECKED_AFTER_MS
     }
 
-    /// Stores the states that a thread of the owner in `term` has written, if this host would object to a takeover.
+    /// Stores states that the owner in `term` has written, if this host would object to a takeover.
     pub fn serve_as_witness(&self, caller: &Peer, copies: &[KeyState], term: u64) -> Response {
-        let view = self.peers.view();
-        let (Some(member), Some(index)) = (host_of(&view, caller), self.peers.index_of(&caller.node_id)) else {
-            return Response::Voided;
+        let (view, now_ms) = (self.peers.view(), self.peers.since_boot_ms());
+        let vouches = |copy: &KeyState| {
+            let slot = placement::slot(copy.key.as_key().name);
+            let owner = self.peers.owner_of(slot).and_then(|node_id| view.member(&node_id));
+            owner.filter(|owner| !owner.is_me && self.peers.table().term(slot) == term).is_some_and(|owner| {
+                self.peers.lease().vouches_for(&view, &owner.info.node_id, owner.info.generation, now_ms)
+            })
         };
-        let is_its_own = |copy: &KeyState| {
-            self.peers.table().ownership(placement::slot(copy.key.as_key().name)) == (Owner::Member(index), term)
-        };
-        let now_ms = self.peers.since_boot_ms();
-        let vouches = self.peers.lease().vouches_for(&view, &caller.node_id, member.info.generation, now_ms);
-        let is_stored = vouches
+        let is_stored = host_of(&view, caller).is_some()
             && view.me().phase == Phase::Ready
-            && copies.iter().all(|copy| is_its_own(copy) && self.take_copy(copy, true) == Stored::Whole);
+            && copies.iter().all(|copy| vouches(copy) && self.take_copy(copy, true) == Stored::Whole);
         if is_stored { Response::Done } else { Response::Voided }
     }
 }

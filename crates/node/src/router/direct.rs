@@ -40,7 +40,8 @@ impl Router {
         if calls.iter().any(needs_node) {
             return (Response::NotOwner { owner: None, term: term_of(&calls[0]) }, None);
         }
-        let (mut answer, mut unconfirmed) = (DirectReplies { replies: Vec::new(), to_witness: None }, None);
+        let (mut answer, mut unconfirmed) =
+            (DirectReplies { replies: Vec::new(), to_witness: None, second_witness: None }, None);
         let mut bytes = 0;
         for (at, call) in calls.iter().enumerate() {
             let term = term_of(call);
@@ -56,7 +57,10 @@ impl Router {
                 let view = self.peers.view();
                 let is_confirmed = confirmation == Confirmation::OwnerAlone && call.unlocks_session()
                     || has_witness && view.voters.is_quorum(|voter| view.is_me(voter) || voter == peer.node_id);
-                unconfirmed = (!is_confirmed).then(|| Unconfirmed {
+                if has_witness && !is_confirmed {
+                    answer.second_witness = self.replicator.witness_beside(&view, &peer.node_id).map(|it| it.origin);
+                }
+                unconfirmed = (!is_confirmed && answer.second_witness.is_none()).then(|| Unconfirmed {
                     call: call.clone(),
                     begun,
                     at,
@@ -113,7 +117,7 @@ impl Router {
     /// Returns `response` when its conditional call is confirmed. Otherwise it ends with the refusal of that call.
     pub async fn confirm_direct(self: Arc<Self>, mut response: Response, unconfirmed: Unconfirmed) -> Response {
         let Unconfirmed { call, begun, at, witness } = unconfirmed;
-        if let Response::Direct(DirectReplies { replies, to_witness }) = &mut response {
+        if let Response::Direct(DirectReplies { replies, to_witness, .. }) = &mut response {
             replies[at].0 = self.confirm(&call, begun, replies[at].0.clone(), witness.as_deref()).await;
             if !changes(&replies[at].0.outcome) {
                 replies.truncate(at + 1);

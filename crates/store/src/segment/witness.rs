@@ -5,23 +5,42 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::table::MEMBERS_MAX;
 
+/// One or two members, by their indices in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Witnesses {
+    /// The one that is asked first.
+    pub first: u16,
+    /// Five or six voters may need this one too.
+    pub second: Option<u16>,
+}
+
+impl Witnesses {
+    /// Their indices.
+    pub fn indices(self) -> impl Iterator<Item = u16> {
+        [self.first].into_iter().chain(self.second)
+    }
+}
+
 /// Zero means that there is no witness.
 #[repr(C)]
 pub struct Witness {
     used_at_ms: AtomicU64,
-    /// The index plus one.
-    member: AtomicU32,
+    /// Two indices, each plus one.
+    members: AtomicU32,
 }
 
 impl Witness {
-    /// The index in the table of a member with which this host is a quorum.
-    pub fn get(&self) -> Option<u16> {
-        (self.member.load(SeqCst) as u16).checked_sub(1).filter(|index| usize::from(*index) < MEMBERS_MAX)
+    /// The members with which this host is a quorum.
+    pub fn get(&self) -> Option<Witnesses> {
+        let word = self.members.load(SeqCst);
+        let index = |half: u32| (half as u16).checked_sub(1).filter(|index| usize::from(*index) < MEMBERS_MAX);
+        Some(Witnesses { first: index(word)?, second: index(word >> 16) })
     }
 
-    /// Names that member, or none.
-    pub fn set(&self, index: Option<u16>) {
-        self.member.store(index.map_or(0, |index| u32::from(index) + 1), SeqCst);
+    /// Names those members, or none.
+    pub fn set(&self, members: Option<Witnesses>) {
+        let half = |index: u16| u32::from(index) + 1;
+        self.members.store(members.map_or(0, |it| half(it.first) | it.second.map_or(0, half) << 16), SeqCst);
     }
 
     /// When a call on this host's slots last relied on any witness, in coarse monotonic milliseconds.

@@ -42,11 +42,16 @@ pub(super) fn put_replies(out: &mut BytesMut, direct: &DirectReplies) {
         out.put_u8(*keeps as u8);
     });
     put_option(out, direct.to_witness.as_ref(), put_receipt);
+    put_option(out, direct.second_witness.as_ref(), |out, origin| out.put_u64_le(*origin));
 }
 
 pub(super) fn replies(r: &mut Reader) -> Result<DirectReplies, WireError> {
     let one = |r: &mut Reader| Ok((reply(r)?, one_of(r, &[Keeps::Whole, Keeps::Placeholder, Keeps::Nothing])?));
-    Ok(DirectReplies { replies: r.list_up_to(DirectCalls::CALLS_MAX, 1, one)?, to_witness: r.option(receipt)? })
+    Ok(DirectReplies {
+        replies: r.list_up_to(DirectCalls::CALLS_MAX, 1, one)?,
+        to_witness: r.option(receipt)?,
+        second_witness: r.option(Reader::u64)?,
+    })
 }
 
 fn one_of<T: Copy>(r: &mut Reader, all: &[T]) -> Result<T, WireError> {

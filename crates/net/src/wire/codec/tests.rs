@@ -148,7 +148,11 @@ fn arb_direct_replies() -> impl Strategy<Value = DirectReplies> {
             Receipt { request, before: WriteId::default(), after: write, ttl_ms: state.ttl_ms, kind: state.kind };
         let reply = Reply { outcome: Outcome::Done(true), state: Some(state), degraded: false };
         let keeps = [Keeps::Whole, Keeps::Placeholder, Keeps::Nothing][count - usize::from(is_witness && count != 0)];
-        DirectReplies { replies: vec![(reply, keeps); count], to_witness: is_witness.then_some(receipt) }
+        DirectReplies {
+            replies: vec![(reply, keeps); count],
+            to_witness: is_witness.then_some(receipt),
+            second_witness: is_witness.then_some(count as u64),
+        }
     })
 }
 

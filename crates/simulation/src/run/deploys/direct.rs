@@ -179,6 +179,54 @@ fn an_own_lock_that_was_refused_is_undone_at_the_next_owner() {
     }
 }
 
+impl Deploy {
+    /// Five hosts, from the owner on in the order of their names. The one at `caller` has its direct connections.
+    fn of_five(seed: u64, caller: usize) -> (Self, [HostIndex; 5]) {
+        let mut deploy = Self::before_founding(seed);
+        deploy.run.world.config.small_value_max = 512;
+        [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
+        deploy.run.pass(3_500);
+        let owner = placement::order(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"])[0];
+        let order = [0, 1, 2, 3, 4].map(|at| (owner + at) % 5);
+        for _ in 0..2 {
+            let first = Op::Cas { expected: None, new: Some("first".into()), ttl_ms: Some(50), kind: None };
+            deploy.begin(order[caller], first);
+            deploy.run.pass(200);
+        }
+        (deploy, order)
+    }
+}
+
+/// Needs the second witness, both for an own lock and for another host's.
+#[test]
+fn a_lock_of_five_hosts_that_no_batch_has_carried_survives_two_deaths() {
+    for (seed, caller) in [(1, 0), (2, 0), (1, 1), (2, 1)] {
+        let (mut deploy, [owner, first, second, fourth, fifth]) = Deploy::of_five(seed, caller);
+        // Only the caller's host reaches the second witness, and no host reaches the last two.
+        [second, fourth, fifth][1 - caller..].iter().for_each(|other| deploy.cut(owner, *other, false));
+        deploy.begin([owner, first][caller], lock());
+        deploy.machine(owner).store.drain(10, &mut Default::default());
+        assert!(deploy.succeeds(2) && deploy.has(second, "direct"), "seed {seed}, caller {caller}");
+        [owner, first].into_iter().for_each(|place| deploy.run.play(Fault::KillHost(place)));
+        deploy.run.pass(5_000);
+        assert!(!deploy.lock(fifth) && deploy.has(fifth, "direct"));
+    }
+}
+
+#[test]
+fn without_its_second_witness_a_lock_needs_a_quorum_of_nodes() {
+    for (caller, has_quorum) in [(0, true), (0, false), (1, true), (1, false)] {
+        let (mut deploy, order) = Deploy::of_five(1, caller);
+        for other in &order[2..if has_quorum { 3 } else { 5 }] {
+            order[..2].iter().for_each(|one| deploy.cut(*one, *other, true));
+        }
+        deploy.begin(order[caller], lock());
+        assert_eq!(deploy.succeeds(2), has_quorum, "caller {caller}");
+        deploy.assert_heals();
+        assert_eq!(deploy.lock(order[4]), !has_quorum, "caller {caller}");
+    }
+}
+
 /// Their locks are taken directly, with a witness and through the node, in any order.
 #[test]
 fn requests_that_contend_for_one_session_lose_no_write() {
