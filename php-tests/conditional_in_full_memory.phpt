@@ -1,5 +1,5 @@
 --TEST--
-Full memory: new locks and bounded counters are undecided, old ones work, and a drain loses nothing
+Full memory: new locks and bounded counters are undecided, old ones work, and a drain goes on
 --EXTENSIONS--
 ephpm_kv
 --INI--
@@ -21,7 +21,7 @@ show(ephpm_kv_mset(["large" => str_repeat("v", 1 << 20)]), ephpm_kv_set_if_eq("s
 show(ephpm_kv_mget(["large", "stock"]), ephpm_kv_getex("stock", 60), ephpm_kv_persist("stock"), ephpm_kv_getdel("stock"), ephpm_kv_unlock("held", $token));
 show(ephpm_kv_incr("v:1"), ephpm_kv_drain("v:", 1));
 ephpm_kv_del_prefix("filler:");
-show(ephpm_kv_drain("v:", 1));
+show(ephpm_kv_drain("v:", 2));
 ?>
 --EXPECTF--
 1000
@@ -35,6 +35,5 @@ Warning: ephpm_kv_mset(): key "large": memory is full (ephpm_kv.memory)
 Warning: ephpm_kv_set_if_eq(): key "stock": memory is full (ephpm_kv.memory)
 false false
 [null,"4"] "4" true "4" true
-Warning: ephpm_kv_drain(): key "v:": memory is full (ephpm_kv.memory)
-3 false
-{"batch":2,"amounts":{"v:1":1},"more":false}%A
+3 {"batch":2,"amounts":{"v:1":1},"more":false}
+{"batch":2,"amounts":[],"more":false}%A

@@ -13,7 +13,7 @@ function drain_all(): array
     do {
         ["batch" => $batch, "amounts" => $amounts, "more" => $more] = @ephpm_kv_drain("v:", $batch);
         $all += $amounts;
-    } while ($more || $amounts);
+    } while ($more);
     return $all;
 }
 for ($n = 0; $n < 25_000; $n++) {

@@ -2,6 +2,8 @@
 //!
 //! This module does no I/O. The records are stored data: a later release must read them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kv_store::record::{Body, Incarnation, KEY_LEN_MAX, Key, KeyBuf, State};
 use kv_store::store::{counter_value, is_end_marker};
@@ -11,6 +13,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Longest prefix in bytes. The names of its records are longer.
 pub const PREFIX_LEN_MAX: usize = 1_000;
+
+/// The key of a mark with a long name keeps so many bytes, and a hash fills it up to [`KEY_LEN_MAX`].
+const KEPT_LEN: usize = KEY_LEN_MAX - 32;
 
 /// A mark remembers so many incarnations that its counter lacks. One may be on a host that is cut off.
 const ABSENT_MAX: usize = 4;
@@ -24,7 +29,12 @@ pub struct Batch {
     pub gains: Vec<Gain>,
     /// Where the walk for the next batch goes on; `None`: at the start.
     pub cursor: Option<String>,
+    /// The marks of earlier batches that have no room under their own keys. They count instead of those keys.
+    pub carried: Marks,
 }
+
+/// Marks by the names of their counters.
+pub type Marks = BTreeMap<Vec<u8>, Mark>;
 
 /// One counter of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,42 +61,61 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(u64, T)> {
     Some((str::from_utf8(parts.next()?).ok()?.parse().ok()?, crate::inspect::decode(parts.next()?)?))
 }
 
-impl Batch {
-    /// The key of the last batch of `prefix`.
-    pub fn key(prefix: Key<'_>) -> KeyBuf {
-        KeyBuf::new(Key { name: &[b"drain:", prefix.name].concat(), ..prefix })
-    }
+/// The bytes that `part` takes in a record.
+pub fn encoded_len(part: &impl Serialize) -> usize {
+    crate::inspect::encode(part).len()
+}
 
-    /// The value of that key.
+impl Batch {
+    /// The value of [its key](Key::drain_batch).
     pub fn encode(&self) -> Bytes {
-        encode(self.number, &(&self.gains, &self.cursor))
+        encode(self.number, &(&self.gains, &self.cursor, &self.carried))
     }
 
     /// `None`: the value is no batch.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (number, (gains, cursor)) = decode(bytes)?;
-        Some(Self { number, gains, cursor })
+        let (number, (gains, cursor, carried)) = decode(bytes)?;
+        Some(Self { number, gains, cursor, carried })
     }
 }
 
 impl Mark {
     /// What the names of the marks of `prefix` have before the name of their counter.
-    pub fn name_prefix(prefix: Key<'_>) -> Vec<u8> {
+    fn name_prefix(prefix: Key<'_>) -> Vec<u8> {
         format!("drained:{}:", prefix.name.len()).into_bytes()
+    }
+
+    /// How the keys of all marks of `prefix` begin.
+    pub fn key_prefix(prefix: Key<'_>) -> KeyBuf {
+        let name = [&Self::name_prefix(prefix), prefix.name].concat();
+        KeyBuf::new(Key { name: &name[..name.len().min(KEPT_LEN)], ..prefix })
     }
 
     /// The key of the mark of the counter `name`.
     pub fn key(prefix: Key<'_>, name: &[u8]) -> KeyBuf {
         let mut name = [&Self::name_prefix(prefix), name].concat();
-        if name.len() > KEY_LEN_MAX {
-            name = format!("drained:{:x}", xxh3_128(&name)).into_bytes();
+        if name.len() >= KEY_LEN_MAX {
+            name = [&name[..KEPT_LEN], format!("{:032x}", xxh3_128(&name)).as_bytes()].concat();
         }
         KeyBuf::new(Key { name: &name, ..prefix })
     }
 
-    /// The value of that key after the batch `number`.
-    pub fn encode(&self, number: u64) -> Bytes {
-        encode(number, self)
+    /// The name of the counter whose mark has `key`. `None`: the key has only its beginning.
+    pub fn counter_in_key<'k>(prefix: Key<'_>, key: &'k [u8]) -> Option<&'k [u8]> {
+        key.get(Self::name_prefix(prefix).len()..).filter(|_| key.len() < KEY_LEN_MAX)
+    }
+
+    /// The name of a counter that is too long for the `key` of its mark. `None`: the value is no mark.
+    pub fn counter_in_value(prefix: Key<'_>, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let (_, (_, rest)): (_, (Self, Vec<u8>)) = decode(value)?;
+        let name = [key.get(Self::name_prefix(prefix).len()..KEPT_LEN)?, &rest].concat();
+        (name.len() <= KEY_LEN_MAX).then_some(name)
+    }
+
+    /// The value of the mark of `name` after the batch `number`. It ends with what a shortened key lacks of the name.
+    pub fn encode(&self, number: u64, prefix: Key<'_>, name: &[u8]) -> Bytes {
+        let rest = name.get(KEPT_LEN - Self::name_prefix(prefix).len()..);
+        rest.map_or_else(|| encode(number, self), |rest| encode(number, &(self, rest)))
     }
 
     /// The mark, with the number of its batch. `None`: the value is no mark.
@@ -135,7 +164,7 @@ mod tests {
             [&[(1, 5)], &[(1, 5)], &[(2, 3)], &[(1, 6), (2, 4)], &[(2, 3), (1, 6)], &[(3, 9)]];
         let amounts = states.map(|amounts| {
             let gain = mark.gain(b"views", &counter(amounts))?;
-            (_, mark) = Mark::decode(&gain.mark.encode(1))?;
+            (_, mark) = Mark::decode(&gain.mark.encode(1, Key { namespace: b"", name: b"v" }, b"views"))?;
             Some(gain.amount)
         });
         assert_eq!(amounts, [Some(5), None, Some(3), Some(2), Some(-1), Some(9)]);
@@ -144,7 +173,9 @@ mod tests {
     #[test]
     fn a_stored_batch_keeps_its_bytes() {
         let gains = Mark::default().gain(b"v", &counter(&[(2, 3)])).into_iter().collect();
-        let (batch, bytes) = (Batch { number: 7, gains, cursor: None }, b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00");
+        let batch =
+            Batch { number: 7, gains, cursor: None, carried: [(b"w".to_vec(), Mark(vec![((1, 2), 4)]))].into() };
+        let bytes = b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00\x01\x01w\x01\x01\x02\x08";
         assert_eq!((batch.encode(), Batch::decode(bytes)), (bytes[..].into(), Some(batch)));
     }
 }

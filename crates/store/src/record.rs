@@ -24,6 +24,8 @@ pub const SESSION_PREFIX: &[u8] = b"session:{";
 /// How the name of a semaphore's place begins. Its tag gives all places one owner.
 const PLACE_PREFIX: &[u8] = b"place:{";
 
+const DRAIN_PREFIX: &[u8] = b"drain:";
+
 /// The part after the session id, in the key that names the session's user.
 pub const SESSION_USER_END: &[u8] = b"}:user";
 
@@ -61,6 +63,16 @@ impl Key<'_> {
     /// Whether this is a place of `ephpm_ratelimit.concurrency`.
     pub fn is_request_place(&self) -> bool {
         self.is_limit() && self.semaphore().unwrap_or(*self).name.starts_with(b"request:concurrency=")
+    }
+
+    /// The key of the last batch of the drain that has this key as its prefix.
+    pub fn drain_batch(&self) -> KeyBuf {
+        KeyBuf::new(Key { name: &[DRAIN_PREFIX, self.name].concat(), ..*self })
+    }
+
+    /// Whether this is named like the [batch of a drain](Self::drain_batch).
+    pub(crate) fn is_drain_batch(&self) -> bool {
+        self.name.starts_with(DRAIN_PREFIX)
     }
 
     /// Whether this is the data of a PHP session.

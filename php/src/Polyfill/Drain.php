@@ -11,6 +11,8 @@ final class Drain
     private const GAINS_MAX = 1000;
     /** A mark outlives its counter by so many seconds. */
     private const MARK_OUTLIVES = 3600;
+    /** The key of a mark with a long name keeps so many bytes, before a hash of 32. */
+    private const KEPT_LENGTH = 992;
 
     /** What the key of a mark has before the key of its counter. */
     private readonly string $marks;
@@ -26,14 +28,14 @@ final class Drain
         [$last, $gains, $cursor] = $this->read("drain:$this->prefix") ?? [$committed, [], null];
         if ($last <= $committed) {
             foreach ($gains as $key => [, $incarnation, $value]) {
-                $this->write($this->marks . $key, Kind::Counters, $last, $incarnation, $value);
+                $this->write($this->markOf($key), $last, [$incarnation, $value], (string)$key);
             }
             [$gains, $cursor] = $this->collect($committed, $cursor);
         } elseif ($last !== $committed + 1 || $gains === []) {
             throw self::outdated($last);
         }
         $number = $committed + (int)($gains !== []);
-        $this->write("drain:$this->prefix", Kind::Locks, $number, $gains, $cursor);
+        $this->write("drain:$this->prefix", $number, $gains, $cursor);
         $this->call->count($gains === [] ? 'empty' : ($number === $last ? 'repeated' : 'new'));
         if ($last < $committed) {
             $this->call->warn('prefix', $this->prefix, "the store has lost the batches after $last, so some amounts may come again");
@@ -53,7 +55,7 @@ final class Drain
             if (count($gains) === self::GAINS_MAX) {
                 return [$gains, (string)array_key_last($gains)];
             }
-            [$last, $incarnation, $drained] = $this->read($this->marks . $key) ?? [0, null, 0];
+            [$last, [$incarnation, $drained]] = $this->read($this->markOf($key)) ?? [0, [null, 0]];
             if ($last > $committed) {
                 throw self::outdated($last);
             }
@@ -67,10 +69,17 @@ final class Drain
         return [$gains, null];
     }
 
+    private function markOf(int|string $key): string
+    {
+        $mark = $this->marks . $key;
+        return strlen($mark) < self::KEPT_LENGTH + 32 ? $mark : substr($mark, 0, self::KEPT_LENGTH) . hash('xxh128', $mark);
+    }
+
     private function expireMarks(): void
     {
-        foreach ($this->keysWith($this->marks . $this->prefix) as $mark) {
-            $exists = $this->keys->left(substr($mark, strlen($this->marks))) !== -2;
+        foreach ($this->keysWith(substr($this->marks . $this->prefix, 0, self::KEPT_LENGTH)) as $mark) {
+            $key = strlen($mark) < self::KEPT_LENGTH + 32 ? substr($mark, strlen($this->marks)) : $this->read($mark)[2] ?? '';
+            $exists = $this->keys->left($key) !== -2;
             if ($exists !== ($this->keys->left($mark) === -1)) {
                 $this->keys->expire($mark, $exists ? 0 : self::MARK_OUTLIVES);
             }
@@ -101,9 +110,9 @@ final class Drain
         return is_array($content) ? [(int)$found[1], ...$content] : throw new Refusal('a script has overwritten a key of this drain', 'prefix');
     }
 
-    private function write(string $key, Kind $kind, int $number, mixed ...$content): void
+    private function write(string $key, int $number, mixed ...$content): void
     {
-        $this->keys->set($key, "batch $number\n" . serialize($content), 0, $kind);
+        $this->keys->setDrainRecord($key, "batch $number\n" . serialize($content));
     }
 
     private static function outdated(int $last): Refusal

@@ -79,6 +79,12 @@ final class Store
         return true;
     }
 
+    /** Stores a batch or a mark, also in full memory: the polyfill has no reserves for a drain to borrow from. */
+    public function setDrainRecord(string $key, string $value): void
+    {
+        $this->put($key, $value, null, Kind::Counters, mustFit: false);
+    }
+
     /** Replaces the value if it is the expected one. Null stands for no such key. A TTL of -1 keeps the expiry. */
     public function replace(string $key, ?string $expected, ?string $new, int|float $ttl, ?string $named): bool
     {
@@ -223,10 +229,11 @@ final class Store
     }
 
     /** @param int|string|array<list<int>> $value */
-    private function put(string $key, int|string|array $value, ?int $expiry, Kind $kind, ?int $incarnation = null): void
+    private function put(string $key, int|string|array $value, ?int $expiry, Kind $kind, ?int $incarnation = null, bool $mustFit = true): void
     {
         $size = self::OVERHEAD + strlen($key) + (is_string($value) ? strlen($value) : 0);
-        if (!$this->fits($size - ($this->entries[$key][2] ?? 0), $key, $kind)) {
+        $more = $size - ($this->entries[$key][2] ?? 0);
+        if ($more > 0 && !$this->fits($more, $key, $kind) && $mustFit) {
             $this->metrics->count($kind->sample('refusals'));
             $this->metrics->count('ephpm_kv_memory_full_total');
             throw new Refusal(Refusal::MEMORY_FULL);

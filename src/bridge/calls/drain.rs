@@ -1,7 +1,7 @@
 //! Hands out what the counters of a prefix have gained, exactly once. See `docs/design/drain.md`.
 
 use bytes::Bytes;
-use kv_node::drain::{Batch, Gain, Mark};
+use kv_node::drain::{Batch, Gain, Mark, Marks, encoded_len};
 use kv_node::inspect::{Action, PageQuery, Selection};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
@@ -14,14 +14,20 @@ use super::values::Read;
 use crate::bridge::host::Host;
 use crate::bridge::operator::walk::{Cursor, Scope, query};
 
-/// A batch ends with the page that brings it to so many counters, or to half of `ephpm_kv.value_max`.
+/// A batch ends with the page that brings it to so many counters, or to its limit of bytes.
 const GAINS_MAX: usize = 1_000;
+
+/// That limit is one part in this many of `ephpm_kv.value_max`. Gains and carried marks can each reach twice the limit.
+const VALUE_PARTS: usize = 4;
+
+/// It is at most one part in this many of the memory, so that a batch fits when counters are refused.
+const MEMORY_PARTS: usize = 256;
 
 /// Most keys of a page.
 const PAGE_KEYS: usize = 200;
 
-/// The bytes that a counter takes in a batch at most, beside its name and with the longest name.
-const GAIN_BYTES: (usize, usize) = (200, 1_224);
+/// The bytes that a counter with the longest name takes in a batch.
+const GAIN_BYTES_MAX: usize = 1_224;
 
 /// A mark outlives its counter by so many milliseconds. The counter may be on a host that is cut off.
 const MARK_OUTLIVES_MS: u64 = 3_600_000;
@@ -32,7 +38,7 @@ pub struct Drained {
     pub batch: Batch,
     /// The number of the last batch before this call.
     pub last: u64,
-    /// Counters without a mark were left out, because memory has no room for more marks.
+    /// Counters without a mark were left out, because the batch can carry no more marks.
     pub lacks_room: bool,
 }
 
@@ -75,13 +81,13 @@ impl Host {
 
     /// `None`: another caller has replaced the last batch meanwhile.
     fn try_drain(&self, prefix: Key<'_>, committed: u64) -> Result<Option<Drained>, DrainError> {
-        let key = Batch::key(prefix);
+        let key = prefix.drain_batch();
         let stored = self.get_at_owner(key.as_key())?;
         let none = Batch { number: committed, ..Batch::default() };
         let last = stored.as_deref().map_or(Some(none), Batch::decode).ok_or(DrainError::Overwritten)?;
         let (batch, lacks_room) = if last.number <= committed {
-            self.write_marks(prefix, &last)?;
-            self.collect(prefix, committed, last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes())))?
+            let cursor = last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes()));
+            self.collect(prefix, committed, cursor, self.write_marks(prefix, &last)?)?
         } else if last.number == committed + 1 && !last.gains.is_empty() {
             // It is written again, because its first write may still be undone.
             (last.clone(), false)
@@ -89,7 +95,7 @@ impl Host {
             return Err(DrainError::Outdated { last: last.number });
         };
         let is_partial = self.degraded();
-        let is_written = self.replace_record(Kind::Lock, &key, stored, batch.encode())?;
+        let is_written = self.replace_record(&key, stored, batch.encode())?;
         thread_stats::set_degraded(is_partial);
         if lacks_room {
             self.flag_undecided(Refusal::MemoryFull);
@@ -97,29 +103,37 @@ impl Host {
         Ok(is_written.then_some(Drained { batch, last: last.number, lacks_room }))
     }
 
-    /// Marks count as counters, so that they leave locks their room. Only one that exists already may take that.
-    fn replace_mark(&self, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
-        match self.replace_record(Kind::Counter, key, expected.clone(), new.clone()) {
-            Err(Refusal::MemoryFull) if expected.is_some() => self.replace_record(Kind::Lock, key, expected, new),
-            replaced => replaced,
-        }
+    /// Records count as counters: they are never evicted, and leave locks their room.
+    fn replace_record(&self, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
+        self.call(key.as_key(), Op::Cas { expected, new: Some(new), ttl_ms: None, kind: Some(Kind::Counter) })
+            .into_bool()
     }
 
-    fn replace_record(&self, kind: Kind, key: &KeyBuf, expected: Option<Bytes>, new: Bytes) -> Result<bool, Refusal> {
-        self.call(key.as_key(), Op::Cas { expected, new: Some(new), ttl_ms: None, kind: Some(kind) }).into_bool()
-    }
-
-    /// Moves the marks past a committed batch. A mark that has moved already is written again, for its quorum.
-    fn write_marks(&self, prefix: Key<'_>, batch: &Batch) -> Result<(), DrainError> {
-        let keys: Vec<KeyBuf> = batch.gains.iter().map(|gain| Mark::key(prefix, &gain.name)).collect();
-        let is_later = |stored: &[u8]| Mark::decode(stored).is_some_and(|(number, _)| number > batch.number);
-        for ((key, state), gain) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(&batch.gains) {
-            let mut stored = state.as_ref().and_then(text_of);
-            while !stored.as_deref().is_some_and(is_later)
-                && !self.replace_mark(key, stored, gain.mark.encode(batch.number))?
-            {
-                stored = self.get_at_owner(key.as_key())?;
+    /// Moves the marks past a committed batch. Returns those without room, which the next batch must carry.
+    fn write_marks(&self, prefix: Key<'_>, batch: &Batch) -> Result<Marks, Refusal> {
+        let marks = batch.gains.iter().map(|gain| (&gain.name, &gain.mark)).chain(&batch.carried);
+        let keys: Vec<KeyBuf> = marks.clone().map(|(name, _)| Mark::key(prefix, name)).collect();
+        let (access, mut carried, mut is_refused) = (self.access()?, Marks::new(), false);
+        for ((key, state), (name, mark)) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(marks) {
+            let stored = state.as_ref().and_then(text_of);
+            // A refused counter loses counts, and a carried mark does not. So new counters get the last room.
+            if stored.is_some() || !is_refused && access.store.has_spare_room() {
+                match self.write_mark(key, stored, batch.number, mark.encode(batch.number, prefix, name)) {
+                    Ok(()) => continue,
+                    Err(Refusal::MemoryFull) => is_refused = true,
+                    Err(refusal) => return Err(refusal),
+                }
             }
+            carried.insert(name.clone(), mark.clone());
+        }
+        Ok(carried)
+    }
+
+    /// A mark of a batch after `number` stays. One of that batch is written again, for its quorum.
+    fn write_mark(&self, key: &KeyBuf, mut stored: Option<Bytes>, number: u64, new: Bytes) -> Result<(), Refusal> {
+        let is_later = |stored: &[u8]| Mark::decode(stored).is_some_and(|(last, _)| last > number);
+        while !stored.as_deref().is_some_and(is_later) && !self.replace_record(key, stored, new.clone())? {
+            stored = self.get_at_owner(key.as_key())?;
         }
         Ok(())
     }
@@ -131,21 +145,28 @@ impl Host {
         prefix: Key<'_>,
         committed: u64,
         mut cursor: Option<Cursor>,
+        mut carried: Marks,
     ) -> Result<(Batch, bool), DrainError> {
         let access = self.access()?;
-        let bytes_max = access.config.value_max as usize / 2;
-        let keys_max = (bytes_max / GAIN_BYTES.1).clamp(1, PAGE_KEYS) as u32;
+        let bytes_max =
+            (access.config.value_max as usize / VALUE_PARTS).min(access.config.memory as usize / MEMORY_PARTS);
+        let keys_max = (bytes_max / GAIN_BYTES_MAX).clamp(1, PAGE_KEYS) as u32;
         let counters = PageQuery { keys_max, ..keys_with(prefix) };
         let (mut gains, mut bytes, mut is_partial, mut lacks_room) = (Vec::new(), 0, false, false);
+        // The next batch may have to carry every mark that has no key yet.
+        let mut bytes_to_carry = carried.iter().map(|mark| encoded_len(&mark)).sum::<usize>();
         while gains.len() < GAINS_MAX && bytes <= bytes_max {
             let (found, next) = access.next_page(&counters, cursor, Scope::Owners)?;
             is_partial |= self.degraded();
-            for (gain, has_mark) in self.gains_of(prefix, found.iter().map(|found| &found.name[..]), committed)? {
-                if !has_mark && !access.store.has_spare_room(bytes) {
+            let can_carry_more = bytes_to_carry <= bytes_max && access.store.batches_may_grow(bytes);
+            let names = found.iter().map(|found| &found.name[..]);
+            for (gain, has_mark) in self.gains_of(prefix, names, committed, &carried)? {
+                if !has_mark && !can_carry_more {
                     lacks_room = true;
                     continue;
                 }
-                bytes += gain.name.len() + GAIN_BYTES.0;
+                bytes += encoded_len(&gain);
+                bytes_to_carry += if has_mark { 0 } else { encoded_len(&(&gain.name, &gain.mark)) };
                 gains.push(gain);
             }
             (cursor, is_partial) = (next, is_partial || self.degraded());
@@ -158,9 +179,10 @@ impl Host {
         // A walk that has started again finds counters twice.
         gains.sort_by(|one, other| one.name.cmp(&other.name));
         gains.dedup_by(|one, other| one.name == other.name);
+        gains.iter().for_each(|gain| _ = carried.remove(&gain.name));
         thread_stats::set_degraded(is_partial);
         let number = committed + u64::from(!gains.is_empty());
-        Ok((Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()) }, lacks_room))
+        Ok((Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()), carried }, lacks_room))
     }
 
     /// Reads the gains of counters at the owners, and whether each has a mark. The call is degraded if it has left any out.
@@ -169,6 +191,7 @@ impl Host {
         prefix: Key<'_>,
         names: impl Iterator<Item = &'n [u8]>,
         committed: u64,
+        carried: &Marks,
     ) -> Result<Vec<(Gain, bool)>, DrainError> {
         let (keys, marks): (Vec<KeyBuf>, Vec<KeyBuf>) =
             names.map(|name| (KeyBuf::new(Key { name, ..prefix }), Mark::key(prefix, name))).unzip();
@@ -182,17 +205,26 @@ impl Host {
             if last > committed {
                 return Err(DrainError::Outdated { last });
             }
-            gains.extend(mark.gain(key.as_key().name, &counter).map(|gain| (gain, last != 0)));
+            let name = key.as_key().name;
+            let (mark, has_mark) = carried.get(name).map_or((&mark, last != 0), |carried| (carried, true));
+            gains.extend(mark.gain(name, &counter).map(|gain| (gain, has_mark)));
         }
         Ok(gains)
     }
 
     /// Lets the marks of ended counters expire, and keeps those of counters that are back.
     fn expire_marks(&self, prefix: Key<'_>) -> Result<(), Refusal> {
-        let (access, before) = (self.access()?, Mark::name_prefix(prefix));
-        let marks = keys_with(Key { name: &[&before, prefix.name].concat(), ..prefix });
-        for found in access.walk(&marks, Scope::Cluster)?.found {
-            let [mark, counter] = [&found.name[..], &found.name[before.len()..]].map(|name| Key { name, ..prefix });
+        let access = self.access()?;
+        for found in access.walk(&keys_with(Mark::key_prefix(prefix).as_key()), Scope::Cluster)?.found {
+            let mark = Key { name: &found.name, ..prefix };
+            let name = match Mark::counter_in_key(prefix, mark.name) {
+                Some(name) => Some(name.to_vec()),
+                None => access
+                    .state(mark, Read::VALUE)?
+                    .and_then(|state| Mark::counter_in_value(prefix, mark.name, &text_of(&state)?)),
+            };
+            let Some(name) = name else { continue };
+            let counter = Key { name: &name, ..prefix };
             if self.exists(counter)? != (self.ttl(mark)? == Ttl::NoExpiry) {
                 let has_ended = access.state(counter, Read::FRESH_STATE)?.is_none_or(|state| state.is_tombstone());
                 self.expire(mark, (has_ended && !self.degraded()).then_some(MARK_OUTLIVES_MS))?;

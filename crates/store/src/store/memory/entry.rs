@@ -309,19 +309,25 @@ impl Locked<'_> {
         let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
         let size = entry_granules(shape) * GRANULE + bytes.len();
-        let need = |bytes, is_capped| Fail::Need(Need { kind, bytes, size, is_capped });
         let is_new = old.is_none_or(|old| ![kind, Kind::Integer].contains(&old.meta().kind()));
-        if self.room == Room::Own && is_new && !kind.is_evictable() && !self.inner.may_grow(kind, size) {
-            return Err(need(size, true));
+        // Only the records of drains are counters with bytes.
+        let is_record = kind == Kind::Counter && !bytes.is_empty();
+        let is_batch = is_record && key.is_drain_batch();
+        let may_grow = || if is_batch { self.inner.batches_may_grow(size) } else { self.inner.may_grow(kind, size) };
+        if self.room == Room::Own && is_new && !kind.is_evictable() && !may_grow() {
+            return Err(Fail::Need(Need { kind, bytes: size, size, is_capped: true }));
         }
+        // A drain must go on when counters may evict nothing more, so it makes room as a cached value does.
+        let evicts_as = if is_batch || is_record && !is_new { Kind::Cache } else { kind };
+        let need = |bytes| Fail::Need(Need { kind: evicts_as, bytes, size, is_capped: false });
         let (reference, shape) = match at {
             Some(reference) => (reference, shape),
-            None => self.build_head(key, shape).ok_or(need(size, false))?,
+            None => self.build_head(key, shape).ok_or(need(size))?,
         };
         let first = first.filter(|_| shape.has(Shape::SHARE_ROOM)).map(|at| records.remove(at));
         let chain = match old.map(|old| old.chain()) {
             Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
-            _ => self.build(Part::Content, &encode(&records), bytes).map_err(|bytes| need(bytes, false))?,
+            _ => self.build(Part::Content, &encode(&records), bytes).map_err(need)?,
         };
         if let Some(Share { sequence, amount, .. }) = first {
             let [sequence_word, amount_word] = self.area.checked_entry(reference).room(shape);

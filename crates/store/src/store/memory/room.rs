@@ -11,6 +11,8 @@ use crate::store::{Store, StoreCore};
 /// One part in this many of the memory is *slack*. Scraps are not used while less than that is free. A cluster keeps it
 /// free for copies.
 const SLACK_PARTS: u64 = 20;
+/// The batches of drains may exceed the share of counters by one part in this many of the memory.
+const BATCH_PARTS: u64 = 100;
 /// One call evicts at most so many entries, and one more for each [`BYTES_PER_VICTIM`] that it needs.
 const VICTIMS_MIN: usize = 8;
 const BYTES_PER_VICTIM: usize = 32;
@@ -65,12 +67,21 @@ impl StoreCore {
 
     /// Whether a kind that is never evicted may take `bytes` more. It must leave the reserves of all other kinds.
     pub(crate) fn may_grow(&self, kind: Kind, bytes: usize) -> bool {
+        self.claims_fit(kind, bytes, self.area.capacity())
+    }
+
+    /// Like [`Self::may_grow`], for the batch of a drain. It counts as a counter, and must fit when those are refused.
+    pub(crate) fn batches_may_grow(&self, bytes: usize) -> bool {
+        self.claims_fit(Kind::Counter, bytes, self.area.capacity() + self.area.capacity() / BATCH_PARTS)
+    }
+
+    fn claims_fit(&self, kind: Kind, bytes: usize, capacity: u64) -> bool {
         let claim = |other: Kind| match other {
             _ if other == kind => self.bytes_of(kind) + bytes as u64,
             _ if other.is_evictable() => self.reserve_of(other),
             _ => self.reserve_of(other).max(self.bytes_of(other)),
         };
-        claim(kind) <= self.reserve_of(kind) || Kind::ALL.map(claim).iter().sum::<u64>() <= self.area.capacity()
+        claim(kind) <= self.reserve_of(kind) || Kind::ALL.map(claim).iter().sum::<u64>() <= capacity
     }
 
     /// The bytes that a kind has for each unit of its weight.
@@ -158,9 +169,14 @@ impl StoreCore {
 }
 
 impl Store {
-    /// Whether counters may take `bytes` more, and still leave a fiftieth of the memory to new ones.
-    pub fn has_spare_room(&self, bytes: usize) -> bool {
-        self.inner.may_grow(Kind::Counter, bytes + self.inner.area.capacity() as usize / 50)
+    /// Whether new counters may still take a fiftieth of the memory.
+    pub fn has_spare_room(&self) -> bool {
+        self.inner.may_grow(Kind::Counter, self.inner.area.capacity() as usize / 50)
+    }
+
+    /// Whether the batches of drains may take `bytes` more.
+    pub fn batches_may_grow(&self, bytes: usize) -> bool {
+        self.inner.batches_may_grow(bytes)
     }
 
     /// Frees tombstones if `bytes` of copies have used the slack. Returns what their owner should evict besides.
