@@ -565,3 +565,25 @@ fn a_flush_waits_longer_than_a_call_also_through_the_host_socket() {
     assert_eq!(cluster.hosts[0].run(&format!("{slow} var_export(ephpm_kv_flush_all());")), "true");
     cluster.quit();
 }
+
+#[test]
+fn a_provisional_owner_reports_its_pending_shares_in_namespaces() {
+    let mut cluster = support::cut::cluster(&[]);
+    let [here, there] = [0, 1].map(|at| cluster.hosts[at].spec.name.clone());
+    let key = cluster.keys_owned_by(&there, "views", 1).remove(0);
+    let cut = support::cut::Cut::off(&cluster.hosts[0]);
+    poll("a provisional owner", Duration::from_secs(30), || match cluster.hosts[0].owner(&key) {
+        owner if owner == here => Ok(()),
+        owner => Err(owner),
+    });
+    assert!(cluster.hosts[0].incr(&key, 1).1);
+    // The node has seen the share by then.
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(cluster.hosts[0].metric("ephpm_kv_shares_pending"), 1.0);
+    drop(cut);
+    cluster.wait_ready();
+    poll("the share reaches its owner", Duration::from_secs(10), || {
+        let pending = cluster.hosts[0].metric("ephpm_kv_shares_pending");
+        if pending == 0.0 { Ok(()) } else { Err(format!("{pending} pending")) }
+    });
+}

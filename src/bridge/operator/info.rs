@@ -170,6 +170,9 @@ impl Host {
         crate::bridge::calls::thread_stats::flush(access.segment.metrics());
         let table = access.segment.table();
         let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
+        // A provisional owner queues no hinted handoff for its slots, but its shares wait all the same.
+        let unqueued =
+            if access.clustered && !table.holds_lease(access.store.clock().now_ms()) { stats.pending } else { 0 };
         access.segment.metrics().render(Gauges {
             complete: table.is_complete(),
             degraded: std::array::from_fn(|reason| access.segment.annex().degraded[reason].load(Ordering::Relaxed)),
@@ -186,7 +189,7 @@ impl Host {
             ejections: access.segment.annex().ejections.load(Ordering::Relaxed),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),
-            shares_pending: table.shares_pending.load(Ordering::Relaxed),
+            shares_pending: table.shares_pending.load(Ordering::Relaxed).max(unqueued),
             unresolved: table
                 .unresolved
                 .load(Ordering::Relaxed)
