@@ -314,15 +314,18 @@ impl Locked<'_> {
         let is_record = kind == Kind::Counter && !bytes.is_empty();
         let is_batch = is_record && key.is_drain_batch();
         let may_grow = || if is_batch { self.inner.batches_may_grow(size) } else { self.inner.may_grow(kind, size) };
-        if self.room == Room::Own && is_new && !kind.is_evictable() && !may_grow() {
+        let has_cap = self.room == Room::Own && is_new && !kind.is_evictable();
+        if has_cap && !may_grow() {
             return Err(Fail::Need(Need { kind, bytes: size, size, is_capped: true }));
         }
         // A drain must go on when counters may evict nothing more, so it makes room as a cached value does.
         let evicts_as = if is_batch || is_record && !is_new { Kind::Cache } else { kind };
-        let need = |bytes| Fail::Need(Need { kind: evicts_as, bytes, size, is_capped: false });
+        let inner = self.inner;
+        let is_capped = || has_cap && !is_batch && !inner.may_grow_by_eviction(kind, size);
+        let need = |bytes| Fail::Need(Need { kind: evicts_as, bytes, size, is_capped: is_capped() });
         let (reference, shape) = match at {
             Some(reference) => (reference, shape),
-            None => self.build_head(key, shape).ok_or(need(size))?,
+            None => self.build_head(key, shape).ok_or_else(|| need(size))?,
         };
         let first = first.filter(|_| shape.has(Shape::SHARE_ROOM)).map(|at| records.remove(at));
         let chain = match old.map(|old| old.chain()) {

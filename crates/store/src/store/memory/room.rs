@@ -70,6 +70,11 @@ impl StoreCore {
         self.claims_fit(kind, bytes, self.area.capacity())
     }
 
+    /// Like [`Self::may_grow`], when no free block fits. The free memory is then in scraps, which hold no reserve.
+    pub(crate) fn may_grow_by_eviction(&self, kind: Kind, bytes: usize) -> bool {
+        self.claims_fit(kind, bytes, self.area.capacity().saturating_sub(self.area.free_bytes()))
+    }
+
     /// Like [`Self::may_grow`], for the batch of a drain. It counts as a counter, and must fit when those are refused.
     pub(crate) fn batches_may_grow(&self, bytes: usize) -> bool {
         self.claims_fit(Kind::Counter, bytes, self.area.capacity() + self.area.capacity() / BATCH_PARTS)
