@@ -65,11 +65,8 @@ const PROBE_AFTER: Duration = Duration::from_millis(10);
 /// After this idle time the connection counts as lost, because [`super::server`] will soon close it.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// How often a spinning caller yields and polls for its answer before it sleeps: about 50 us on an idle CPU.
-const YIELDS_MAX: u32 = 100;
-
-/// If spinning takes this long, other processes are CPU-bound, and the caller sleeps instead.
-const SPINNING_MAX: Duration = Duration::from_millis(1);
+/// How long a spinning caller yields and polls before it sleeps. A near node with cold caches answers within it.
+const SPINNING_MAX: Duration = Duration::from_micros(250);
 
 /// The timeout of a blocking receive. With the longest tick, it ends within [`BLOCKS_AT_MOST`].
 const RECEIVE_TIMEOUT: Duration = Duration::from_millis(10);
@@ -466,14 +463,13 @@ impl Blocking {
     /// Spins until bytes arrive. Returns `AGAIN` when the caller should sleep instead.
     fn read_spinning(&mut self) -> Result<usize, Errno> {
         let begun = Instant::now();
-        for _ in 0..YIELDS_MAX {
+        loop {
             std::thread::yield_now();
             match self.read_once(RecvFlags::DONTWAIT) {
                 Err(Errno::AGAIN) if begun.elapsed() < SPINNING_MAX => {}
                 other => return other,
             }
         }
-        Err(Errno::AGAIN)
     }
 
     /// Waits for bytes and reads them. Error: none came in time, or the connection is lost.

@@ -9,6 +9,12 @@ use std::time::Duration;
 /// First and largest number of calls between trials of the slower mode.
 const TRY_EVERY: (u32, u32) = (32, 2_048);
 
+/// Below this latency, in nanoseconds, waking the caller is a large part of a call.
+const NEAR_NS: u64 = 120_000;
+
+/// A call of so many nanoseconds has waited for a processor, or for more than its answer.
+const STALLED_NS: u64 = 1_000_000;
+
 /// The estimated latency of each mode on one connection, in nanoseconds; 0: unknown.
 #[derive(Debug, Default)]
 pub(super) struct SpinPolicy {
@@ -22,7 +28,7 @@ pub(super) struct SpinPolicy {
 impl SpinPolicy {
     /// Whether the next call should spin.
     pub fn next_spins(&mut self) -> bool {
-        let usual = self.is_spinning_better();
+        let usual = is_worth_spinning(self.spinning, self.sleeping);
         if let Some(left) = self.left.checked_sub(1) {
             self.left = left;
             return usual;
@@ -32,23 +38,27 @@ impl SpinPolicy {
         !usual
     }
 
-    /// Spinning costs CPU time, so it must save more than a quarter of the latency.
-    fn is_spinning_better(&self) -> bool {
-        4 * self.spinning < 3 * self.sleeping
-    }
-
     /// Records the latency of an answered call.
     pub fn learn(&mut self, spinning: bool, took: Duration) {
-        let (took, usual) = (took.as_nanos() as u64, self.is_spinning_better());
+        let (took, usual) = (took.as_nanos() as u64, is_worth_spinning(self.spinning, self.sleeping));
         let known = if spinning { &mut self.spinning } else { &mut self.sleeping };
-        // The clamp limits outliers, so the estimate stays near the median.
-        *known = if *known == 0 { took } else { (*known + took.clamp(*known / 2, 2 * *known)) / 2 };
-        let other = if spinning { self.sleeping } else { self.spinning };
-        if spinning != usual && 4 * took < 3 * other {
-            // The trial was clearly faster, so the next call is another trial.
+        // The estimate stays near the quick calls, unless they stall.
+        let most = *known + if took < STALLED_NS { *known / 4 } else { *known };
+        *known = if *known == 0 { took } else { (*known + took.clamp(*known / 4, most)) / 2 };
+        let wins =
+            if spinning { is_worth_spinning(took, self.sleeping) } else { !is_worth_spinning(self.spinning, took) };
+        if spinning != usual && wins {
+            // The trial speaks for its mode, so the next call is another trial.
             (self.left, self.every) = (0, 0);
         }
     }
+}
+
+/// Spinning costs CPU time, so it must save more than a quarter of the latency. For a near peer it must only not be
+/// clearly slower: the calls of a page differ more from each other than the two modes do.
+fn is_worth_spinning(spinning_ns: u64, sleeping_ns: u64) -> bool {
+    let quarters = if spinning_ns < NEAR_NS { 6 } else { 3 };
+    4 * spinning_ns < quarters * sleeping_ns
 }
 
 #[cfg(test)]
@@ -75,5 +85,6 @@ mod tests {
         assert!(spinning_calls(&mut spin_policy, 20, 130) < 500, "among processes that compute");
         assert!(spinning_calls(&mut spin_policy, 80, 40) > 8_500);
         assert!(spinning_calls(&mut spin_policy, 200, 200) < 500, "over a slow line");
+        assert!(spinning_calls(&mut spin_policy, 90, 75) > 7_500, "to a near peer");
     }
 }
