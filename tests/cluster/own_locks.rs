@@ -1,4 +1,4 @@
-//! A thread takes the locks of its own host's keys with one witness. See `docs/design/direct.md`.
+//! A thread takes locks without its node, by asking witnesses. See `docs/design/direct.md`.
 
 use std::time::Duration;
 
@@ -13,35 +13,46 @@ const SESSION: &str = "use_sessions(); session_id($key); $done = session_start()
 fn a_paused_witness_refuses_no_lock_and_no_session() {
     // One of the other two hosts is the witness.
     for (paused, code) in [(1, LOCK), (2, LOCK), (1, SESSION), (2, SESSION)] {
-        let mut cluster = Cluster::with(3, |spec| {
-            spec.ini.extend([("runtime".into(), "process".into()), ("timeout_ms".into(), "500".into())]);
-        });
-        let host = &mut cluster.hosts[0];
-        let key = (0..).map(|at| format!("own{at}")).find(|key| host.owner(key) == "host0").expect("a key");
-        host.run(&format!("ephpm_kv_set('session:{{{key}}}', 'n|i:0;', 600);"));
-        let repeat = |times: u32| {
-            format!(
-                "$key = '{key}'; for ($i = 0; $i < {times}; $i++) {{ {code} echo $done && !ephpm_kv_degraded() ? '' : 'refused '; }}"
-            )
-        };
-        let node = host.eval("ephpm_kv_info()['node_pid']").parse().expect("a process");
-        poll("a lock without this host's node", Duration::from_secs(40), || {
-            host.run(&repeat(20));
-            signal(node, libc::SIGSTOP);
-            let printed = host.run(&repeat(1));
-            signal(node, libc::SIGCONT);
-            if printed.is_empty() {
-                return Ok(());
-            }
-            // After a timeout, writes go through the node for a while.
-            std::thread::sleep(Duration::from_secs(4));
-            Err(printed)
-        });
-        cluster.hosts[paused].stop();
-        poll("locks until the paused host has left the view", Duration::from_secs(20), || {
-            let members = cluster.hosts[0].info().members;
-            assert_eq!(cluster.hosts[0].run(&repeat(5)), "", "host{paused} is paused: {code}");
-            if members == 2 { Ok(()) } else { Err(format!("{members} members")) }
-        });
+        pause_a_witness(3, "host0", paused, code);
     }
+}
+
+#[test]
+fn a_paused_second_witness_refuses_no_lock_and_no_session() {
+    pause_a_witness(5, "host0", 2, LOCK);
+    pause_a_witness(5, "host4", 1, SESSION);
+}
+
+/// Runs `code` on the first host, for a key of `owner`.
+fn pause_a_witness(hosts: usize, owner: &str, paused: usize, code: &str) {
+    let mut cluster = Cluster::with(hosts, |spec| {
+        spec.ini.extend([("runtime".into(), "process".into()), ("timeout_ms".into(), "500".into())]);
+    });
+    let host = &mut cluster.hosts[0];
+    let key = (0..).map(|at| format!("own{at}")).find(|key| host.owner(key) == owner).expect("a key");
+    host.run(&format!("ephpm_kv_set('session:{{{key}}}', 'n|i:0;', 600);"));
+    let repeat = |times: u32| {
+        format!(
+            "$key = '{key}'; for ($i = 0; $i < {times}; $i++) {{ {code} echo $done && !ephpm_kv_degraded() ? '' : 'refused '; }}"
+        )
+    };
+    let node = host.eval("ephpm_kv_info()['node_pid']").parse().expect("a process");
+    poll("a lock without this host's node", Duration::from_secs(40), || {
+        host.run(&repeat(20));
+        signal(node, libc::SIGSTOP);
+        let printed = host.run(&repeat(1));
+        signal(node, libc::SIGCONT);
+        if printed.is_empty() {
+            return Ok(());
+        }
+        // After a timeout, writes go through the node for a while.
+        std::thread::sleep(Duration::from_secs(4));
+        Err(printed)
+    });
+    cluster.hosts[paused].stop();
+    poll("locks until the paused host has left the view", Duration::from_secs(20), || {
+        let members = cluster.hosts[0].info().members;
+        assert_eq!(cluster.hosts[0].run(&repeat(5)), "", "host{paused} is paused: {code}");
+        if members == hosts - 1 { Ok(()) } else { Err(format!("{members} members")) }
+    });
 }
