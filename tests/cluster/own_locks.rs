@@ -53,6 +53,6 @@ fn pause_a_witness(hosts: usize, owner: &str, paused: usize, code: &str) {
     poll("locks until the paused host has left the view", Duration::from_secs(20), || {
         let members = cluster.hosts[0].info().members;
         assert_eq!(cluster.hosts[0].run(&repeat(5)), "", "host{paused} is paused: {code}");
-        if members == hosts - 1 { Ok(()) } else { Err(format!("{members} members")) }
+        if members == hosts as u64 - 1 { Ok(()) } else { Err(format!("{members} members")) }
     });
 }
