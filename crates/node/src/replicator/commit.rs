@@ -183,10 +183,12 @@ impl Replicator {
         self.commits.is_for_all.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a peer that takes batches has missed one after position `begun`, or has not vouched for it. That is
-    /// usual just after a join, and no wait mends it.
+    /// Whether a peer that takes batches has missed one after position `begun`, has not vouched for it, or has become a
+    /// replica since. That is usual just after a join, and no wait mends it.
     fn is_missed(&self, begun: u64) -> bool {
-        self.inner.lock().receivers.values().any(|it| !it.behind && it.complete_since.max(it.unvouched) > begun)
+        let inner = self.inner.lock();
+        inner.replicas_since > begun
+            || inner.receivers.values().any(|it| !it.behind && it.complete_since.max(it.unvouched) > begun)
     }
 
     /// Sends the current state of `key`, and returns the positions before and after. `None`: there is none to send.

@@ -367,3 +367,16 @@ fn an_ejected_voter_stays_while_the_others_need_its_vote() {
         assert!(deploy.lock(last));
     }
 }
+
+/// Needs a commit that sends its key again when the replicas have changed.
+#[test]
+fn a_large_conditional_write_succeeds_although_a_member_leaves_meanwhile() {
+    for mut deploy in (1..=3).map(Deploy::before_founding) {
+        let [owner, replica, leaver] = deploy.order[..] else { panic!("three hosts") };
+        (deploy.run.world.config.small_value_max, deploy.run.world.config.replicas) = (1, 1);
+        deploy.run.pass(2_500);
+        deploy.run.world.network.lock().slow(replica, owner, (30, 30));
+        deploy.run.play(Fault::Leave(leaver));
+        assert!(deploy.lock(owner));
+    }
+}
