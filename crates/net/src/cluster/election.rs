@@ -136,8 +136,11 @@ impl Election {
     fn step(&mut self, me: Facts<'_>, all: &[Elector<'_>]) {
         let agrees = |elector: &Elector<'_>| elector.vote.rank() == self.vote.rank();
         if self.vote.number == 0 {
-            if me.phase == Phase::Ready && self.vote.voters.contains(me.voter) {
-                self.vote.number = self.first_number(all).unwrap_or(0);
+            // The first set has no set before it, so it needs all of its voters.
+            let is_there = |voter: &Voter| find(all, voter).is_some_and(|voter| voter.present && agrees(voter));
+            if me.phase == Phase::Ready && self.vote.voters.contains(me.voter) && self.vote.voters.iter().all(is_there)
+            {
+                self.vote.number = 1;
             }
             return;
         }
@@ -170,24 +173,6 @@ impl Election {
         {
             self.vote.accepted = Some(ballot);
         }
-    }
-
-    /// The number of the first set, if its founders agree on it. It has no set before it, so it needs all of them but a
-    /// silent few. These may have installed an earlier proposal, which the higher number outranks.
-    fn first_number(&self, all: &[Elector<'_>]) -> Option<u64> {
-        let founders = self.vote.voters.iter().map(|voter| find(all, voter).filter(|it| it.vote.number == 0));
-        let (present, silent): (Vec<&Elector<'_>>, Vec<_>) =
-            founders.collect::<Option<Vec<_>>>()?.into_iter().partition(|founder| founder.present);
-        // A founder that has started since does not know the silent ones.
-        let agrees = |founder: &&Elector<'_>| {
-            let mut differences = founder.vote.voters.symmetric_difference(&self.vote.voters);
-            differences.all(|voter| silent.iter().any(|it| it.voter == voter))
-        };
-        // Proposals grow, so the silent ones are then a minority of any set that they have installed.
-        let is_outnumbered = |founder: &&Elector<'_>| {
-            present.iter().filter(|it| founder.vote.voters.contains(it.voter)).count() > silent.len()
-        };
-        (present.iter().all(agrees) && silent.iter().all(is_outnumbered)).then_some(1 + silent.len() as u64)
     }
 
     /// Whether this node has all writes that quorums of the old set confirmed. Call it after all members have promised.

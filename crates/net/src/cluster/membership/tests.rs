@@ -416,20 +416,19 @@ fn founders_have_no_quorum_until_all_agree() {
         (membership.vote().clone(), membership.view(now_ms).quorum)
     };
     assert_eq!(elect(set(0, "abc"), true, 0), (set(0, "abc"), false));
-    assert_eq!(elect(set(0, "ab"), false, 9_999), (set(0, "abc"), false), "c may have agreed with others");
-    assert_eq!(elect(set(0, "ab"), false, 10_000), (set(1, "ab"), true));
+    assert_eq!(elect(set(0, "ab"), false, 6_999), (set(0, "abc"), false), "c may have agreed with others");
+    assert_eq!(elect(set(0, "ab"), false, 7_000), (set(1, "ab"), true));
 }
 
 #[test]
-fn founders_go_on_without_a_silent_one_that_cannot_have_a_quorum() {
-    for (proposed, number) in [("abc", 2), ("bc", 0), ("cde", 0)] {
-        let mut membership = Membership::new(me("b"), true);
-        let (a, c) = (with_vote(set(0, "abc"), node("a", 2)), with_vote(set(0, proposed), node("c", 3)));
-        membership.observe(&seen([a.clone(), c.clone()]), 0);
-        declare_dead(&mut membership, &seen([a, dead(c)]), &["c"], 1);
-        membership.set_phase(Phase::Ready);
-        membership.elect(false, &|| false, 1);
-        assert_eq!(*membership.vote(), set(number, "abc"), "c has proposed {proposed}");
+fn the_smaller_side_of_the_founders_waits_longer() {
+    let mut membership = Membership::new(me("b"), true);
+    membership.set_phase(Phase::Ready);
+    membership.observe(&seen([node("a", 2)]), 0);
+    declare_dead(&mut membership, &seen([dead(node("a", 2))]), &["a"], 1);
+    for (now_ms, vote) in [(9_999, set(0, "ab")), (10_000, set(1, "b"))] {
+        membership.elect(false, &|| false, now_ms);
+        assert_eq!(*membership.vote(), vote);
     }
 }
 

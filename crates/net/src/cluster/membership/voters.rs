@@ -10,6 +10,9 @@ use crate::cluster::{Phase, Vote, Voter, Voters};
 /// A founder that falls silent may have agreed to the first voter set. The others wait this many milliseconds for it.
 const FOUNDER_KEPT_MS: u64 = 10_000;
 
+/// The same if the silent founders are fewer than the others, so that the larger side of a partition founds first.
+const FEW_FOUNDERS_KEPT_MS: u64 = 7_000;
+
 impl Membership {
     /// Sets `ephpm_kv.two_host_failover`.
     pub fn set_failover(&mut self, failover: bool) {
@@ -47,10 +50,11 @@ impl Membership {
         let others: Vec<Elector<'_>> = seen.iter().copied().chain(self.left_unseen(&seen).map(gone)).collect();
         // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
-        let founds = |known: &&KnownNode| {
-            !known.peer.phase.leaves() && (known.in_view() || now_ms < known.last_heard_ms + FOUNDER_KEPT_MS)
-        };
-        let founders = self.members().filter(founds).map(|known| known.peer.info.voter());
+        let staying = || self.members().filter(|known| !known.peer.phase.leaves());
+        let are_few = 2 * staying().filter(|known| !known.in_view()).count() <= staying().count();
+        let kept_ms = if are_few { FEW_FOUNDERS_KEPT_MS } else { FOUNDER_KEPT_MS };
+        let founds = |known: &&KnownNode| known.in_view() || now_ms < known.last_heard_ms + kept_ms;
+        let founders = staying().filter(founds).map(|known| known.peer.info.voter());
         let mut election = self.election.clone();
         election.follow(me.as_ref(), &others, founders.chain(me.clone()).collect());
         if let Some(voter) = me.as_ref().filter(|_| !self.is_resending) {
