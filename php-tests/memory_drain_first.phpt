@@ -24,7 +24,7 @@ for ($n = 0; @ephpm_kv_incr("filler:$n"); $n++);
 show(drain_all("few:"), ephpm_kv_degraded(), drain_all("few:"), ephpm_kv_incr("few:1", 7), drain_all("few:"), drain_all("few:"));
 
 $carried = drain_all("many:");
-show($carried > 400 && $carried < 3000, strtok(ephpm_kv_degraded_reason(), ":"), drain_all("many:"));
+show($carried > 200 && $carried < 3000, strtok(ephpm_kv_degraded_reason(), ":"), drain_all("many:"));
 ephpm_kv_incr_multi($ones("many:", 3000));
 show(drain_all("many:") === $carried, ephpm_kv_count_prefix("drained:"));
 

@@ -20,7 +20,7 @@ $ones = fn(string $prefix, int $count) => array_fill_keys(array_map(fn($n) => "$
 foreach ([true, false] as $inUse) {
     ephpm_kv_flush_all();
     $old = $new = 0;
-    ephpm_kv_incr_multi($counters = $ones("old:", 3000) + $ones("new:", 300));
+    ephpm_kv_incr_multi($counters = $ones("old:", 3000) + $ones("new:", 200));
     drain_all("old:", $old);
     for ($n = 0; $n < 15_000; $n++) {
         ephpm_kv_mset(["page$n" => str_repeat("x", 300), "integer$n" => "5", "session:{s$n}" => str_repeat("x", 100)]);
@@ -35,9 +35,9 @@ foreach ([true, false] as $inUse) {
 }
 ?>
 --EXPECTF--
-3000 600
-3000 300
-3000 300
-3000 600
-3000 300
-3000 300%A
+3000 400
+3000 200
+3000 200
+3000 400
+3000 200
+3000 200%A

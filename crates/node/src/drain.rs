@@ -20,6 +20,12 @@ const KEPT_LEN: usize = KEY_LEN_MAX - 32;
 /// A mark remembers so many incarnations that its counter lacks. One may be on a host that is cut off.
 const ABSENT_MAX: usize = 4;
 
+/// The bytes of one incarnation in a mark, with an amount of up to a million.
+const PART_BYTES: usize = 22;
+
+/// A mark outlives its counter by so many milliseconds. The counter may be on a host that is cut off.
+pub const MARK_OUTLIVES_MS: u64 = 3_600_000;
+
 /// The last batch of a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
@@ -34,7 +40,29 @@ pub struct Batch {
 }
 
 /// Marks by the names of their counters.
-pub type Marks = BTreeMap<Vec<u8>, Mark>;
+pub type Marks = BTreeMap<Vec<u8>, Carried>;
+
+/// A mark in a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Carried {
+    /// The mark.
+    pub mark: Mark,
+    /// Since when its counter has been found ended, in milliseconds of the wall clock.
+    pub ended_ms: Option<u64>,
+}
+
+impl Carried {
+    /// The bytes that the mark of `name` takes when its counter has ended and begun often.
+    pub fn grown_len(name: &[u8]) -> usize {
+        name.len() + 10 + (1 + ABSENT_MAX) * PART_BYTES
+    }
+
+    /// Notes whether its counter has ended, and returns whether the mark stays.
+    pub fn outlives(&mut self, has_ended: bool, wall_ms: u64) -> bool {
+        self.ended_ms = has_ended.then(|| self.ended_ms.unwrap_or(wall_ms));
+        self.ended_ms.is_none_or(|ended_ms| wall_ms.saturating_sub(ended_ms) < MARK_OUTLIVES_MS)
+    }
+}
 
 /// One counter of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,11 +199,23 @@ mod tests {
     }
 
     #[test]
+    fn a_carried_mark_outlives_its_counter_by_an_hour() {
+        let mut carried = Carried { mark: Mark::default(), ended_ms: None };
+        let looks = [(true, 0), (false, 59), (true, 60), (true, 119), (true, 120)];
+        let stays = looks.map(|(has_ended, minute)| carried.outlives(has_ended, minute * 60_000));
+        assert_eq!(stays, [true, true, true, true, false]);
+    }
+
+    #[test]
     fn a_stored_batch_keeps_its_bytes() {
         let gains = Mark::default().gain(b"v", &counter(&[(2, 3)])).into_iter().collect();
-        let batch =
-            Batch { number: 7, gains, cursor: None, carried: [(b"w".to_vec(), Mark(vec![((1, 2), 4)]))].into() };
-        let bytes = b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00\x01\x01w\x01\x01\x02\x08";
+        let batch = Batch {
+            number: 7,
+            gains,
+            cursor: None,
+            carried: [(b"w".to_vec(), Carried { mark: Mark(vec![((1, 2), 4)]), ended_ms: None })].into(),
+        };
+        let bytes = b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00\x01\x01w\x01\x01\x02\x08\x00";
         assert_eq!((batch.encode(), Batch::decode(bytes)), (bytes[..].into(), Some(batch)));
     }
 }

@@ -1,7 +1,7 @@
 //! Hands out what the counters of a prefix have gained, exactly once. See `docs/design/drain.md`.
 
 use bytes::Bytes;
-use kv_node::drain::{Batch, Gain, Mark, Marks, encoded_len};
+use kv_node::drain::{Batch, Carried, Gain, MARK_OUTLIVES_MS, Mark, Marks, encoded_len};
 use kv_node::inspect::{Action, PageQuery, Selection};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
@@ -26,11 +26,11 @@ const MEMORY_PARTS: usize = 256;
 /// Most keys of a page.
 const PAGE_KEYS: usize = 200;
 
+/// The same when the batches of all drains have little room left. A batch always takes one page.
+const TIGHT_PAGE_KEYS: usize = 10;
+
 /// The bytes that a counter with the longest name takes in a batch.
 const GAIN_BYTES_MAX: usize = 1_224;
-
-/// A mark outlives its counter by so many milliseconds. The counter may be on a host that is cut off.
-const MARK_OUTLIVES_MS: u64 = 3_600_000;
 
 /// The result of [`Host::drain`].
 pub struct Drained {
@@ -111,20 +111,22 @@ impl Host {
 
     /// Moves the marks past a committed batch. Returns those without room, which the next batch must carry.
     fn write_marks(&self, prefix: Key<'_>, batch: &Batch) -> Result<Marks, Refusal> {
-        let marks = batch.gains.iter().map(|gain| (&gain.name, &gain.mark)).chain(&batch.carried);
-        let keys: Vec<KeyBuf> = marks.clone().map(|(name, _)| Mark::key(prefix, name)).collect();
+        let of_gains =
+            batch.gains.iter().map(|gain| (gain.name.clone(), Carried { mark: gain.mark.clone(), ended_ms: None }));
+        let marks: Vec<(Vec<u8>, Carried)> = of_gains.chain(batch.carried.clone()).collect();
+        let keys: Vec<KeyBuf> = marks.iter().map(|(name, _)| Mark::key(prefix, name)).collect();
         let (access, mut carried, mut is_refused) = (self.access()?, Marks::new(), false);
-        for ((key, state), (name, mark)) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(marks) {
+        for ((key, state), (name, one)) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(marks) {
             let stored = state.as_ref().and_then(text_of);
             // A refused counter loses counts, and a carried mark does not. So new counters get the last room.
             if stored.is_some() || !is_refused && access.store.has_spare_room() {
-                match self.write_mark(key, stored, batch.number, mark.encode(batch.number, prefix, name)) {
+                match self.write_mark(key, stored, batch.number, one.mark.encode(batch.number, prefix, &name)) {
                     Ok(()) => continue,
                     Err(Refusal::MemoryFull) => is_refused = true,
                     Err(refusal) => return Err(refusal),
                 }
             }
-            carried.insert(name.clone(), mark.clone());
+            carried.insert(name, one);
         }
         Ok(carried)
     }
@@ -150,15 +152,17 @@ impl Host {
         let access = self.access()?;
         let bytes_max =
             (access.config.value_max as usize / VALUE_PARTS).min(access.config.memory as usize / MEMORY_PARTS);
-        let keys_max = (bytes_max / GAIN_BYTES_MAX).clamp(1, PAGE_KEYS) as u32;
+        let keys_max = (bytes_max / GAIN_BYTES_MAX)
+            .clamp(1, if access.store.batches_may_grow(2 * bytes_max) { PAGE_KEYS } else { TIGHT_PAGE_KEYS })
+            as u32;
         let counters = PageQuery { keys_max, ..keys_with(prefix) };
         let (mut gains, mut bytes, mut is_partial, mut lacks_room) = (Vec::new(), 0, false, false);
         // The next batch may have to carry every mark that has no key yet.
-        let mut bytes_to_carry = carried.iter().map(|mark| encoded_len(&mark)).sum::<usize>();
-        while gains.len() < GAINS_MAX && bytes <= bytes_max {
+        let mut bytes_to_carry = carried.keys().map(|name| Carried::grown_len(name)).sum::<usize>();
+        while gains.len() < GAINS_MAX && bytes <= bytes_max && (bytes == 0 || access.store.batches_may_grow(bytes)) {
             let (found, next) = access.next_page(&counters, cursor, Scope::Owners)?;
             is_partial |= self.degraded();
-            let can_carry_more = bytes_to_carry <= bytes_max && access.store.batches_may_grow(bytes);
+            let can_carry_more = bytes_to_carry <= 2 * bytes_max && access.store.batches_may_grow(bytes);
             let names = found.iter().map(|found| &found.name[..]);
             for (gain, has_mark) in self.gains_of(prefix, names, committed, &carried)? {
                 if !has_mark && !can_carry_more {
@@ -166,13 +170,14 @@ impl Host {
                     continue;
                 }
                 bytes += encoded_len(&gain);
-                bytes_to_carry += if has_mark { 0 } else { encoded_len(&(&gain.name, &gain.mark)) };
+                bytes_to_carry += if has_mark { 0 } else { Carried::grown_len(&gain.name) };
                 gains.push(gain);
             }
             (cursor, is_partial) = (next, is_partial || self.degraded());
             // Also an empty batch ends its round. Otherwise `more` could stay true for as long as the counters grow.
             if cursor.is_none() {
                 self.expire_marks(prefix)?;
+                carried = self.expire_carried(prefix, carried)?;
                 break;
             }
         }
@@ -206,10 +211,28 @@ impl Host {
                 return Err(DrainError::Outdated { last });
             }
             let name = key.as_key().name;
-            let (mark, has_mark) = carried.get(name).map_or((&mark, last != 0), |carried| (carried, true));
+            let (mark, has_mark) = carried.get(name).map_or((&mark, last != 0), |carried| (&carried.mark, true));
             gains.extend(mark.gain(name, &counter).map(|gain| (gain, has_mark)));
         }
         Ok(gains)
+    }
+
+    /// Drops the carried marks that have outlived their counters.
+    fn expire_carried(&self, prefix: Key<'_>, carried: Marks) -> Result<Marks, Refusal> {
+        let (wall_ms, mut kept) = (self.access()?.store.clock().wall_ms(), Marks::new());
+        for (name, mut one) in carried {
+            let counter = Key { name: &name, ..prefix };
+            if one.outlives(!self.exists(counter)?, wall_ms) || !self.has_ended(counter)? {
+                kept.insert(name, one);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Whether its owner says that `counter` has ended.
+    fn has_ended(&self, counter: Key<'_>) -> Result<bool, Refusal> {
+        let state = self.access()?.state(counter, Read::FRESH_STATE)?;
+        Ok(state.is_none_or(|state| state.is_tombstone()) && !self.degraded())
     }
 
     /// Lets the marks of ended counters expire, and keeps those of counters that are back.
@@ -226,8 +249,7 @@ impl Host {
             let Some(name) = name else { continue };
             let counter = Key { name: &name, ..prefix };
             if self.exists(counter)? != (self.ttl(mark)? == Ttl::NoExpiry) {
-                let has_ended = access.state(counter, Read::FRESH_STATE)?.is_none_or(|state| state.is_tombstone());
-                self.expire(mark, (has_ended && !self.degraded()).then_some(MARK_OUTLIVES_MS))?;
+                self.expire(mark, self.has_ended(counter)?.then_some(MARK_OUTLIVES_MS))?;
             }
         }
         Ok(())
