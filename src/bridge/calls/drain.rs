@@ -17,7 +17,7 @@ use crate::bridge::operator::walk::{Cursor, Scope, query};
 /// A batch ends with the page that brings it to so many counters, or to its limit of bytes.
 const GAINS_MAX: usize = 1_000;
 
-/// That limit is one part in this many of `ephpm_kv.value_max`. Gains and carried marks can each reach twice the limit.
+/// That limit is one part in this many of `ephpm_kv.value_max`. Carried marks take two, and a page adds half to both.
 const VALUE_PARTS: usize = 4;
 
 /// It is at most one part in this many of the memory, so that a batch fits when counters are refused.
@@ -152,9 +152,8 @@ impl Host {
         let access = self.access()?;
         let bytes_max =
             (access.config.value_max as usize / VALUE_PARTS).min(access.config.memory as usize / MEMORY_PARTS);
-        let keys_max = (bytes_max / GAIN_BYTES_MAX)
-            .clamp(1, if access.store.batches_may_grow(2 * bytes_max) { PAGE_KEYS } else { TIGHT_PAGE_KEYS })
-            as u32;
+        let page_keys = if access.store.batches_may_grow(2 * bytes_max) { PAGE_KEYS } else { TIGHT_PAGE_KEYS };
+        let keys_max = (bytes_max / 2 / GAIN_BYTES_MAX).clamp(1, page_keys) as u32;
         let counters = PageQuery { keys_max, ..keys_with(prefix) };
         let (mut gains, mut bytes, mut is_partial, mut lacks_room) = (Vec::new(), 0, false, false);
         // The next batch may have to carry every mark that has no key yet.
@@ -178,6 +177,10 @@ impl Host {
             if cursor.is_none() {
                 self.expire_marks(prefix)?;
                 carried = self.expire_carried(prefix, carried)?;
+                break;
+            }
+            // Further counters need not wait a round if these marks find room.
+            if can_carry_more && bytes_to_carry > 2 * bytes_max {
                 break;
             }
         }
