@@ -61,6 +61,8 @@ pub struct Kill {
     pub origin: u64,
     pub at: u64,
     pub machine_too: bool,
+    /// No other host had to have its writes.
+    pub was_only_voter: bool,
     /// Since when lines of the host were not whole.
     pub isolated_since: u64,
 }
@@ -437,7 +439,13 @@ impl Run {
                 let origin = self.origin(place);
                 // Cut off from everybody else, it takes with it what a killed one would.
                 let isolated_since = self.plan.isolated_since(place, self.now);
-                self.kills.push(Kill { origin, at: self.now, machine_too: true, isolated_since });
+                self.kills.push(Kill {
+                    origin,
+                    at: self.now,
+                    machine_too: true,
+                    was_only_voter: false,
+                    isolated_since,
+                });
             }
             if self.snapshot_every_ms.is_some() {
                 self.hosts[place].save(true, &self.world);
@@ -553,7 +561,9 @@ impl Run {
         }
         let isolated_since = self.plan.isolated_since(place, self.now);
         let origin = machine.segment.origin();
-        self.kills.push(Kill { origin, at: self.now, machine_too, isolated_since });
+        let voters = host.process.as_ref().map(|process| process.node.peers.view().voters.names());
+        let was_only_voter = voters == Some([host.node_id.clone()].into());
+        self.kills.push(Kill { origin, at: self.now, machine_too, was_only_voter, isolated_since });
         self.bury(place, machine_too);
     }
 

@@ -160,7 +160,9 @@ impl Check<'_> {
     }
 
     fn decided_stays(&mut self, place: usize, state: Option<&State>) {
-        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives;
+        let ends_all =
+            |at: u64| self.run.kills.iter().any(|kill| kill.machine_too && kill.was_only_voter && kill.at >= at);
+        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives && !ends_all(it.called_at);
         if !has_words(state, self.history.decided.iter().filter(must_stay).map(|it| &it.word)) {
             let decided = &self.history.decided;
             self.fail(Invariant::DecidedStays, format!("the owner n{place} has {state:?} after {decided:?}"));
