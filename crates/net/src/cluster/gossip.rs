@@ -302,7 +302,7 @@ impl Supervisor {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ended = Box::pin(task.ended());
         let mut changes = task.changes().await;
-        let votes = task.votes().await;
+        let news = task.news().await;
         loop {
             tokio::select! {
                 reason = &mut ended => return GossipEnd::Died(reason),
@@ -323,7 +323,7 @@ impl Supervisor {
                     self.contact_departed(&task);
                 }
                 Ok(()) = changes.changed() => self.refresh(&task).await,
-                () = votes.notified() => self.refresh(&task).await,
+                () = news.notified() => self.refresh(&task).await,
             }
         }
     }

@@ -107,15 +107,17 @@ impl GossipTask {
         self.handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await
     }
 
-    /// Wakes when a vote arrives. [`GossipTask::changes`] waits for the next round.
-    pub async fn votes(&self) -> Arc<Notify> {
-        let votes = Arc::new(Notify::new());
+    /// Wakes when a vote, a phase or a number arrives. [`GossipTask::changes`] waits for the next round.
+    pub async fn news(&self) -> Arc<Notify> {
+        let news = Arc::new(Notify::new());
         let subscribe = |chitchat: &mut chitchat::Chitchat| {
-            let votes = votes.clone();
-            chitchat.subscribe_event(VOTE_BY_NAME, move |_| votes.notify_one()).forever();
+            for prefix in [VOTE_BY_NAME, PHASE, NUMBER] {
+                let news = news.clone();
+                chitchat.subscribe_event(prefix, move |_| news.notify_one()).forever();
+            }
         };
         self.handle.with_chitchat(subscribe).await;
-        votes
+        news
     }
 
     /// Starts an exchange with the node at `address` now.
