@@ -169,6 +169,14 @@ fn whatever_breaks_the_sums_are_exact() {
     }
 }
 
+/// A refused append was the fallback of a lost value. All members died, and only a client knew their terms.
+#[test]
+fn seeds_that_have_found_a_fault_hold() {
+    for seed in [711_561, 713_052] {
+        assert_eq!(run(seed, Injection::Nothing).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
 fn all_hold(plan: fn(&mut random::Random) -> Plan) {
     all_runs_hold(|seed, traced| Run::with(seed, plan, Injection::Nothing, traced));
 }

@@ -165,7 +165,7 @@ async fn housekeep(node: Arc<Node>) {
         round += 1;
         #[cfg(feature = "testing")]
         super::fault_injection::panic_if_asked();
-        node.router.undo_refused();
+        node.router.undo_refused(node.ownership.take_fallbacks());
         let so_far = node.segment.annex().dropped();
         if so_far != dropped && dropped_log.due() {
             let [undo, lock_watch, request_id] = std::array::from_fn(|what| so_far[what].wrapping_sub(dropped[what]));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_store::error::Refusal;
 use kv_store::placement;
-use kv_store::record::{KeyBuf, KeyState};
+use kv_store::record::{KeyBuf, KeyState, WriteId};
 use kv_store::store::Held;
 use tokio::time::Instant;
 
@@ -147,6 +147,11 @@ impl Ownership {
         }
     }
 
+    /// The writes that keys have fallen back to since the last call, each with its old and its new id.
+    pub fn take_fallbacks(&self) -> Vec<(WriteId, WriteId)> {
+        std::mem::take(&mut self.inner.lock().fallbacks)
+    }
+
     /// Declares values lost. Does nothing without quorum and lease: the other side of a partition may have the bytes.
     fn give_up(&self, missing: Missing) {
         let table = self.peers.table();
@@ -158,6 +163,10 @@ impl Ownership {
             let slot = placement::slot(key.as_key().name);
             if self.peers.table().owns(slot) && self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
                 *(if copy.is_some() { &mut older } else { &mut deleted }) += 1;
+                let written = self.store.state(key.as_key()).ok().flatten();
+                // A script may have written the key meanwhile.
+                let same = copy.zip(written).filter(|(old, new)| old.state.body == new.body);
+                self.inner.lock().fallbacks.extend(same.map(|(old, new)| (old.state.write_id(), new.write_id())));
             }
         }
         if older + deleted > 0 {

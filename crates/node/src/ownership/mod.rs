@@ -17,7 +17,7 @@ use kv_net::cluster::{Phase, View, Voters};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
-use kv_store::record::{Key, KeyState, term_after};
+use kv_store::record::{Key, KeyState, WriteId, term_after};
 use kv_store::segment::annex::SlotBits;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::Store;
@@ -99,6 +99,8 @@ struct OwnershipState {
     misplaced_since: Option<Instant>,
     /// By node id: when [`Ownership::announce_throttled`] last announced to that node.
     announced_at: BTreeMap<String, Instant>,
+    /// See [`Ownership::take_fallbacks`].
+    fallbacks: Vec<(WriteId, WriteId)>,
 }
 
 /// The members' combined replies to a claim.
@@ -142,6 +144,7 @@ impl Ownership {
             in_place: false,
             misplaced_since: None,
             announced_at: BTreeMap::new(),
+            fallbacks: Vec::new(),
         };
         Self {
             store,
@@ -458,7 +461,9 @@ impl Ownership {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
         // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
-        let clients = view.members.iter().filter(|member| contested && member.info.client && !member.is_me);
+        let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
+        let asks_clients = contested || slots.iter().any(|slot| self.peers.table().term(*slot) == 0);
+        let clients = view.members.iter().filter(|member| asks_clients && member.info.client && !member.is_me);
         for member in self.peers.consulted(view).into_iter().chain(clients) {
             let synced_to = self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
             // A joining member sends no batches, and may be waiting for this claim to give it a quorum.
@@ -479,8 +484,10 @@ impl Ownership {
             match answer {
                 Ok(Response::Claimed { term, .. }) if is_client => {
                     claims.term = claims.term.max(term);
-                    claims.answered.push(node_id);
+                    // Its copies may be the newest only if it has seen an owner.
+                    claims.answered.extend((contested || term != 0).then_some(node_id));
                 }
+                Ok(Response::NotOwner { term, .. }) if is_client => claims.term = claims.term.max(term),
                 _ if is_client => {}
                 Ok(Response::Claimed { term, released, owners }) => {
                     claims.term = claims.term.max(term);

@@ -124,9 +124,11 @@ impl Router {
         }
     }
 
-    /// Undoes the refused calls whose write has arrived since, or has been restored.
-    pub fn undo_refused(&self) {
+    /// Undoes the refused calls whose write has arrived since, or has been restored. `renamed` has the old and the new ids
+    /// of writes that were restored in place of a lost value.
+    pub fn undo_refused(&self, renamed: Vec<(WriteId, WriteId)>) {
         let mut lists = self.undos.lists.lock();
+        renamed.into_iter().for_each(|(old, new)| lists.restored.insert(old, new, 0));
         lists.refused.trim();
         self.store.segment().annex().count_dropped(Dropped::Undo, lists.refused.take_dropped());
         let refused: Vec<_> = lists.refused.newest_first().map(|(request, call)| (*request, call.clone())).collect();
