@@ -170,6 +170,8 @@ fn whatever_breaks_the_sums_are_exact() {
 }
 
 /// A refused append was the fallback of a lost value. All members died, and only a client knew their terms.
+/// With all slots, these seeds are other runs.
+#[cfg(feature = "few-slots")]
 #[test]
 fn seeds_that_have_found_a_fault_hold() {
     for seed in [711_561, 713_052] {
