@@ -421,6 +421,18 @@ fn founders_have_no_quorum_until_all_agree() {
 }
 
 #[test]
+fn a_restarted_node_waits_for_the_founders_that_it_has_proposed() {
+    let mut membership = Membership::new(me("b"), true);
+    membership.resume(set(0, "bc"));
+    membership.set_phase(Phase::Ready);
+    membership.observe(&seen([with_vote(set(0, "ab"), node("a", 2))]), 0);
+    for (now_ms, vote) in [(0, set(0, "abc")), (6_999, set(0, "abc")), (7_000, set(1, "ab"))] {
+        membership.elect(false, &|| false, now_ms);
+        assert_eq!(*membership.vote(), vote);
+    }
+}
+
+#[test]
 fn the_smaller_side_of_the_founders_waits_longer() {
     let mut membership = Membership::new(me("b"), true);
     membership.set_phase(Phase::Ready);

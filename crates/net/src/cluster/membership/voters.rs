@@ -36,7 +36,8 @@ impl Membership {
 
     /// Takes part in the agreement on the voter set. `slots_are_owned`: whether every slot has an owner in the view.
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
-        let knows_the_dead = now_ms >= *self.started_ms.get_or_insert(now_ms) + self.remember_ms;
+        let ran_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
+        let knows_the_dead = ran_ms >= self.remember_ms;
         let members: Vec<_> =
             self.members().map(|known| (known, known.peer.info.voter(), self.vote_of(known))).collect();
         let seen = members.iter().map(|(known, voter, vote)| Elector {
@@ -50,13 +51,8 @@ impl Membership {
         let others: Vec<Elector<'_>> = seen.iter().copied().chain(self.left_unseen(&seen).map(gone)).collect();
         // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
-        let staying = || self.members().filter(|known| !known.peer.phase.leaves());
-        let are_few = 2 * staying().filter(|known| !known.in_view()).count() <= staying().count();
-        let kept_ms = if are_few { FEW_FOUNDERS_KEPT_MS } else { FOUNDER_KEPT_MS };
-        let founds = |known: &&KnownNode| known.in_view() || now_ms < known.last_heard_ms + kept_ms;
-        let founders = staying().filter(founds).map(|known| known.peer.info.voter());
         let mut election = self.election.clone();
-        election.follow(me.as_ref(), &others, founders.chain(me.clone()).collect());
+        election.follow(me.as_ref(), &others, self.other_founders(ran_ms, now_ms).chain(me.clone()).collect());
         if let Some(voter) = me.as_ref().filter(|_| !self.is_resending) {
             // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
             let mut last = self.view.iter().flat_map(|view| &view.members);
@@ -70,10 +66,26 @@ impl Membership {
         self.election = election;
     }
 
+    /// The other members that this node proposes for the first set, when it has run for `ran_ms`.
+    fn other_founders(&self, ran_ms: u64, now_ms: u64) -> impl Iterator<Item = Voter> {
+        let staying = || self.members().filter(|known| !known.peer.phase.leaves());
+        let are_few = 2 * staying().filter(|known| !known.in_view()).count() <= staying().count();
+        let kept_ms = if are_few { FEW_FOUNDERS_KEPT_MS } else { FOUNDER_KEPT_MS };
+        let known = staying().filter(move |known| known.in_view() || now_ms < known.last_heard_ms + kept_ms);
+        // The previous node of this segment has proposed these, and they may have agreed.
+        let inherits = self.vote().number == 0 && ran_ms < kept_ms;
+        let inherited = self.vote().voters.iter().filter(move |voter| inherits && self.is_unknown(voter));
+        known.map(|known| known.peer.info.voter()).chain(inherited.cloned())
+    }
+
+    fn is_unknown(&self, voter: &Voter) -> bool {
+        voter.node_id != self.me.node_id && !self.known.contains_key(&voter.node_id)
+    }
+
     /// The voters that other members have seen leave, and that this node has never met. It would wait for them for ever.
     fn left_unseen<'a>(&self, seen: &[Elector<'a>]) -> impl Iterator<Item = &'a Voter> {
         let left = seen.iter().filter(|other| other.present).flat_map(|other| &other.vote.left);
-        let unknown = left.filter(|it| it.node_id != self.me.node_id && !self.known.contains_key(&it.node_id));
+        let unknown = left.filter(|voter| self.is_unknown(voter));
         unknown.map(|voter| (&voter.node_id, voter)).collect::<BTreeMap<_, _>>().into_values()
     }
 
