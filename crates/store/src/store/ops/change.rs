@@ -425,7 +425,7 @@ impl Store {
             // Other writers may take what it frees, so it frees more each time.
             let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
             let has_room = may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes);
-            if !has_room && (takes_scraps || need.is_capped) {
+            if !has_room && takes_scraps {
                 // A load reports what it has left out by itself.
                 if room != Room::Free {
                     self.inner.count_refusal(need.kind);
