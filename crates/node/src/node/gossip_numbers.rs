@@ -26,8 +26,8 @@ const MISSES: &str = "misses";
 const KEYS: &str = "keys";
 
 /// Gossip keys: the members that have just been slow, and those that keep failing. Each is a [`Named`].
-const SUSPECTS: &str = "suspects";
-pub(super) const COMPLAINS_OF: &str = "complains";
+const SUSPECTS: &str = "health.suspects";
+pub(super) const COMPLAINS_OF: &str = "health.complains";
 
 /// Gossip key: an ejected member has given up all slots whose term is below this number.
 const RELEASED: &str = "released";
