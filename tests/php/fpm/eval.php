@@ -5,6 +5,8 @@ declare(strict_types=1);
 /** Writes so many counters, a tenth as many sessions and a hundredth as many used-up limits. All end at $end. */
 function fill(int $counters, int $end): bool
 {
+    // The first call may wait for the node, which would move the end of its key.
+    ephpm_kv_exists("counter:0");
     $left = fn() => (int)round($end - microtime(true));
     for ($i = 0; $i < $counters; $i++) {
         ephpm_kv_incr_ttl("counter:$i", $i + 1, $left());
