@@ -35,5 +35,5 @@ Warning: ephpm_kv_mset(): key "large": memory is full (ephpm_kv.memory)
 Warning: ephpm_kv_set_if_eq(): key "stock": memory is full (ephpm_kv.memory)
 false false
 [null,"4"] "4" true "4" true
-3 {"batch":2,"amounts":{"v:1":1},"more":false}
+5 {"batch":2,"amounts":{"v:1":1},"more":false}
 {"batch":2,"amounts":[],"more":false}%A
