@@ -27,10 +27,9 @@ enum Kind: string
     public const TOKEN = 'held:';
 
     /** The kind of a write with the argument `$named`. */
-    public static function of(string $key, self|string|null $named, self $default): self
+    public static function of(string $key, ?string $named, self $default): self
     {
-        $kind = is_string($named) ? self::NAMED[$named] ?? null : $named;
-        return str_starts_with($key, 'session:{') ? self::Sessions : $kind ?? $default;
+        return str_starts_with($key, 'session:{') ? self::Sessions : self::NAMED[$named ?? ''] ?? $default;
     }
 
     /** The default for a `set` over a key of the kind `$old`. */

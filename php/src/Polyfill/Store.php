@@ -72,7 +72,7 @@ final class Store
         return $slept ? $this->wait($key, $last, $milliseconds - $sleep) : false;
     }
 
-    public function set(string $key, string $value, int|float|null $ttl, Kind|string|null $named): bool
+    public function set(string $key, string $value, int|float|null $ttl, ?string $named): bool
     {
         $value = self::parse($value);
         $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->find($key)[4] ?? null)));
