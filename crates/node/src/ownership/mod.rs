@@ -461,8 +461,7 @@ impl Ownership {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
         // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
-        let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
-        let asks_clients = contested || slots.iter().any(|slot| self.peers.table().term(*slot) == 0);
+        let asks_clients = contested || ranges.iter().flat_map(slots_of).any(|slot| self.peers.table().term(slot) == 0);
         let clients = view.members.iter().filter(|member| asks_clients && member.info.client && !member.is_me);
         for member in self.peers.consulted(view).into_iter().chain(clients) {
             let synced_to = self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
