@@ -31,7 +31,10 @@ fn background_processes_do_not_keep_the_node_alive() {
     host.signal(libc::SIGQUIT);
     assert!(host.wait().success());
     host.leaves_nothing();
-    assert!(!proc::alive(node));
+    // A process loses its title and its sockets before it has ended.
+    poll("the node has ended", Duration::from_secs(5), || {
+        if proc::has_ended(node) { Ok(()) } else { Err(proc::status(node, "State")) }
+    });
     assert!(sleepers.0.iter().all(|pid| proc::alive(*pid)), "they were to outlive the host");
 }
 
