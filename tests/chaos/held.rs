@@ -12,11 +12,28 @@ use crate::run::{LOOK_EVERY, sleep};
 /// How long copies may differ after the end of the load (the heal is longer ago).
 const AGREE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Hosts are asked one after the other, so what is about to end may be gone on some of them, ms.
+/// How far the expiries of two copies may differ, ms. So what is about to end may be gone on some hosts.
 const ENDING_MS: i64 = 1_000;
 
 /// Keys of which it is told how copies differ.
 const TOLD_MAX: usize = 12;
+
+/// What one host holds of a key.
+pub struct Reading {
+    /// `n`: none.
+    pub value: String,
+    /// As `ephpm_kv_pttl()` returns it.
+    pub pttl: i64,
+    /// Monotonic ns.
+    pub at: u64,
+}
+
+impl Reading {
+    /// What `ephpm_kv_pttl()` would return at a later time; 0 if the key has ended since.
+    fn pttl_at(&self, later: u64) -> i64 {
+        if self.pttl < 0 { self.pttl } else { (self.pttl - (later - self.at) as i64 / 1_000_000).max(0) }
+    }
+}
 
 /// What the hosts hold.
 #[derive(Debug, Default)]
@@ -53,7 +70,8 @@ impl Held {
             if differ.is_empty() || asked >= deadline {
                 let agreed = differ.is_empty();
                 let problems = differ.iter().take(TOLD_MAX).map(|index| {
-                    let held = dumps.iter().map(|dump| format!("{} ({} ms)", dump[*index].0, dump[*index].1));
+                    let held =
+                        dumps.iter().map(|dump| format!("{} ({} ms)", dump[*index].value, dump[*index].pttl_at(asked)));
                     format!(
                         "copies differ after {AGREE_LIMIT:?}: {}: {}",
                         keys[*index],
@@ -64,7 +82,7 @@ impl Held {
                 if differ.len() > TOLD_MAX {
                     problems.push(format!("copies differ: {} more keys", differ.len() - TOLD_MAX));
                 }
-                let all = keys.into_iter().zip(dumps[0].clone()).enumerate();
+                let all = keys.into_iter().zip(dumps[0].iter().map(|it| (it.value.clone(), it.pttl))).enumerate();
                 let finals = all.filter(|(index, _)| !differ.contains(index)).map(|(_, held)| held).collect();
                 return Self { finals, asked, agreed, problems };
             }
@@ -87,11 +105,12 @@ impl Held {
     }
 }
 
-/// Equal, or about to end.
-fn same(one: &(String, i64), other: &(String, i64)) -> bool {
-    let ending = |held: &(String, i64)| held.1 == -2 || (0..=ENDING_MS).contains(&held.1);
-    if one.0 != other.0 || (one.1 == -2) != (other.1 == -2) {
-        return ending(one) && ending(other);
+/// Equal, or about to end, at the time of the later reading.
+fn same(one: &Reading, other: &Reading) -> bool {
+    let [first, second] = [one, other].map(|it| it.pttl_at(one.at.max(other.at)));
+    let ending = |pttl: i64| pttl == -2 || (0..=ENDING_MS).contains(&pttl);
+    if one.value != other.value || (first == -2) != (second == -2) {
+        return ending(first) && ending(second);
     }
-    if one.1 < 0 || other.1 < 0 { one.1 == other.1 } else { (one.1 - other.1).abs() <= 1_000 }
+    if first < 0 || second < 0 { first == second } else { (first - second).abs() <= ENDING_MS }
 }

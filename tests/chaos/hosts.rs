@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use support::host::{Host, Spec, Value, escape, unescape};
 use support::now_ns;
 
+use crate::held::Reading;
 use crate::net::{self, Net};
 use crate::plan::Plan;
 
@@ -268,7 +269,7 @@ impl Fleet {
     }
 
     /// Value and remaining ms of each key on a host.
-    pub fn dump(&self, number: usize, keys: &[String]) -> Result<Vec<(String, i64)>, String> {
+    pub fn dump(&self, number: usize, keys: &[String]) -> Result<Vec<Reading>, String> {
         let mut slot = self.slot(number);
         let host = slot.host.as_mut().ok_or("not started")?;
         let mut command = vec!["dump".to_owned()];
@@ -276,10 +277,14 @@ impl Fleet {
         let fields: Vec<&str> = command.iter().map(String::as_str).collect();
         let answer = host.ask_within(ASK_LIMIT, &fields)?;
         let held = |text: &String| {
-            let (value, pttl) = text.rsplit_once(' ').unwrap_or((text, "-2"));
-            (value.to_owned(), pttl.parse().unwrap_or(-2))
+            let mut fields = text.rsplitn(3, ' ');
+            Some(Reading {
+                at: fields.next()?.parse().ok()?,
+                pttl: fields.next()?.parse().ok()?,
+                value: fields.next()?.to_owned(),
+            })
         };
-        Ok(answer.iter().map(held).collect())
+        answer.iter().map(|text| held(text).ok_or_else(|| format!("no reading: {text}"))).collect()
     }
 
     /// Adds 0 to a counter: its value by its owner, and whether that was degraded.

@@ -247,7 +247,7 @@ function answer(array $fields, string $host, array &$children): array
         case 'clock':
             return [hrtime(true)];
         case 'dump':
-            $held = static fn(string $key): string => shown(ephpm_kv_get($key)) . ' ' . ephpm_kv_pttl($key);
+            $held = static fn(string $key): string => shown(ephpm_kv_get($key)) . ' ' . ephpm_kv_pttl($key) . ' ' . hrtime(true);
             return array_map($held, array_map('rawurldecode', $fields));
         case 'load':
         case 'mixed':
