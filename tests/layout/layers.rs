@@ -17,7 +17,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
             &["node"],
         ],
     ),
-    ("crates/net/src", &[&["wire", "seal"], &["cluster", "dataplane"]]),
+    ("crates/net/src", &[&["buffer"], &["wire", "seal"], &["cluster", "dataplane"]]),
     (
         "crates/store/src",
         &[

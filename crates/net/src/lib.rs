@@ -3,6 +3,7 @@
 //! [`wire`] encodes messages and [`seal`] encrypts them. [`dataplane`] carries them over TCP and Unix sockets.
 //! [`cluster`] finds the other hosts by gossip, and elects the voters.
 
+mod buffer;
 pub mod cluster;
 pub mod dataplane;
 pub mod seal;

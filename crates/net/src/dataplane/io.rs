@@ -11,8 +11,8 @@ use bytes::BytesMut;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
+use crate::buffer::consume;
 use crate::seal::DecryptError;
-use crate::wire::frame::consume;
 use crate::wire::hello::HELLO_LEN_MAX;
 use crate::wire::{Frame, WireError, decode_frame};
 

@@ -8,9 +8,9 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::io::{Broken, Stream, poll_read};
+use crate::buffer::consume;
 use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake, MAGIC, OPENING_LEN, answer};
 use crate::seal::{DecryptError, Seals};
-use crate::wire::frame::consume;
 
 /// Bytes encrypted at a time. The caller sees no write progress until the whole chunk is written.
 const WRITE_CHUNK: usize = 32 << 10;

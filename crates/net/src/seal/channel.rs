@@ -7,11 +7,12 @@
 //! The initiator sends an opening and the responder an answer, both of fixed length. Records follow:
 //! `length u16 | ciphertext`. Record boundaries are independent of frame boundaries.
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{BufMut, BytesMut};
 use kv_store::config::secret::SecretKey;
 use snow::{Builder, HandshakeState, TransportState};
 
 use super::DecryptError;
+use crate::buffer::consume;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
@@ -122,12 +123,7 @@ impl Cipher {
             let opened = self.noise.read_message(&sealed[2..2 + len], &mut plain[start..]);
             plain.truncate(start + opened.as_ref().map_or(0, |len| *len));
             opened.map_err(|_| DecryptError)?;
-            // An empty buffer starts over, so that the next record finds it in the cache.
-            if sealed.len() == 2 + len {
-                sealed.clear()
-            } else {
-                sealed.advance(2 + len)
-            }
+            consume(sealed, 2 + len);
             self.opened += 1;
             if self.opened.is_multiple_of(REKEY_AFTER) {
                 self.noise.rekey_incoming();

@@ -56,11 +56,6 @@ pub fn decode_frame(buffer: &mut BytesMut, cap: usize) -> Result<Option<Frame>, 
     Ok(Some(Frame { kind, id, body: frame }))
 }
 
-/// Drops `count` bytes from the front. An empty buffer starts over, so that the next message finds it in the cache.
-pub fn consume(buffer: &mut BytesMut, count: usize) {
-    if count == buffer.len() { buffer.clear() } else { buffer.advance(count) }
-}
-
 /// Appends a frame with the sender's clock reading: the lower 32 bits, in milliseconds.
 pub fn encode_time(ms: u32, out: &mut BytesMut) {
     encode_frame(TIME, 0, out, |out| out.put_u32_le(ms));

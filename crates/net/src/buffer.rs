@@ -1,0 +1,8 @@
+//! Reuses the buffers of a connection.
+
+use bytes::{Buf, BytesMut};
+
+/// Drops `count` bytes from the front. An empty buffer starts over, so that the next message finds it in the cache.
+pub fn consume(buffer: &mut BytesMut, count: usize) {
+    if count == buffer.len() { buffer.clear() } else { buffer.advance(count) }
+}
