@@ -153,6 +153,10 @@ all)
     for name in phpt library "${others[@]/#/php-}" simulation; do
         finish "$name"
     done
+    # A reader of a long log begins at its end.
+    for name in phpt library "${others[@]/#/php-}"; do
+        grep -E -A 8 '^([a-z]+: )?(--- .*\.diff$|FAILED |[0-9]+\) )' "$logs/$name.log" | cut -c 1-300 | sed "s/^/failed in $name: /"
+    done
     ;;
 crate)
     case $2 in
