@@ -8,7 +8,7 @@ ephpm_kv.memory=4M
 <?php
 require __DIR__ . "/show.inc";
 $token = ephpm_kv_lock("held", 600);
-ephpm_kv_incr_multi(["stock" => 5] + array_fill_keys(array_map(fn($n) => "v:$n", range(1, 250)), 4));
+ephpm_kv_incr_multi(["stock" => 5] + array_fill_keys(array_map(fn($n) => "v:$n", range(1, 500)), 2));
 show(array_sum(ephpm_kv_drain("v:", 0)["amounts"]));
 for ($n = 0; @ephpm_kv_incr("filler:c$n"); $n++);
 for ($n = 0; @ephpm_kv_lock("filler:l$n", 600, holder: "job"); $n++);
@@ -35,5 +35,5 @@ Warning: ephpm_kv_mset(): key "large": memory is full (ephpm_kv.memory)
 Warning: ephpm_kv_set_if_eq(): key "stock": memory is full (ephpm_kv.memory)
 false false
 [null,"4"] "4" true "4" true
-5 {"batch":2,"amounts":{"v:1":1},"more":false}
+3 {"batch":2,"amounts":{"v:1":1},"more":false}
 {"batch":2,"amounts":[],"more":false}%A

@@ -6,26 +6,14 @@ ephpm_kv
 ephpm_kv.memory=4M
 --FILE--
 <?php
-require __DIR__ . "/show.inc";
-function drain_all(string $prefix): int
-{
-    static $batches = [];
-    $sum = 0;
-    do {
-        $drained = @ephpm_kv_drain($prefix, $batches[$prefix] ?? 0) ?: exit("the drain has failed");
-        $batches[$prefix] = $drained["batch"];
-        $sum += array_sum($drained["amounts"]);
-    } while ($drained["more"]);
-    return $sum;
-}
-$ones = fn(string $prefix, int $count) => array_fill_keys(array_map(fn($n) => "$prefix$n", range(1, $count)), 1);
-ephpm_kv_incr_multi($ones("few:", 50) + $ones("many:", 3000));
+require __DIR__ . "/drain.inc";
+ephpm_kv_incr_multi(ones("few:", 50) + ones("many:", 3000));
 for ($n = 0; @ephpm_kv_incr("filler:$n"); $n++);
 show(drain_all("few:"), ephpm_kv_degraded(), drain_all("few:"), ephpm_kv_incr("few:1", 7), drain_all("few:"), drain_all("few:"));
 
 $carried = drain_all("many:");
-show($carried > 200 && $carried < 3000, strtok(ephpm_kv_degraded_reason(), ":"), drain_all("many:"));
-ephpm_kv_incr_multi($ones("many:", 3000));
+show($carried > 400 && $carried < 3000, strtok(ephpm_kv_degraded_reason(), ":"), drain_all("many:"));
+ephpm_kv_incr_multi(ones("many:", 3000));
 show(drain_all("many:") === $carried, ephpm_kv_count_prefix("drained:"));
 
 echo "batches leave locks their room, and give none to counters\n";

@@ -7,23 +7,11 @@ ephpm_kv.memory=16M
 ephpm_kv.value_max=128K
 --FILE--
 <?php
-require __DIR__ . "/show.inc";
-function drain_all(string $prefix): int
-{
-    static $batches = [];
-    $sum = 0;
-    do {
-        $drained = @ephpm_kv_drain($prefix, $batches[$prefix] ?? 0) ?: exit("the drain has failed");
-        $batches[$prefix] = $drained["batch"];
-        $sum += array_sum($drained["amounts"]);
-    } while ($drained["more"]);
-    return $sum;
-}
-$ones = fn(string $prefix, int $count) => array_fill_keys(array_map(fn($n) => "$prefix$n", range(1, $count)), 1);
+require __DIR__ . "/drain.inc";
 $prefixes = array_map(fn($n) => str_pad("$n:", 100, "x"), range(1, 60));
-$count = fn(string $prefix) => ephpm_kv_incr_multi($ones($prefix, 230));
+$count = fn(string $prefix) => ephpm_kv_incr_multi(ones($prefix, 230));
 array_map(fn($prefix) => [$count($prefix), drain_all($prefix), drain_all($prefix)], $prefixes);
-ephpm_kv_incr_multi($restarted = $ones("a:", 2000));
+ephpm_kv_incr_multi($restarted = ones("a:", 2000));
 for ($n = 0; @ephpm_kv_incr("filler:$n"); $n++);
 
 $carried = drain_all("a:");

@@ -6,22 +6,12 @@ ephpm_kv
 ephpm_kv.memory=4M
 --FILE--
 <?php
-require __DIR__ . "/show.inc";
-function drain_all(string $prefix, int &$batch): int
-{
-    $sum = 0;
-    do {
-        ["batch" => $batch, "amounts" => $amounts, "more" => $more] = @ephpm_kv_drain($prefix, $batch) ?: exit("the drain has failed");
-        $sum += array_sum($amounts);
-    } while ($more || $amounts);
-    return $sum;
-}
-$ones = fn(string $prefix, int $count) => array_fill_keys(array_map(fn($n) => "$prefix$n", range(1, $count)), 1);
+require __DIR__ . "/drain.inc";
 foreach ([true, false] as $inUse) {
     ephpm_kv_flush_all();
-    $old = $new = 0;
-    ephpm_kv_incr_multi($counters = $ones("old:", 3000) + $ones("new:", 200));
-    drain_all("old:", $old);
+    ephpm_kv_incr_multi($counters = ones("old:", 3000) + ones("new:", 300));
+    drain_all("old:");
+    drain_all("old:");
     for ($n = 0; $n < 15_000; $n++) {
         ephpm_kv_mset(["page$n" => str_repeat("x", 300), "integer$n" => "5", "session:{s$n}" => str_repeat("x", 100)]);
         $inUse && ephpm_kv_expire("session:{s$n}", 600);
@@ -30,14 +20,14 @@ foreach ([true, false] as $inUse) {
     foreach (range(1, 3) as $round) {
         while (@ephpm_kv_incr("filler:" . $n++));
         ephpm_kv_incr_multi($counters);
-        show(drain_all("old:", $old), drain_all("new:", $new));
+        show(drain_all("old:"), drain_all("new:"));
     }
 }
 ?>
 --EXPECTF--
-3000 400
-3000 200
-3000 200
-3000 400
-3000 200
-3000 200%A
+3000 600
+3000 300
+3000 300
+3000 600
+3000 300
+3000 300%A

@@ -126,22 +126,22 @@ fn a_large_batch_survives_its_owner() {
 #[test]
 fn counters_that_fill_the_memory_before_a_commit_stop_no_drain() {
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("memory".into(), "4M".into()));
-    let count = "for ($i = 0; $i < 200; $i++) ephpm_kv_incr(\"views:$i\");";
+    let count = "for ($i = 0; $i < 300; $i++) ephpm_kv_incr(\"views:$i\");";
     let sum = |committed| format!("array_sum(ephpm_kv_drain('views:', {committed})['amounts'])");
     cluster.hosts[0].run(count);
-    assert_eq!(cluster.hosts[0].eval(&sum(0)), "200");
+    assert_eq!(cluster.hosts[0].eval(&sum(0)), "300");
     cluster.hosts[0].run(
         "for ($i = $refused = 0; $refused < 100; $i++) $refused += (int)!@ephpm_kv_incr(str_pad(\"filler:$i\", 300));",
     );
     for committed in 1..=3 {
         cluster.hosts[0].run(count);
-        assert_eq!(cluster.hosts[committed % 3].eval(&sum(committed)), "200");
+        assert_eq!(cluster.hosts[committed % 3].eval(&sum(committed)), "300");
     }
     assert_eq!(cluster.hosts[0].eval("ephpm_kv_count_prefix('drained:')"), "0", "the batch carries the marks");
     let owner = cluster.hosts[0].owner("drain:views:");
     let at = cluster.hosts.iter().position(|host| host.spec.name == owner).expect("an owner");
     let total = "array_sum(ephpm_kv_mget(ephpm_kv_keys('views:*')))";
-    cluster.hosts.iter_mut().for_each(|host| host.becomes(total, "800"));
+    cluster.hosts.iter_mut().for_each(|host| host.becomes(total, "1200"));
     cluster.hosts.remove(at).kill();
     cluster.hosts[0].becomes(
         "[ephpm_kv_drain('views:', 4), ephpm_kv_degraded()]",

@@ -23,6 +23,9 @@ const VALUE_PARTS: usize = 4;
 /// It is at most one part in this many of the memory, so that a batch fits when counters are refused.
 const MEMORY_PARTS: usize = 256;
 
+/// Carried marks take at most one part in this many of the memory, when they have all grown. New ones take a quarter of that.
+const CARRIED_PARTS: usize = 64;
+
 /// Most keys of a page.
 const PAGE_KEYS: usize = 200;
 
@@ -150,8 +153,9 @@ impl Host {
         mut carried: Marks,
     ) -> Result<(Batch, bool), DrainError> {
         let access = self.access()?;
-        let bytes_max =
-            (access.config.value_max as usize / VALUE_PARTS).min(access.config.memory as usize / MEMORY_PARTS);
+        let (value_part, memory) = (access.config.value_max as usize / VALUE_PARTS, access.config.memory as usize);
+        let (bytes_max, carried_max) =
+            (value_part.min(memory / MEMORY_PARTS), (2 * value_part).min(memory / CARRIED_PARTS));
         let page_keys = if access.store.batches_may_grow(2 * bytes_max) { PAGE_KEYS } else { TIGHT_PAGE_KEYS };
         let keys_max = (bytes_max / 2 / GAIN_BYTES_MAX).clamp(1, page_keys) as u32;
         let counters = PageQuery { keys_max, ..keys_with(prefix) };
@@ -161,7 +165,7 @@ impl Host {
         while gains.len() < GAINS_MAX && bytes <= bytes_max && (bytes == 0 || access.store.batches_may_grow(bytes)) {
             let (found, next) = access.next_page(&counters, cursor, Scope::Owners)?;
             is_partial |= self.degraded();
-            let can_carry_more = bytes_to_carry <= 2 * bytes_max && access.store.batches_may_grow(bytes);
+            let can_carry_more = bytes_to_carry <= carried_max && access.store.batches_may_grow(bytes);
             let names = found.iter().map(|found| &found.name[..]);
             for (gain, has_mark) in self.gains_of(prefix, names, committed, &carried)? {
                 if !has_mark && !can_carry_more {
@@ -180,7 +184,7 @@ impl Host {
                 break;
             }
             // Further counters need not wait a round if these marks find room.
-            if can_carry_more && bytes_to_carry > 2 * bytes_max {
+            if can_carry_more && bytes_to_carry > carried_max {
                 break;
             }
         }
