@@ -463,8 +463,11 @@ impl Table {
     /// The term in which this host's node owns `slot`; `None`: it does not own the slot, or has frozen it.
     #[inline]
     pub fn own_term(&self, slot: u16) -> Option<u64> {
-        let (owner, term) = self.ownership(slot);
-        self.is_self(owner).then_some(term)
+        // Every increment of an own key asks twice, so the words are compared without decoding them.
+        let (word, own) = (&self.owners[slot as usize], Owner::Member(self.self_index()?).encode());
+        let term = (word.load(Ordering::SeqCst) == own).then(|| self.term(slot))?;
+        std::sync::atomic::fence(Ordering::Acquire);
+        (word.load(Ordering::SeqCst) == own).then_some(term)
     }
 
     /// Whether this host's node owns `slot` and has not frozen it.
