@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use support::cluster::Cluster;
+use support::cluster::{Cluster, specs};
+use support::cut::{self, Cut};
 use support::host::Host;
 use support::{now_ns, poll};
 
@@ -10,7 +11,10 @@ const REMOTE: &str = r#"ephpm_kv_ops_total{op="ratelimit",path="remote"}"#;
 
 /// Starts hosts, and waits until each has an allowance of every owner.
 fn granted(hosts: usize) -> Cluster {
-    let mut cluster = Cluster::new(hosts);
+    with_grants(Cluster::new(hosts))
+}
+
+fn with_grants(mut cluster: Cluster) -> Cluster {
     for host in &mut cluster.hosts {
         poll("first hits without a call", Duration::from_secs(30), || {
             let before = host.metric(REMOTE);
@@ -113,4 +117,63 @@ fn a_reset_ends_the_hits_that_other_hosts_have_not_reported() {
         cluster.hosts.iter_mut().for_each(|host| assert_eq!(host.run(&hit(1)), "1"));
         assert_eq!(cluster.hosts[0].run(&format!("ephpm_ratelimit_reset('{key}'); {}", hit(90))), "1", "{key}");
     }
+}
+
+/// Three hosts use half of each limit. Then comes `fault`, and each host goes on until it is refused. Returns the most hits
+/// that a key of host0 and one of host2 have allowed.
+fn allowed_across<T>(fault: impl FnOnce(&mut Cluster) -> T) -> [u64; 2] {
+    const LIMIT: u64 = 90;
+    let mut cluster = with_grants(cut::cluster(&[]));
+    let keys = ["host0", "host2"].map(|owner| cluster.keys_owned_by(owner, "client", 10)).concat();
+    let hits = |rounds: u64| {
+        format!(
+            "$open = {keys:?}; $all = $exact = array_fill(0, 20, 0);
+            for ($round = 0; $open && $round < {rounds}; $round++) {{ usleep(8000); foreach ($open as $i => $key) {{
+                $said = ephpm_ratelimit($key, {LIMIT}, 3600, 1, 'allowance');
+                if ($said['allowed']) {{ $all[$i]++; $exact[$i] += (int)!$said['degraded']; }} else {{ unset($open[$i]); }}
+            }} }}
+            echo implode(' ', [...$all, ...$exact]);"
+        )
+    };
+    let before = sums(&mut cluster, &hits(LIMIT / 6));
+    let _fault = fault(&mut cluster);
+    let allowed: Vec<u64> = sums(&mut cluster, &hits(2 * LIMIT)).iter().zip(before).map(|(a, b)| a + b).collect();
+    let (all, exact) = allowed.split_at(20);
+    println!("allowed {all:?}, not degraded {exact:?}");
+    assert!(exact[..10].iter().all(|hits| *hits <= LIMIT), "over the limit of a living owner");
+    assert!(all.iter().all(|hits| *hits >= LIMIT), "refused with room left");
+    [&all[..10], &all[10..]].map(|hits| *hits.iter().max().expect("keys"))
+}
+
+/// Waits until host0 and host1 own all keys.
+fn await_takeover(cluster: &mut Cluster) {
+    let owners =
+        "[ephpm_kv_info()['reason'], count(array_filter(array_column(ephpm_kv_info()['members'], 'owner_slots')))]";
+    cluster.hosts[..2].iter_mut().for_each(|host| host.becomes(owners, r#"["",2]"#));
+}
+
+#[test]
+fn a_killed_host_adds_at_most_its_allowance_in_namespaces() {
+    let [of_living, _] = allowed_across(|cluster| {
+        cluster.hosts.remove(2).kill();
+        await_takeover(cluster);
+    });
+    assert!(of_living <= 90 + 3);
+}
+
+#[test]
+fn each_side_of_a_cut_allows_at_most_the_limit_in_namespaces() {
+    let allowed = allowed_across(|cluster| (Cut::off(&cluster.hosts[2]), await_takeover(cluster)));
+    assert!(allowed.iter().all(|hits| *hits <= 2 * 90));
+}
+
+#[test]
+fn a_host_that_joins_adds_no_hit_in_namespaces() {
+    let allowed = allowed_across(|cluster| {
+        let mut spec = specs(4, cluster.path()).remove(3);
+        spec.ini.insert("join".into(), cluster.hosts[0].spec.ini["join"].clone());
+        cluster.hosts.push(Host::start(&spec));
+        cluster.wait_ready();
+    });
+    assert_eq!(allowed, [90, 90]);
 }
