@@ -117,6 +117,25 @@ fn an_operator_can_go_on_without_the_missing_hosts() {
     have_everything(&hosts, 5);
 }
 
+/// The host that stopped last is its own quorum. The one in the middle is only just ahead of the first.
+#[test]
+fn hosts_that_stopped_later_bring_their_keys_after_the_first_has_gone_on() {
+    let write_and_stop = |(at, host): (usize, Fpm)| {
+        for_each_key(&host, &format!("ephpm_kv_set(\"new:{at}:$i\", str_repeat('x', 900))"));
+        count(&host);
+        delete(&host);
+        host.terminate()
+    };
+    let stopped: Vec<_> =
+        cluster(|plan| plan.set("failover_after", "5")).into_iter().enumerate().map(write_and_stop).collect();
+    let mut hosts = Vec::new();
+    for host in stopped {
+        hosts.push(host.start());
+        have_everything(&hosts, 3 + hosts.len() as u64);
+        becomes(&hosts[0].client(0), "ephpm_kv_count_prefix('new:')", &(50 * hosts.len()).to_string());
+    }
+}
+
 /// A StatefulSet starts each pod only when the one before it is ready.
 #[test]
 fn with_failover_after_hosts_start_one_by_one_without_a_person() {

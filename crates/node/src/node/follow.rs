@@ -102,7 +102,7 @@ impl Follower {
         }
         let (seen, gossip_state) = (view.clone(), self.gossip_state.clone());
         let others = reports(&gossip_state, &seen);
-        if wake::decide(&self.node, self.gossip.as_ref(), &seen, &others).await {
+        if wake::decide(&self.node, self.gossip.as_ref(), &seen, &others, self.is_searching(&seen)).await {
             view = self.start_over();
         }
         self.recorder.tick(&self.node, self.gossip.as_ref(), &view, &others).await;
@@ -159,6 +159,19 @@ impl Follower {
 
     fn rounds_ms(&self, rounds: u64) -> u64 {
         rounds * self.node.config.gossip_interval_ms
+    }
+
+    /// Whether gossip may still bring a running cluster into the view. It has as long as a founder with a snapshot gives it.
+    fn is_searching(&self, view: &View) -> bool {
+        let founder = Founder { knows_the_others: true, has_name: false };
+        ready_others(view).next().is_none()
+            && (joining::is_alone(view) || joining::is_greeted(&self.gossip_state))
+            && !self.is_settled(view, founder)
+    }
+
+    /// Whether the members have been the same for long enough.
+    fn is_settled(&self, view: &View, founder: Founder) -> bool {
+        self.now - self.settled_since >= self.rounds_ms(joining::rounds_to_settle(view, &self.gossip_state, founder))
     }
 
     /// Returns whether the node is in quarantine, or has just left it.
@@ -317,9 +330,8 @@ impl Follower {
         }
         let knows_the_others = has_set || wake == WakeState::Kept || node.config.two_host_failover;
         let founder = Founder { knows_the_others, has_name: has_name(&node.config.join) };
-        let settle_ms = self.rounds_ms(joining::rounds_to_settle(view, &self.gossip_state, founder));
         let is_barred = view.refused.is_some() || self.isolation.is_quarantined() || self.ejection.is_ejected();
-        let is_settled = view.joined && self.now - self.settled_since >= settle_ms;
+        let is_settled = view.joined && self.is_settled(view, founder);
         if is_barred || !let_in || !is_settled || lacks_keys || !wake::finish(node, others).await {
             return false;
         }

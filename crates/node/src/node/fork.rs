@@ -77,7 +77,10 @@ pub(super) async fn begin(node: &Node, me: &Report<'_>, resumer: &Report<'_>) {
     // After a crash, snapshots differ by up to their interval. That is not worth the return of keys that the cluster has
     // deleted since, and whose tombstones are gone.
     let is_restored = is_far && (position.orderly.load(Relaxed) != 0 || ahead_ms > me.tombstones_ms);
-    let adds = is_restored || !resumer.is_ahead_of(theirs.from);
+    // Cluster time jumps when voters are forgotten. Then only the stamps say how long the cluster has run.
+    let has_tombstones =
+        !resumer.is_ahead_of(theirs.from) || node.stamp().saturating_sub(theirs.at) >> 16 < resumer.tombstones_ms;
+    let adds = is_restored || has_tombstones;
     let deletes = is_far && node.lineage().get().is_complete && me.identity.is_same(resumer.identity);
     node.lineage().set_fork(Fork {
         since: theirs.leased_at,

@@ -32,22 +32,29 @@ pub(super) fn rounds_to_settle(view: &View, gossip_state: &GossipState, founder:
     if view.me().info.client || ready_others(view).next().is_some() {
         return SETTLE_ROUNDS;
     }
-    // Gossip needs a few rounds to report a node live after its first message.
-    let is_greeted = gossip_state.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready);
-    let is_alone = members(view).all(|member| member.is_me);
     if !founder.knows_the_others && gossip_state.seeds_heard == SeedsHeard::Few {
         FEW_SEEDS_ROUNDS
     } else if !founder.knows_the_others
-        && (founder.has_name && is_alone || gossip_state.seeds_heard == SeedsHeard::Half)
+        && (founder.has_name && is_alone(view) || gossip_state.seeds_heard == SeedsHeard::Half)
     {
         UNSEEN_CLUSTER_ROUNDS
-    } else if gossip_state.seeds_silent || is_greeted {
+    } else if gossip_state.seeds_silent || is_greeted(gossip_state) {
         SILENT_SEED_ROUNDS
     } else if gossip_state.seeds_are_me {
         2 * SETTLE_ROUNDS
     } else {
         SETTLE_ROUNDS
     }
+}
+
+/// Whether gossip knows of a ready member. It needs a few rounds to report a node live after its first message.
+pub(super) fn is_greeted(gossip_state: &GossipState) -> bool {
+    gossip_state.peers.iter().any(|seen| !seen.info.client && seen.phase == Phase::Ready)
+}
+
+/// Whether the view has no other member.
+pub(super) fn is_alone(view: &View) -> bool {
+    members(view).all(|member| member.is_me)
 }
 
 /// Whether this node may join. A new member does not join the smaller side of a partition. Nor does it go on from a

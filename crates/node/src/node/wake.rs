@@ -32,8 +32,14 @@ pub(super) enum WaitsFor {
 }
 
 /// Keeps or drops the copies, as soon as the reports allow. Runs before the node connects to new members of `view`.
-/// Returns whether the view has changed.
-pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) -> bool {
+/// `is_searching`: gossip may still bring a running cluster. Returns whether the view has changed.
+pub(super) async fn decide(
+    node: &Arc<Node>,
+    gossip: &dyn GossipHandle,
+    view: &View,
+    others: &[Report<'_>],
+    is_searching: bool,
+) -> bool {
     let (position, table) = (node.position(), node.segment.table());
     if position.wake() != WakeState::Awake {
         rename_voters(node, view);
@@ -83,6 +89,8 @@ pub(super) async fn decide(node: &Arc<Node>, gossip: &dyn GossipHandle, view: &V
             position.set_wake(WakeState::Waiting);
             node.replicator.close();
         }
+        // Only a waiting host can merge its snapshot into a cluster that has gone on without it.
+        WakeState::Waiting if is_searching => {}
         WakeState::Waiting => {
             lineage::resume(node, &rivals, !followers.is_empty());
             position.set_wake(WakeState::Kept);
