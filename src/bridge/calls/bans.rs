@@ -12,6 +12,7 @@ use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{Key, State};
+use kv_store::segment::table::NodeState;
 use kv_store::store::{Ttl, Value, text_of};
 
 use super::thread_stats;
@@ -89,7 +90,7 @@ impl Host {
         let (access, key) = (self.current().ok()?, Key { namespace, name: INDEX_KEY });
         // A server on the command line finds its segment and starts its node only at a use.
         let access = if access.sapi.is_cli() { self.access().ok()? } else { access };
-        if access.has_copy_of(key) {
+        if access.trusts_copy_of(key) {
             let decode = |value: Value<'_>| if let Value::Bytes(bytes) = value { Index::decode(&bytes) } else { None };
             return access.store.read(key, decode).ok()??;
         }
@@ -157,8 +158,12 @@ impl Host {
 }
 
 impl SegmentAccess {
-    fn has_copy_of(&self, key: Key<'_>) -> bool {
-        self.segment.table().is_complete() || matches!(self.route_read(key), ReadRoute::Here { .. })
+    /// A joining host goes by the copies that it has. Otherwise a request without any call would get a degraded answer.
+    fn trusts_copy_of(&self, key: Key<'_>) -> bool {
+        let table = self.segment.table();
+        table.is_complete()
+            || table.state() == NodeState::Joining
+            || matches!(self.route_read(key), ReadRoute::Here { .. })
     }
 
     /// Reads at the owner, and leaves the script's degraded flag as it is.
@@ -169,7 +174,7 @@ impl SegmentAccess {
     }
 
     fn ban_left_ms(&self, key: Key<'_>) -> Option<u64> {
-        if self.has_copy_of(key) {
+        if self.trusts_copy_of(key) {
             return if let Ok(Ttl::Ms(left_ms)) = self.store.ttl(key) { Some(left_ms) } else { None };
         }
         match self.store.denied(key, &NO_RULE, Hit::LOOK) {
