@@ -58,6 +58,8 @@ check 'Debian: the package is installed' as_documented debian 'Debian 12' 1
 check 'Debian: it counts' counts debian
 check 'Debian: the package is purged' as_documented debian 'Debian 12' 2
 check 'Debian: nothing is left' nothing_is_left debian
+# Its php-fpm still has the module, and would keep the host socket from a later machine: they share one network.
+on debian invoke-rc.d php8.2-fpm stop >/dev/null
 
 machine source "$source"
 on source apt-get -qq update
