@@ -20,14 +20,14 @@ foreach ([true, false] as $inUse) {
     foreach (range(1, 3) as $round) {
         while (@ephpm_kv_incr("filler:" . $n++));
         ephpm_kv_incr_multi($counters);
-        show(drain_all("old:"), drain_all("new:"));
+        show(drain_all("old:"), drain_all("old:"), drain_all("new:"), drain_all("new:"));
     }
 }
 ?>
 --EXPECTF--
-3000 600
-3000 300
-3000 300
-3000 600
-3000 300
-3000 300%A
+3000 0 600 0
+3000 0 300 0
+3000 0 300 0
+3000 0 600 0
+3000 0 300 0
+3000 0 300 0%A
