@@ -119,7 +119,13 @@ impl PeerHandler {
                 Answer::Now(Response::Done)
             }
             Request::LockWanted(key, value) => {
-                Answer::Now(if node.router.is_orphan(&key, &value) { Response::Voided } else { Response::Done })
+                // A closing node passes no release on, so its requests can no longer give their sessions up.
+                let has_ended = node.closing.load(Ordering::Relaxed) && key.as_key().is_session_lock();
+                Answer::Now(if has_ended || node.router.is_orphan(&key, &value) {
+                    Response::Voided
+                } else {
+                    Response::Done
+                })
             }
             Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
                 Answer::Now(Response::Error("not a request of a peer".to_string()))

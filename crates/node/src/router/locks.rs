@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_net::cluster::Phase;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::metrics::Dropped;
 use kv_store::placement;
@@ -226,15 +227,34 @@ impl Router {
         if member.is_me {
             return self.is_orphan(&lock.key, &lock.value);
         }
-        // Ask twice, because this node itself may have been paused.
+        let has_ended = || {
+            let view = self.peers.view();
+            view.member(&member.info.node_id)
+                .is_some_and(|it| it.phase == Phase::Gone && it.info.origin == member.info.origin)
+        };
+        let ended = async {
+            while !has_ended() {
+                self.peers.changed.notified().await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            () = ended, if lock.key.as_key().is_session_lock() => None,
+            answer = self.ask_holder(&member.info.node_id, lock) => answer,
+        };
+        answer.map_or(lock.key.as_key().is_session_lock(), |answer| answer == Response::Voided)
+    }
+
+    /// Asks twice, because this node itself may have been paused. `None`: the holder's node is silent.
+    async fn ask_holder(&self, node_id: &str, lock: &WatchedLock) -> Option<Response> {
         for timeout in [SILENCE_MAX, 2 * self.call_timeout] {
             let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
-            match self.peers.ask(&member.info.node_id, wanted, timeout).await {
-                Ok(answer) => return answer == Response::Voided,
+            match self.peers.ask(node_id, wanted, timeout).await {
+                Ok(answer) => return Some(answer),
                 Err(_) => tokio::time::sleep_until(until).await,
             }
         }
-        lock.key.as_key().is_session_lock()
+        None
     }
 
     /// Whether this lock names a process of this host that does not hold it. A session lock from before this node's

@@ -10,6 +10,7 @@ use super::super::history::Ret;
 use super::*;
 
 mod direct;
+mod sessions;
 
 /// Three hosts, and places for three more. The run has one key, and no calls but those of the scene.
 struct Deploy {
