@@ -51,6 +51,8 @@ pub struct Verdict {
     pub broken: usize,
     /// A quorum was gone for good, and an operator has had the others forget it.
     pub has_lost_quorum: bool,
+    /// All machines of the cluster were killed, so another cluster began.
+    pub is_wiped: bool,
     /// The copies agreed later than [`super::run::AGREE_WITHIN_MS`].
     pub is_late: bool,
     /// Times that two nodes counted as owners of one key at once.

@@ -23,6 +23,7 @@ use kv_store::config::Config;
 use kv_store::record::{KeyBuf, RequestId};
 use kv_store::segment::Segment;
 use kv_store::segment::table::NodeState;
+use kv_store::segment::table::SLOTS;
 use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
@@ -238,6 +239,12 @@ impl Host {
             left_at: None,
             runtime,
         });
+    }
+
+    /// Whether it has a snapshot, or a segment that has heard of any owner.
+    pub fn knows_cluster(&self) -> bool {
+        let has_term = |machine: &Machine| (0..SLOTS as u16).any(|slot| machine.segment.table().term(slot) != 0);
+        self.disk.is_some() || self.machine.as_ref().is_some_and(has_term)
     }
 
     /// Ends the node at once, and the machine with it if wanted.

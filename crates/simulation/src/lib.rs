@@ -93,6 +93,7 @@ struct Sums {
     forks: u64,
     forked_runs: u64,
     lost_quorum: u64,
+    wiped: u64,
     late: u64,
     visits: u64,
     visits_judged: u64,
@@ -112,11 +113,13 @@ impl Sums {
         self.forked_runs += u64::from(verdict.forks != 0);
         self.late += u64::from(verdict.is_late);
         self.lost_quorum += u64::from(verdict.has_lost_quorum);
+        self.wiped += u64::from(verdict.is_wiped);
         verdict.judged.iter().for_each(|check| *self.judged.entry(*check).or_default() += 1);
     }
 
     fn assert_most_heal_in_time(&self) {
         assert!(self.lost_quorum <= self.runs / 200, "too many runs needed an operator: {self:?}");
+        assert!(self.wiped <= self.runs / 200, "too many runs lost all their machines: {self:?}");
         assert!(self.late <= self.runs / 200, "the copies of {} of {} runs agreed late", self.late, self.runs);
     }
 

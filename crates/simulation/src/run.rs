@@ -78,6 +78,8 @@ pub struct Run {
     /// What was lost and itemised on machines that are gone, by reason.
     pub lost_before: [u64; 3],
     has_lost_quorum: bool,
+    /// When the last machine was killed that had been in the cluster. No host can know what was before.
+    pub wiped_at: Option<u64>,
     threads: Vec<Thread>,
     world: World,
     gossips: Gossips,
@@ -164,6 +166,7 @@ impl Run {
             kills: Vec::new(),
             lost_before: [0; 3],
             has_lost_quorum: false,
+            wiped_at: None,
             threads,
             world: World { network, config, injection, log },
             gossips,
@@ -190,6 +193,7 @@ impl Run {
         let mut verdict = self.play_and_judge();
         verdict.broken = self.watcher.broken.0.len();
         verdict.has_lost_quorum = self.has_lost_quorum;
+        verdict.is_wiped = self.wiped_at.is_some();
         verdict.violations.splice(..0, self.watcher.broken.0.values().cloned());
         (self, verdict)
     }
@@ -564,7 +568,11 @@ impl Run {
         let voters = host.process.as_ref().map(|process| process.node.peers.view().voters.names());
         let was_only_voter = voters == Some([host.node_id.clone()].into());
         self.kills.push(Kill { origin, at: self.now, machine_too, was_only_voter, isolated_since });
+        let knew_cluster = self.hosts[place].knows_cluster();
         self.bury(place, machine_too);
+        if knew_cluster && !self.hosts.iter().any(Host::knows_cluster) {
+            self.wiped_at = Some(self.now);
+        }
     }
 
     fn start(&mut self, place: HostIndex) {

@@ -30,7 +30,8 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<Strin
     for pair in visitor.visits.windows(2) {
         let (before, visit) = (&pair[0], &pair[1]);
         let (Some(wrote), Some((_, read))) = (before.wrote, visit.opened) else { continue };
-        if is_isolated(run, before) || is_isolated(run, visit) {
+        let is_wiped = run.wiped_at.is_some_and(|at| (before.at..=visit.at).contains(&at));
+        if is_wiped || is_isolated(run, before) || is_isolated(run, visit) {
             continue;
         }
         // A client has no bytes of a large session. It cannot open one while all members are down.

@@ -35,6 +35,9 @@ pub struct Slots {
 
 impl Slots {
     pub fn check(&mut self, run: &Run, broken: &mut Broken) -> Vec<Moved> {
+        if run.wiped_at == Some(run.now()) {
+            self.last.clear();
+        }
         self.now.resize(run.workload.keys.len(), None);
         self.last.resize(run.workload.keys.len(), None);
         self.leases.resize(run.hosts.len(), 0);
