@@ -19,6 +19,7 @@ const ENDING_MS: i64 = 1_000;
 const TOLD_MAX: usize = 12;
 
 /// What one host holds of a key.
+#[derive(Clone, Debug)]
 pub struct Reading {
     /// `n`: none.
     pub value: String,
@@ -38,8 +39,8 @@ impl Reading {
 /// What the hosts hold.
 #[derive(Debug, Default)]
 pub struct Held {
-    /// Value and remaining ms of each key where the copies agree; `n`: none.
-    pub finals: BTreeMap<String, (String, i64)>,
+    /// The first host's reading of each key whose copies agree.
+    pub finals: BTreeMap<String, Reading>,
     /// When the hosts were asked for the last time, monotonic ns.
     pub asked: u64,
     /// Whether all copies agreed then.
@@ -82,7 +83,7 @@ impl Held {
                 if differ.len() > TOLD_MAX {
                     problems.push(format!("copies differ: {} more keys", differ.len() - TOLD_MAX));
                 }
-                let all = keys.into_iter().zip(dumps[0].iter().map(|it| (it.value.clone(), it.pttl))).enumerate();
+                let all = keys.into_iter().zip(dumps[0].iter().cloned()).enumerate();
                 let finals = all.filter(|(index, _)| !differ.contains(index)).map(|(_, held)| held).collect();
                 return Self { finals, asked, agreed, problems };
             }
@@ -92,7 +93,7 @@ impl Held {
 
     /// Every host must hold the lease again, with the value that all copies have.
     pub fn holds_lease(&mut self, fleet: &Fleet, hosts: usize) {
-        for (key, (value, _)) in self.finals.iter().filter(|(key, _)| key.starts_with("c:")) {
+        for (key, Reading { value, .. }) in self.finals.iter().filter(|(key, _)| key.starts_with("c:")) {
             for host in 0..hosts {
                 match fleet.add_nothing(host, key) {
                     Ok((Some(found), false)) if format!("s{found}") == *value => {}

@@ -205,8 +205,8 @@ pub fn remaining_time(run: &Run) -> Finding {
     for event in run.record.events.iter().filter(|event| event.op == "pttl") {
         finding.check(event.out.int().is_some_and(right), || line(run, event));
     }
-    for (key, (_, left)) in run.held.finals.iter().filter(|(key, _)| key.starts_with("t:")) {
-        finding.check(right(*left), || format!("{key} has {left} ms left at the end"));
+    for (key, held) in run.held.finals.iter().filter(|(key, _)| key.starts_with("t:")) {
+        finding.check(right(held.pttl), || format!("{key} has {} ms left at the end", held.pttl));
     }
     finding
 }

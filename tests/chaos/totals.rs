@@ -39,7 +39,7 @@ pub fn accounts(run: &Run) -> BTreeMap<String, Option<Account>> {
         if increments.is_empty() && run.record.open_sum(key) == 0 {
             continue;
         }
-        let value = run.held.finals.get(key).and_then(|(value, _)| value.strip_prefix('s')?.parse::<i128>().ok());
+        let value = run.held.finals.get(key).and_then(|held| held.value.strip_prefix('s')?.parse::<i128>().ok());
         let account = value.map(|value| {
             let sum = |degraded: bool| -> i128 {
                 let counted = increments.iter().filter(|event| event.degraded == degraded && event.out.int().is_some());

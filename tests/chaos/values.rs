@@ -1,6 +1,7 @@
 //! Checks values: reads see writes, deleted keys stay deleted, and conditional operations have one winner.
 
 use crate::checker::{Finding, SETTLE, Troubles, line};
+use crate::held::Reading;
 use crate::record::{Event, Out};
 use crate::run::{Run, Span};
 
@@ -83,7 +84,7 @@ impl Known {
 fn own_values(run: &Run, troubles: &Troubles) -> Finding {
     let mut finding = Finding::new(7, "own values");
     let (mut kept, mut yielded) = (0, 0);
-    let until = run.held.asked;
+
     for (key, events) in run.record.by_key("b:") {
         let mut known = Known::default();
         let mut written: Vec<&str> = Vec::new();
@@ -110,12 +111,12 @@ fn own_values(run: &Run, troubles: &Troubles) -> Finding {
         if run.record.open.iter().any(|open| open.key == key && open.op != "get") {
             continue;
         }
-        let Some((held, left)) = run.held.finals.get(key) else { continue };
+        let Some(Reading { value: held, pttl: left, at }) = run.held.finals.get(key) else { continue };
         let found = held.strip_prefix('s').map(support::host::unescape);
         finding.check(found.as_deref().is_none_or(|found| written.contains(&found)), || {
             format!("{key} holds {found:?}, which nobody wrote")
         });
-        let right = known.allows(found.as_deref(), until) && known.fits(*left, found.is_some(), until);
+        let right = known.allows(found.as_deref(), *at) && known.fits(*left, found.is_some(), *at);
         if known.certain {
             finding.check(right, || {
                 let last =
@@ -202,7 +203,7 @@ fn versions(run: &Run) -> Finding {
         // A step that got no answer in time may have been made.
         let open = run.record.open.iter().filter(|open| open.key == key && open.op == "cas").count();
         let maybe = steps.iter().filter(|event| event.degraded && event.out == Out::Bool(false)).count() + open;
-        let held = run.held.finals.get(key).and_then(|(value, _)| value.strip_prefix("sv")?.parse::<usize>().ok());
+        let held = run.held.finals.get(key).and_then(|held| held.value.strip_prefix("sv")?.parse::<usize>().ok());
         finding.check(held.unwrap_or(0) >= made.len() && held.unwrap_or(0) <= made.len() + maybe, || {
             format!("{key}: {} steps made and {maybe} perhaps, but it is {held:?}", made.len())
         });
@@ -214,7 +215,7 @@ fn versions(run: &Run) -> Finding {
 fn lists(run: &Run) -> Finding {
     let mut finding = Finding::new(7, "lists");
     for (key, events) in run.record.by_key("a:") {
-        let Some((held, _)) = run.held.finals.get(key) else { continue };
+        let Some(Reading { value: held, .. }) = run.held.finals.get(key) else { continue };
         let held = support::host::unescape(held.strip_prefix('s').unwrap_or_default());
         let mut words: std::collections::HashMap<&str, usize> = std::collections::HashMap::new();
         for word in held.split_inclusive(';') {
@@ -240,7 +241,7 @@ fn refusals(run: &Run, troubles: &Troubles) -> Finding {
     let (mut refused, mut excused) = (0, 0);
     let calm = troubles.stretches(run);
     for event in run.record.events.iter().filter(|event| event.key.starts_with("o:")) {
-        let Some((held, _)) = run.held.finals.get(&event.key) else { continue };
+        let Some(Reading { value: held, .. }) = run.held.finals.get(&event.key) else { continue };
         if event.out != Out::Bool(false) {
             finding.check(held == "sonce", || format!("confirmed, but it holds {held}: {}", line(run, event)));
             continue;
