@@ -263,3 +263,16 @@ fn an_expired_write_keeps_an_older_counter_out_before_it_is_swept() {
     assert_eq!(store.apply_copy(&copy(&other), true), Applied::Stale);
     assert!(copy(&store).state.is_tombstone());
 }
+
+#[test]
+fn an_expired_share_that_awaits_its_handoff_keeps_a_deleted_counter_out() {
+    let ((store, hand), (other, _)) = (owner(), host());
+    other.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
+    store.incr(KEY, 381, None, OWNER).unwrap();
+    let deleted = copy(&store);
+    store.del(KEY, OWNER).unwrap();
+    store.incr(KEY, 1, Some(300), WriteRole::Degraded).unwrap();
+    hand.fetch_add(400, Ordering::Relaxed);
+    assert_eq!([copy(&other), deleted].map(|copy| store.apply_copy(&copy, true)), [Applied::Stale; 2]);
+    assert!(copy(&store).state.is_tombstone());
+}

@@ -29,7 +29,7 @@ use crate::store::ops::session::{is_version, kind_after_use};
 use crate::store::{Applied, Fail, Joined, Store};
 
 /// Normal transit time can make two expiries of one state differ by this much.
-const TRANSIT_TOLERANCE_MS: u64 = 100;
+pub(super) const TRANSIT_TOLERANCE_MS: u64 = 100;
 
 /// Joins one share and returns whether more than its sequence changed.
 fn join(shares: &mut Vec<Share>, share: Share) -> bool {
@@ -219,7 +219,14 @@ impl Locked<'_> {
     }
 
     /// Decides a merge. The table in `docs/design/store.md` follows this function row by row: keep the two in step.
-    fn verdict<'a>(&self, local: Option<&Item>, state: &'a State, now_ms: u64, sender_owns: bool) -> Verdict<'a> {
+    fn verdict<'a>(
+        &self,
+        found: Option<(u32, &Item)>,
+        state: &'a State,
+        now_ms: u64,
+        sender_owns: bool,
+    ) -> Verdict<'a> {
+        let (reference, local) = found.unzip();
         // A state that expired in transit still ends older states. It leaves a pending entry of another incarnation
         // alone.
         let over = state.ttl_ms == Some(0) && !matches!(state.body, Body::Tombstone(_));
@@ -271,6 +278,10 @@ impl Locked<'_> {
             return Verdict::Stale;
         }
         if expired && !same {
+            // It waits for hinted handoff, and stands for its tombstone meanwhile.
+            if reference.is_some_and(|reference| self.needs_tombstone(reference)) {
+                return Verdict::Stale;
+            }
             let mut item = fresh();
             item.shares.retain(|share| !is_end_marker(share));
             adopt_own(&mut item, origin);
@@ -451,6 +462,9 @@ impl Locked<'_> {
     pub fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
+        if sender_owns && found.is_some_and(|reference| self.follow_owners_share(copy, hash, reference)) {
+            return Ok(Applied::Stored);
+        }
         if let Some(reference) = found.filter(|reference| self.is_due_for_tombstone(*reference)) {
             self.leave_tombstone(reference)?;
         }
@@ -464,7 +478,7 @@ impl Locked<'_> {
         let now_ms = self.inner.clock.now_ms();
         let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
-        match self.verdict(local.as_ref(), state, now_ms, sender_owns) {
+        match self.verdict(found.zip(local.as_ref()), state, now_ms, sender_owns) {
             Verdict::Stale => {
                 self.unpin();
                 Ok(Applied::Stale)

@@ -6,6 +6,7 @@ pub(super) mod drain;
 pub(super) mod fork;
 pub(super) mod layout_7;
 pub(super) mod merge;
+mod owners_share;
 pub(super) mod placeholders;
 pub(super) mod replaced;
 pub(super) mod replay;

@@ -54,7 +54,7 @@ fn shares_before(value: i64) -> usize {
 impl<'a> EntryRef<'a> {
     /// The last two words of an entry with [`Shape::SHARE_ROOM`].
     #[inline]
-    fn room(self, shape: Shape) -> [&'a AtomicU64; 2] {
+    pub fn room(self, shape: Shape) -> [&'a AtomicU64; 2] {
         let end = (entry_granules(shape) * GRANULE / 8).min(self.words.len());
         [&self.words[end - 2], &self.words[end - 1]]
     }
