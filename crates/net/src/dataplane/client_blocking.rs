@@ -22,7 +22,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFla
 
 use super::age::{ClockSender, DelayEstimator};
 use super::io::tune;
-use super::spin::SpinPolicy;
+use super::spin::{self, SpinPolicy};
 use super::{UnixAddr, stream_of_process};
 use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake};
@@ -59,8 +59,12 @@ pub struct RemoteNode {
     pub key: Option<SecretKey>,
 }
 
-/// After this idle time, [`Blocking::is_open`] checks whether the peer has closed the connection.
-const PROBE_AFTER: Duration = Duration::from_millis(10);
+/// After this idle time, [`Blocking::is_open`] checks whether the peer has closed the connection. A proxy may close
+/// one that is idle. If the peer itself ends, this host's node notices that on its own link, and stops all calls to it.
+const PROBE_AFTER: Duration = Duration::from_secs(1);
+
+/// After this idle time the kernel would acknowledge the next answer with a packet of its own, before the caller gets it.
+const QUICK_ACK_AFTER: Duration = Duration::from_millis(30);
 
 /// After this idle time the connection counts as lost, because [`super::server`] will soon close it.
 const IDLE_MAX: Duration = Duration::from_secs(20);
@@ -222,10 +226,11 @@ impl Blocking {
     /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
     /// are skipped. A signal does not end the wait.
     pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
-        let (mut answer, spinning) = (None, self.spin_policy.next_spins());
+        let (mut answer, spinning) = (None, !spin::is_resting(Instant::now()) && self.spin_policy.next_spins());
         self.call_all([request], spinning, deadline, |_, response| answer = Some(response))?;
         self.latency = self.used.elapsed();
         self.spin_policy.learn(spinning, self.latency);
+
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
@@ -280,6 +285,10 @@ impl Blocking {
         let several = next - first > 1;
         let unsent = |_| if several { Unknown(Cause::Disconnected) } else { NotApplied(Cause::Disconnected) };
         self.send(deadline).map_err(unsent)?;
+        if self.remote.is_some() && begun.saturating_duration_since(self.used) >= QUICK_ACK_AFTER {
+            // Without it the call is only slower.
+            let _ = sockopt::set_tcp_quickack(&self.socket, false);
+        }
         (self.id_last, self.used, self.spinning) = (next - 1, begun, spinning);
         let mut unanswered = next - first;
         while unanswered > 0 {
@@ -467,6 +476,10 @@ impl Blocking {
             std::thread::yield_now();
             match self.read_once(RecvFlags::DONTWAIT) {
                 Err(Errno::AGAIN) if begun.elapsed() < SPINNING_MAX => {}
+                Err(Errno::AGAIN) => {
+                    spin::rest(Instant::now());
+                    return Err(Errno::AGAIN);
+                }
                 other => return other,
             }
         }

@@ -290,8 +290,8 @@ async fn serve_connection<S: Stream>(
     let end = tokio::select! {
         biased;
         () = stopped(&mut stop) => None,
-        () = is_idle(&frames_received), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
         end = connection.serve(&peer, &*shared.handler) => Some(end),
+        () = is_idle(&frames_received), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
     };
     connection.abandon();
     drop(connected);

@@ -4,16 +4,35 @@
 //! callers together. But among CPU-bound processes the scheduler runs a woken thread sooner, and on a slow network
 //! spinning only wastes CPU time.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 /// First and largest number of calls between trials of the slower mode.
 const TRY_EVERY: (u32, u32) = (32, 2_048);
 
-/// Below this latency, in nanoseconds, waking the caller is a large part of a call.
+/// A peer is near if it has answered within so many nanoseconds. Waking the caller is then a large part of a call.
 const NEAR_NS: u64 = 120_000;
 
 /// A call of so many nanoseconds has waited for a processor, or for more than its answer.
 const STALLED_NS: u64 = 1_000_000;
+
+/// How long a thread does not spin after it has spun in vain: about the rest of a page.
+const REST: Duration = Duration::from_millis(3);
+
+thread_local! {
+    static RESTS_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Records that no answer has come while this thread spun. It may have kept the answer from a processor: a yield does
+/// not help if a hypervisor runs two virtual processors on one core.
+pub(super) fn rest(now: Instant) {
+    RESTS_UNTIL.set(Some(now + REST));
+}
+
+/// Whether this thread has just spun in vain.
+pub(super) fn is_resting(now: Instant) -> bool {
+    RESTS_UNTIL.get().is_some_and(|until| now < until)
+}
 
 /// The estimated latency of each mode on one connection, in nanoseconds; 0: unknown.
 #[derive(Debug, Default)]
@@ -23,12 +42,14 @@ pub(super) struct SpinPolicy {
     /// Calls until the next trial of the slower mode. `every` is the current interval.
     left: u32,
     every: u32,
+    /// A slow call does not show that the peer is far: its caches may be cold.
+    is_near: bool,
 }
 
 impl SpinPolicy {
     /// Whether the next call should spin.
     pub fn next_spins(&mut self) -> bool {
-        let usual = is_worth_spinning(self.spinning, self.sleeping);
+        let usual = self.is_worth_spinning(self.spinning, self.sleeping);
         if let Some(left) = self.left.checked_sub(1) {
             self.left = left;
             return usual;
@@ -38,27 +59,30 @@ impl SpinPolicy {
         !usual
     }
 
+    /// Spinning costs CPU time, so it must save more than a quarter of the latency. For a near peer it must only not be
+    /// clearly slower: the calls of a page differ more from each other than the two modes do.
+    fn is_worth_spinning(&self, spinning_ns: u64, sleeping_ns: u64) -> bool {
+        4 * spinning_ns < sleeping_ns * if self.is_near { 12 } else { 3 }
+    }
+
     /// Records the latency of an answered call.
     pub fn learn(&mut self, spinning: bool, took: Duration) {
-        let (took, usual) = (took.as_nanos() as u64, is_worth_spinning(self.spinning, self.sleeping));
+        let (took, usual) = (took.as_nanos() as u64, self.is_worth_spinning(self.spinning, self.sleeping));
+        self.is_near |= took < NEAR_NS;
         let known = if spinning { &mut self.spinning } else { &mut self.sleeping };
         // The estimate stays near the quick calls, unless they stall.
         let most = *known + if took < STALLED_NS { *known / 4 } else { *known };
         *known = if *known == 0 { took } else { (*known + took.clamp(*known / 4, most)) / 2 };
-        let wins =
-            if spinning { is_worth_spinning(took, self.sleeping) } else { !is_worth_spinning(self.spinning, took) };
+        let wins = if spinning {
+            self.is_worth_spinning(took, self.sleeping)
+        } else {
+            !self.is_worth_spinning(self.spinning, took)
+        };
         if spinning != usual && wins {
             // The trial speaks for its mode, so the next call is another trial.
             (self.left, self.every) = (0, 0);
         }
     }
-}
-
-/// Spinning costs CPU time, so it must save more than a quarter of the latency. For a near peer it must only not be
-/// clearly slower: the calls of a page differ more from each other than the two modes do.
-fn is_worth_spinning(spinning_ns: u64, sleeping_ns: u64) -> bool {
-    let quarters = if spinning_ns < NEAR_NS { 6 } else { 3 };
-    4 * spinning_ns < quarters * sleeping_ns
 }
 
 #[cfg(test)]
@@ -84,6 +108,8 @@ mod tests {
         assert!(spinning_calls(&mut spin_policy, 80, 40) > 9_500);
         assert!(spinning_calls(&mut spin_policy, 20, 130) < 500, "among processes that compute");
         assert!(spinning_calls(&mut spin_policy, 80, 40) > 8_500);
+        assert!(spinning_calls(&mut spin_policy, 200, 200) > 9_500, "to a near peer with cold caches");
+        spin_policy = SpinPolicy::default();
         assert!(spinning_calls(&mut spin_policy, 200, 200) < 500, "over a slow line");
         assert!(spinning_calls(&mut spin_policy, 90, 75) > 7_500, "to a near peer");
     }
