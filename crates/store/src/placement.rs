@@ -105,6 +105,11 @@ impl Order {
         self.members.is_empty()
     }
 
+    /// Whether `node_id` is one of them.
+    pub fn contains(&self, node_id: &str) -> bool {
+        self.members.iter().any(|(id, _)| id == node_id)
+    }
+
     /// The first `n` members in [`order`] for `slot`, starting with the intended owner. Takes a few ns per member.
     pub fn first(&self, slot: u16, n: usize) -> Vec<&str> {
         let mix = slot_mix(slot);

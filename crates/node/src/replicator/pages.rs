@@ -151,9 +151,7 @@ impl Replicator {
             _ if len.is_none_or(|len| !inner.scope.is_large(len as usize) || len <= self.spare_copy_max(key)) => {
                 Keeps::Whole
             }
-            _ if inner.scope.replicas(slot, &view.me().info.node_id, &BTreeSet::new()).contains(&node_id) => {
-                Keeps::Whole
-            }
+            _ if inner.scope.is_replica(node_id, slot, &view.me().info.node_id) => Keeps::Whole,
             _ => Keeps::Placeholder,
         }
     }

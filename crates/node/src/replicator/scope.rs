@@ -165,9 +165,17 @@ impl Scope {
         replicas
     }
 
+    /// Whether `node_id` is among the [replicas](Self::replicas), while all members have room.
+    pub fn is_replica(&self, node_id: &str, slot: u16, owner: &str) -> bool {
+        if self.order.len() <= self.rules.replicas + 1 && self.order.contains(owner) {
+            return node_id != owner && self.order.contains(node_id);
+        }
+        self.replicas(slot, owner, &BTreeSet::new()).contains(&node_id)
+    }
+
     /// Whether this node keeps the bytes of `slot`'s values while `owner` owns it.
     pub fn keeps(&self, slot: u16, owner: &str) -> bool {
-        self.member.as_deref().is_some_and(|me| self.replicas(slot, owner, &BTreeSet::new()).contains(&me))
+        self.member.as_deref().is_some_and(|me| self.is_replica(me, slot, owner))
     }
 
     /// The copies that this node wants from the owners.

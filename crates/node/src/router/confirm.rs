@@ -29,7 +29,12 @@ impl Router {
     /// Records the state before the owner of `term` applies `call`. Error: the reply if the store refuses.
     pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Result<Begun, Box<Reply>> {
         let refused = |refusal| Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false };
-        let state = self.store.state_up_to(call.key.as_key(), 0).map_err(refused)?;
+        // The release of a session is never undone.
+        let state = if call.unlocks_session() {
+            None
+        } else {
+            self.store.state_up_to(call.key.as_key(), 0).map_err(refused)?
+        };
         Ok(Begun { term, position: self.replicator.position(), receipt: Receipt::of(request, state) })
     }
 

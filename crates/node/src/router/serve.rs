@@ -52,7 +52,7 @@ impl Router {
             if calls.iter().any(|call| placement::slot(call.key.as_key().name) != slot) {
                 return Response::Error("limits of several slots".to_string()).into();
             }
-            // The request id is not recorded, because callers never resolve hits on limits.
+
             let outcome = limit_all(&self.store, calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
             let degraded = degraded || !self.still_holds_lease(slot, term);
             return Response::Reply(Reply { outcome, state: None, degraded }).into();
@@ -69,7 +69,9 @@ impl Router {
             Err(reply) => return Response::Reply(*reply).into(),
         };
         let role = super::role_of(&call.op, term, !degraded);
-        match self.store.call(call.key.as_key(), &call.op, role, request) {
+        // Callers never resolve hits on limits.
+        let recorded = (!matches!(call.op, Op::Limit { .. })).then_some(request);
+        match self.store.call(call.key.as_key(), &call.op, role, recorded) {
             Ok((outcome, state)) => {
                 self.hurry(call, &outcome, None);
                 if let Some(begun) = begun {

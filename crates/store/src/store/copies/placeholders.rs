@@ -102,7 +102,11 @@ impl Store {
 
     /// Whether the local copy is a placeholder. Errors: Busy, Damaged.
     pub fn lacks_bytes(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        Ok(self.held(key)?.is_some_and(|held| !held.whole))
+        let hash = self.inner.area.hash(key);
+        let locked = self.inner.lock(shard_of(hash))?;
+        Ok(locked.find(key, hash).map(|reference| self.inner.area.checked_entry(reference)).is_some_and(|entry| {
+            entry.meta().has(Meta::LIVE | Meta::PLACEHOLDER) && !entry.shape().expired(|| self.inner.clock.now_ms())
+        }))
     }
 
     /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of

@@ -555,8 +555,13 @@ impl Area {
     pub fn write(&self, reference: u32, at: usize, data: &[u8]) {
         self.expect_bytes(reference, at + data.len());
         debug_assert!(at.is_multiple_of(8));
-        for (i, word) in data.chunks(8).enumerate() {
-            self.at::<AtomicU64>(reference as usize * 16 + at + i * 8).store(word_of(word), Ordering::Relaxed);
+        let word_at = |i: usize| self.at::<AtomicU64>(reference as usize * 16 + at + i * 8);
+        let (words, rest) = data.as_chunks();
+        for (i, word) in words.iter().enumerate() {
+            word_at(i).store(u64::from_le_bytes(*word), Ordering::Relaxed);
+        }
+        if !rest.is_empty() {
+            word_at(words.len()).store(word_of(rest), Ordering::Relaxed);
         }
     }
 

@@ -108,19 +108,25 @@ impl Store {
     /// Busy, Reserved.
     #[inline]
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
+        if let Some(decision) = self.try_limit(key, rule, hit, role) {
+            return Ok(decision);
+        }
+        let change = self.change(key, role);
+        self.run(change.hash, |locked| locked.limit(&change, rule, hit).map(|(decision, _)| decision))
+    }
+
+    /// Decides a hit in an open fixed window without the lock. `None`: the caller must take the lock.
+    #[inline]
+    pub(super) fn try_limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Option<Decision> {
+        let mut decision = None;
         if rule.policy == Policy::Fixed || rule.policy == Policy::Allowance && !self.options().clustered {
-            let mut decision = None;
-            let counted = self.inner.try_increment(key, self.inner.area.hash(key), role, |entry, count, left_ms| {
+            self.inner.try_increment(key, self.inner.area.hash(key), role, |entry, count, left_ms| {
                 entry.window_ms().filter(|window_ms| *window_ms == rule.window_ms)?;
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);
                 Some((count.checked_add(delta)?, uses_after(&decided)))
-            });
-            if let (Some(_), Some(decision)) = (counted, decision) {
-                return Ok(decision);
-            }
+            })?;
         }
-        let change = self.change(key, role);
-        self.run(change.hash, |locked| locked.limit(&change, rule, hit).map(|(decision, _)| decision))
+        decision
     }
 }

@@ -301,7 +301,17 @@ impl Store {
         if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
             return Ok((self.execute(key, op, role), None));
         }
-        let change = Change { request: request.into(), ..self.change(key, role) };
+        let request = request.into();
+        if let (Op::Limit { rule, hit }, None) = (op, request)
+            && let Some(decision) = self.try_limit(key, rule, *hit, role)
+        {
+            // Far from the limit the caller's copy can wait for the next batch, as it does for the owner's own hits.
+            let is_near = decision.remaining <= rule.limit / 2;
+            let state =
+                (decision.allowed && hit.counts && (is_near || hit.cost < 0)).then(|| self.state(key).ok().flatten());
+            return Ok((Outcome::Decided(decision), state.flatten()));
+        }
+        let change = Change { request, ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
             let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;
             let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());
