@@ -22,7 +22,7 @@ if [ "${RUSTFLAGS+set}" ]; then
     RUSTFLAGS="$RUSTFLAGS -C embed-bitcode=yes"
     case ${CARGO_BUILD_TARGET:-$(rustc -vV)} in *-musl*) RUSTFLAGS="$RUSTFLAGS -C target-feature=-crt-static" ;; esac
 fi
-cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto="${LTO:-thin}"
+cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto="${LTO:-fat}"
 mkdir -p "$(dirname "$path")"
 # Replaces the file by a rename, because a PHP process may have the old one mapped.
 cp "$target/${CARGO_BUILD_TARGET:-.}/release/libephpm_kv.so" "$path.new"
