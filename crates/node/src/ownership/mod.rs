@@ -270,7 +270,10 @@ impl Ownership {
         let asked_ms = self.peers.since_boot_ms();
         self.inner.lock().claimed.clone_from(&slots);
         let claims = self.claim_from_all(&view, &ranges).await;
-        let slots = self.granted(slots, &claims);
+        let mut slots = self.granted(slots, &claims);
+        if self.may_have_hidden_owner() {
+            slots.retain(|slot| claims.released.contains(slot) || !handovers.contains(slot));
+        }
         if slots.is_empty() {
             return false;
         }
@@ -339,6 +342,16 @@ impl Ownership {
         self.adopt_keys(&slots, term, sure).await;
         self.fetch_missing_values();
         false
+    }
+
+    /// Whether a member that has just vanished may still hold the lease. The table need not name it: the announcement of
+    /// a provisional owner, which returns from a partition, replaces the real owner there.
+    fn may_have_hidden_owner(&self) -> bool {
+        let now_ms = self.peers.since_boot_ms();
+        self.peers
+            .lease()
+            .just_gone(now_ms)
+            .any(|node_id| self.peers.cell(node_id).is_none_or(|it| it.may_be_running()))
     }
 
     /// The term of a claim: above `known`, and above the spent terms.

@@ -82,6 +82,27 @@ impl Deploy {
     }
 }
 
+/// Needs the wait for an owner that the table no longer names.
+#[test]
+fn a_provisional_owner_that_returns_does_not_shorten_the_wait_for_a_lease() {
+    for mut deploy in (1..=4).map(Deploy::new) {
+        let lines_of = |place| (0..4).flat_map(|other| [(place, other), (other, place)]).collect::<Vec<_>>();
+        let owner = deploy.order[0];
+        deploy.run.play(Fault::Start(3));
+        deploy.run.pass(1_000);
+        deploy.run.play(Fault::Cut { lines: lines_of(3), data: true, gossip: true });
+        deploy.run.pass(4_000);
+        // Only TCP keeps the owner in the views, so it vanishes long before its lease ends.
+        deploy.run.play(Fault::Cut { lines: lines_of(owner), data: false, gossip: true });
+        deploy.run.pass(2_000);
+        deploy.run.play(Fault::StopNode { place: owner, until: deploy.run.now + 2_000 });
+        deploy.run.pass(380);
+        deploy.run.play(Fault::Mend { lines: lines_of(3) });
+        deploy.run.pass(1_000);
+        deploy.assert_heals();
+    }
+}
+
 /// Needs the voter id.
 #[test]
 fn a_lock_stays_if_the_host_that_confirmed_it_comes_back_empty() {
