@@ -276,3 +276,20 @@ fn an_expired_share_that_awaits_its_handoff_keeps_a_deleted_counter_out() {
     assert_eq!([copy(&other), deleted].map(|copy| store.apply_copy(&copy, true)), [Applied::Stale; 2]);
     assert!(copy(&store).state.is_tombstone());
 }
+
+#[test]
+fn a_copy_follows_the_amounts_of_its_owner_and_never_goes_back() {
+    for ttl_ms in [None, Some(60_000)] {
+        let ((from, _), (to, _)) = (owner(), host());
+        let copies = [5, -2, 7].map(|by| from.incr(KEY, by, ttl_ms, OWNER).map(|_| copy(&from)).unwrap());
+        for sent in &copies {
+            assert_eq!((to.apply_copy(sent, true), &copy(&to)), (Applied::Stored, sent));
+        }
+        assert_eq!(to.apply_copy(&copies[1], true), Applied::Stale);
+        to.incr(KEY, 100, None, WriteRole::Degraded).unwrap();
+        from.incr(KEY, 1, None, OWNER).unwrap();
+        to.apply_copy(&copy(&from), true);
+        assert_eq!(to.incr(KEY, 0, None, WriteRole::Degraded).unwrap().value, 111);
+        to.verify().unwrap();
+    }
+}
