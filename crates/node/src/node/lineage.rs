@@ -1,7 +1,7 @@
 //! Agrees on the cluster's identity and resumption, and notices when two clusters meet. See `docs/design/snapshots.md`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{Phase, View};
@@ -17,11 +17,16 @@ const OPEN_FOR: u64 = 3_600_000 << 16;
 /// The same while a host of a larger cluster runs alone: 30 days.
 const OPEN_ALONE_FOR: u64 = 30 * 24 * OPEN_FOR;
 
+/// The hosts of another cluster appear one by one. Within so many milliseconds of each other, they get one warning.
+const ONE_MEETING_MS: u64 = 60_000;
+
 /// Keeps the host's [`Lineage`] current.
 #[derive(Default)]
 pub(super) struct Follower {
     /// The other clusters that are in the view.
     met: BTreeSet<Identity>,
+    /// By cluster: when it was last in the view, in milliseconds since boot.
+    seen_ms: BTreeMap<Identity, u64>,
 }
 
 impl Follower {
@@ -51,14 +56,19 @@ impl Follower {
     fn meet(&mut self, node: &Node, view: &View, own: Identity, others: &[Report<'_>]) {
         let foreign = || others.iter().filter(|other| other.is_ready && other.identity.is_foreign(own));
         let met: BTreeSet<Identity> = foreign().map(|other| other.identity).collect();
+        let now_ms = node.peers.since_boot_ms();
+        self.seen_ms.retain(|_, at_ms| now_ms < *at_ms + ONE_MEETING_MS);
         for identity in met.difference(&self.met).filter(|_| !view.me().info.client) {
-            let hosts: Vec<&str> = foreign().filter(|it| it.identity == *identity).map(|it| it.node_id).collect();
-            tracing::warn!(cluster = %own, other = %identity, ?hosts,
-                "two clusters have met and become one: a lock may have had two winners, and a counter may have given a number twice");
+            if !self.seen_ms.contains_key(identity) {
+                let hosts: Vec<&str> = foreign().filter(|it| it.identity == *identity).map(|it| it.node_id).collect();
+                tracing::warn!(cluster = %own, other = %identity, ?hosts,
+                    "two clusters have met and become one: a lock may have had two winners, and a counter may have given a number twice");
+            }
             node.ownership.claim_again();
         }
         // A member that takes the other identity has not met a third cluster in its former companions.
         self.met = met.iter().copied().chain(met.first().map(|_| own)).collect();
+        self.seen_ms.extend(self.met.iter().map(|identity| (*identity, now_ms)));
     }
 }
 
