@@ -207,7 +207,7 @@ impl Extremes {
             29 => Request::Recall(self.option(|it| (it.key(), it.bounded()))),
             30 => Request::Witness(self.list(Self::copy), self.bounded()),
             31 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
-            _ => Request::Announce { slots: self.slots(), term: self.bounded() },
+            _ => Request::Announce { slots: self.slots(), term: self.bounded(), provisional: self.bounded() % 2 == 1 },
         }
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! This module does no I/O and reads no clock. Times are milliseconds since boot, which also pass during a suspend.
 
+mod hidden;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_net::cluster::View;
@@ -20,6 +22,8 @@ pub const FENCE_MS: u64 = 3_000;
 /// What a node knows about its own lease and those of the others.
 #[derive(Debug, Default)]
 pub struct Lease {
+    /// The owners that may hold the lease, although the table names another.
+    pub hidden: hidden::HiddenOwners,
     /// By node id: the send time of the latest request whose reply vouched for this node.
     vouched: BTreeMap<String, u64>,
     /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.

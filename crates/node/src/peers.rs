@@ -163,6 +163,7 @@ impl Peers {
     /// Records the ejected members that have given up their slots up to a term. These slots have no owner now.
     pub fn set_released(&self, terms: BTreeMap<String, u64>) {
         for (index, term) in terms.iter().filter_map(|(node_id, term)| Some((self.index_of(node_id)?, *term))) {
+            self.lease().hidden.forget(index);
             if self.table().disown(index, term) {
                 self.changed.notify_waiters();
             }
@@ -253,7 +254,11 @@ impl Peers {
         for NodeInfo { node_id, origin, .. } in view.members.iter().map(|member| &member.info) {
             let Some(index) = self.table().index_of(node_id) else { continue };
             let before = self.table().member(index).origin.load(Ordering::Acquire);
-            if before != *origin && self.table().disown(index, u64::MAX) && !self.has_left(node_id, before) {
+            if before == *origin {
+                continue;
+            }
+            let was_hidden = self.lease().hidden.forget(index);
+            if (self.table().disown(index, u64::MAX) || was_hidden) && !self.has_left(node_id, before) {
                 self.lease().lose_track_of(node_id.clone(), before, now_ms);
             }
         }
@@ -503,8 +508,23 @@ impl Peers {
         if term < known || term == known && table.owner(slot) != Owner::Nobody {
             return false;
         }
-        table.set_owner(slot, Owner::Member(index), term);
+        self.replace_owner(slot, index, term);
         true
+    }
+
+    /// Publishes an owner of `slot` that may be provisional, and remembers the owner that it hides.
+    pub fn replace_owner(&self, slot: u16, index: u16, term: u64) {
+        let before = self.other_owner(slot).filter(|before| *before != index);
+        self.lease().hidden.replace(slot, before);
+        self.table().set_owner(slot, Owner::Member(index), term);
+    }
+
+    /// The index of the owner of `slot` in the table, unless that is this node.
+    pub fn other_owner(&self, slot: u16) -> Option<u16> {
+        match self.table().owner(slot) {
+            Owner::Member(index) if !self.table().owns(slot) => Some(index),
+            _ => None,
+        }
     }
 
     /// Notes the term of a received copy. Its owner may end before this node gets the announcement of that term.

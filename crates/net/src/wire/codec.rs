@@ -73,6 +73,7 @@ mod kind {
     pub const RECALL: u8 = 0x2d;
     pub const WITNESS: u8 = 0x2e;
     pub const INCR_WITHIN: u8 = 0x2f;
+    pub const ANNOUNCE_PROVISIONAL: u8 = 0x30;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -120,10 +121,13 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             out.put_u64_le(*synced_to);
             put_slots(out, slots);
         }),
-        Request::Announce { slots, term } => encode_frame(kind::ANNOUNCE, id, out, |out| {
-            put_slots(out, slots);
-            out.put_u64_le(*term);
-        }),
+        Request::Announce { slots, term, provisional } => {
+            let kind = if *provisional { kind::ANNOUNCE_PROVISIONAL } else { kind::ANNOUNCE };
+            encode_frame(kind, id, out, |out| {
+                put_slots(out, slots);
+                out.put_u64_le(*term);
+            })
+        }
         Request::Handoff(copies) => {
             // Release 0.1.0 decides by the kind of the message.
             let kind = if copies.iter().any(|copy| copy.state.diverged.is_some()) { kind::REPLAY } else { kind::SHARE };
@@ -325,7 +329,8 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
             let synced_to = r.position()?;
             Request::Claim { slots: slots(r)?, synced_to }
         }
-        kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.term()? },
+        kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: false },
+        kind::ANNOUNCE_PROVISIONAL => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: true },
         kind::SHARE | kind::REPLAY => Request::Handoff(r.list_up_to(SHARES_MAX, COPY_LEN_MIN, Reader::copy)?),
         kind::RESOLVE => Request::Resolve { stream: r.u64()?, ids: ids(r)?, of: (r.text()?, r.u64()?) },
         kind::WAS_CONNECTED => Request::WasConnected,

@@ -260,6 +260,8 @@ pub enum Request {
         slots: Vec<SlotRange>,
         /// The term.
         term: u64,
+        /// The sender has taken them without a quorum, so another owner may hold the lease. Since protocol 2.
+        provisional: bool,
     },
     /// Hinted handoff: the owner replays the states that are diverged writes, and merges the shares of the others.
     /// Release 0.1.0 needs either all or none of them to be diverged.

@@ -1,7 +1,7 @@
 //! Turns messages into those of protocol 1, for a peer of release 0.1.0 or 0.2.0.
 //!
-//! Protocol 2 adds the kinds of keys, a full host's request to evict, and the stamp of an evicted tombstone. A message
-//! without these has the same bytes in both. So the decoder needs no version.
+//! Protocol 2 adds the kinds of keys, a full host's request to evict, the stamp of an evicted tombstone, and provisional
+//! announcements. A message without these has the same bytes in both. So the decoder needs no version.
 
 use std::borrow::Cow;
 
@@ -39,6 +39,7 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
         Request::Replicate(Batch { copies, .. }) | Request::Handoff(copies) | Request::Offer(copies) => {
             drop_kinds(copies);
         }
+        Request::Announce { provisional, .. } => *provisional = false,
         Request::Receipt(receipt) => receipt.kind = None,
         _ => {}
     }

@@ -96,7 +96,9 @@ impl PeerHandler {
             Request::Claim { slots, synced_to } => {
                 to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
             }
-            Request::Announce { slots, term } => Answer::Now(node.ownership.take_announcement(peer, &slots, term)),
+            Request::Announce { slots, term, provisional } => {
+                Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
+            }
             Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {

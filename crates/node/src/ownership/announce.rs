@@ -23,9 +23,14 @@ const REMIND_EVERY: Duration = Duration::from_millis(200);
 const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
+    pub(super) fn announcement(&self, slots: Vec<SlotRange>, term: u64) -> Request {
+        let provisional = slots.iter().flat_map(slots_of).any(|slot| self.provisional().contains(slot));
+        Request::Announce { slots, term, provisional }
+    }
+
     /// Announces to `node_id` that this node owns `ranges` in `term`. After a failure, all slots are announced later.
     pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: u64) {
-        let request = Request::Announce { slots: ranges.to_vec(), term };
+        let request = self.announcement(ranges.to_vec(), term);
         let (ownership, node_id) = (self.clone(), node_id.to_string());
         tokio::spawn(async move {
             let told = ownership.peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await;
@@ -42,7 +47,7 @@ impl Ownership {
         let mut asked = tokio::task::JoinSet::new();
         for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
             let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-            let request = Request::Announce { slots: ranges.to_vec(), term };
+            let request = Request::Announce { slots: ranges.to_vec(), term, provisional: false };
             asked.spawn(async move { (peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await, node_id) });
         }
         let mut accepted = BTreeSet::new();
@@ -157,7 +162,13 @@ impl Ownership {
     }
 
     /// Serves the announcement that `peer` owns `ranges` in `term`. Empty `ranges` ask this node to announce its slots.
-    pub fn take_announcement(self: &Arc<Self>, peer: &Peer, ranges: &[SlotRange], term: u64) -> Response {
+    pub fn take_announcement(
+        self: &Arc<Self>,
+        peer: &Peer,
+        ranges: &[SlotRange],
+        term: u64,
+        provisional: bool,
+    ) -> Response {
         let Some(index) = self.peers.index_of_generation(peer) else {
             return Response::Error("the sender is not in the view: retry later".to_string());
         };
@@ -182,6 +193,11 @@ impl Ownership {
             {
                 // Another owner, or the peer before a restart, had a higher term. Its copies would outrank new writes.
                 contested.push(slot);
+            }
+            if table.ownership(slot) != (Owner::Member(index), term) {
+                self.peers.lease().hidden.outrank(slot, index);
+            } else if !provisional {
+                self.peers.lease().hidden.settle(slot);
             }
         }
         if takes_over {

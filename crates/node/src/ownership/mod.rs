@@ -270,10 +270,7 @@ impl Ownership {
         let asked_ms = self.peers.since_boot_ms();
         self.inner.lock().claimed.clone_from(&slots);
         let claims = self.claim_from_all(&view, &ranges).await;
-        let mut slots = self.granted(slots, &claims);
-        if self.may_have_hidden_owner() {
-            slots.retain(|slot| claims.released.contains(slot) || !handovers.contains(slot));
-        }
+        let slots = self.granted(slots, &claims);
         if slots.is_empty() {
             return false;
         }
@@ -296,12 +293,10 @@ impl Ownership {
         let Some(index) = table.self_index() else { return false };
         // The view may have changed meanwhile. A slot may now be intended for another node, or its owner may have
         // returned and hold the lease.
-        let is_back = |slot: u16| match table.owner(slot) {
-            Owner::Member(owner) if owner != index => {
-                let cell = table.member(owner);
-                cell.is_present() && view.member(&cell.node_id.get()).is_none()
-            }
-            _ => false,
+        let is_back = |slot: u16| {
+            let lease = self.peers.lease();
+            let mut owners = lease.hidden.of(slot).chain(self.peers.other_owner(slot)).map(|owner| table.member(owner));
+            owners.any(|cell| cell.is_present() && view.member(&cell.node_id.get()).is_none())
         };
         // Another node may also have announced the slot.
         let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
@@ -331,7 +326,10 @@ impl Ownership {
         sure &= self.peers.lease_left_ms() != 0;
         self.note_taken(&slots, sure);
         for slot in &slots {
-            table.set_owner(*slot, Owner::Member(index), term);
+            self.peers.replace_owner(*slot, index, term);
+            if sure {
+                self.peers.lease().hidden.settle(*slot);
+            }
         }
         tracing::info!(slots = slots.len(), term = term >> 32, "took ownership of slots");
         for member in view.members.iter().filter(|member| !member.is_me) {
@@ -342,16 +340,6 @@ impl Ownership {
         self.adopt_keys(&slots, term, sure).await;
         self.fetch_missing_values();
         false
-    }
-
-    /// Whether a member that has just vanished may still hold the lease. The table need not name it: the announcement of
-    /// a provisional owner, which returns from a partition, replaces the real owner there.
-    fn may_have_hidden_owner(&self) -> bool {
-        let now_ms = self.peers.since_boot_ms();
-        self.peers
-            .lease()
-            .just_gone(now_ms)
-            .any(|node_id| self.peers.cell(node_id).is_none_or(|it| it.may_be_running()))
     }
 
     /// The term of a claim: above `known`, and above the spent terms.
@@ -412,9 +400,7 @@ impl Ownership {
 
     /// Whether a member of the view other than this node owns `slot`.
     fn has_owner(&self, slot: u16) -> bool {
-        let table = self.peers.table();
-        matches!(table.owner(slot), Owner::Member(index)
-            if !table.owns(slot) && table.member(index).is_present())
+        self.peers.other_owner(slot).is_some_and(|index| self.peers.table().member(index).is_present())
     }
 
     /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and every key is
@@ -536,9 +522,15 @@ impl Ownership {
         };
         let silent: Vec<u16> = claims.silent.iter().filter_map(|node_id| self.peers.index_of(node_id)).collect();
         let table = self.peers.table();
+        let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
+        let just_gone: Vec<u16> = lease.just_gone(now_ms).filter_map(|node_id| table.index_of(node_id)).collect();
+        let may_hide_holder = |slot: u16| {
+            lease.hidden.of(slot).any(|index| silent.contains(&index) || just_gone.contains(&index))
+                || lease.hidden.is_unsettled(slot) && !lease.knows_all_holders(now_ms)
+        };
         let free = |slot: &u16| {
             let owner_is_silent = matches!(table.owner(*slot), Owner::Member(index) if silent.contains(&index));
-            let theirs = owner_is_silent || contested.contains(slot);
+            let theirs = owner_is_silent || contested.contains(slot) || may_hide_holder(*slot);
             claims.released.contains(slot) || !claims.kept && !waits && !theirs
         };
         slots.into_iter().filter(free).collect()
@@ -580,16 +572,16 @@ impl Ownership {
     /// because they are in the view or have only just left it. Those in the second are gone.
     fn other_owners(&self, claimant: &str, slots: &[u16]) -> (Vec<String>, Vec<String>) {
         let table = self.peers.table();
-        let owners: BTreeSet<u16> = slots
-            .iter()
-            .filter_map(|slot| match table.owner(*slot) {
-                Owner::Member(index) if !table.owns(*slot) => Some(index),
-                _ => None,
-            })
-            .collect();
+        let mut owners = self.hidden_owners(slots);
+        owners.extend(slots.iter().filter_map(|slot| self.peers.other_owner(*slot)));
         let possible = self.possible_lease_holders();
         let node_ids = owners.into_iter().map(|index| table.member(index).node_id.get());
         node_ids.filter(|node_id| node_id != claimant).partition(|node_id| possible.contains(node_id))
+    }
+
+    fn hidden_owners(&self, slots: &[u16]) -> BTreeSet<u16> {
+        let lease = self.peers.lease();
+        slots.iter().flat_map(|slot| lease.hidden.of(*slot)).collect()
     }
 
     fn possible_lease_holders(&self) -> BTreeSet<String> {
@@ -612,8 +604,9 @@ impl Ownership {
         let term = self.peers.highest_term(&slots).max(self.inner.lock().spent_term);
         let now_ms = self.peers.since_boot_ms();
         let knows_all = self.peers.lease().knows_all_holders(now_ms);
-        let is_unclear = |owner| owner == Owner::Frozen || owner == Owner::Nobody && !knows_all;
-        if slots.iter().any(|slot| is_unclear(table.owner(*slot))) {
+        let is_untraced =
+            |slot: u16| table.owner(slot) == Owner::Nobody || self.peers.lease().hidden.is_unsettled(slot);
+        if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen || !knows_all && is_untraced(*slot)) {
             return Response::NotOwner { owner: None, term };
         }
         let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();

@@ -62,8 +62,7 @@ impl Ownership {
             return false;
         }
         for member in self.peers.consulted(&view) {
-            let announcements =
-                held.iter().map(|(term, slots)| Request::Announce { slots: ranges_of(slots), term: *term });
+            let announcements = held.iter().map(|(term, slots)| self.announcement(ranges_of(slots), *term));
             for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
                 let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
                 asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
@@ -102,6 +101,10 @@ impl Ownership {
             }
             // In this order every key gets the term, also one that a thread begins during the walk.
             slots.iter().for_each(|slot| self.provisional().set(*slot, false));
+            let owned: Vec<u16> =
+                slots.iter().copied().filter(|slot| self.peers.table().own_term(*slot) == Some(term)).collect();
+            owned.iter().for_each(|slot| self.peers.lease().hidden.settle(*slot));
+            others.iter().for_each(|node_id| self.announce(node_id, &ranges_of(&owned), term));
             self.adopt_keys(&slots, term, true).await;
             self.fetch_missing_values();
         }

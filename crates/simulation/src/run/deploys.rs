@@ -48,9 +48,7 @@ impl Deploy {
             0,
             Op::SetNx { value: Bytes::from(format!("n{place}")), ttl_ms: None, kind: Some(Kind::Lock) },
         );
-        while self.run.threads.iter().any(Thread::is_busy) {
-            self.run.step();
-        }
+        self.pass_until("answer", |it| !it.run.threads.iter().any(Thread::is_busy));
         self.run.workload.records.last().expect("the call").ret == Ret::Done(true)
     }
 
@@ -67,11 +65,16 @@ impl Deploy {
         self.run.pass(2_500);
     }
 
-    fn pass_until_it_holds(&mut self, place: HostIndex, slot: u16) {
-        while !self.run.holds(place, slot) {
-            assert!(self.run.now < 10_000, "no handover");
+    fn pass_until(&mut self, what: &str, has_happened: impl Fn(&Self) -> bool) {
+        let deadline = self.run.now + 10_000;
+        while !has_happened(self) {
+            assert!(self.run.now < deadline, "seed {}: no {what}", self.run.seed);
             self.run.step();
         }
+    }
+
+    fn pass_until_it_holds(&mut self, place: HostIndex, slot: u16) {
+        self.pass_until("handover", |it| it.run.holds(place, slot));
     }
 
     fn assert_heals(&mut self) {
@@ -99,6 +102,28 @@ fn a_provisional_owner_that_returns_does_not_shorten_the_wait_for_a_lease() {
         deploy.run.pass(380);
         deploy.run.play(Fault::Mend { lines: lines_of(3) });
         deploy.run.pass(1_000);
+        deploy.assert_heals();
+    }
+}
+
+/// Needs the replies that name a hidden owner.
+#[test]
+fn a_provisional_owner_does_not_hide_an_owner_that_the_claimant_cannot_see() {
+    for mut deploy in (1..=4).map(Deploy::before_founding) {
+        [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
+        deploy.run.pass(3_500);
+        let slot = deploy.run.workload.keys[0].slot;
+        let order = placement::order(slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let [owner, claimant, .., provisional] = order[..] else { panic!("five hosts") };
+        let lines = |one, others: &[HostIndex]| others.iter().flat_map(|it| [(one, *it), (*it, one)]).collect();
+        // Only TCP keeps the owner in the views of the other two, so the claimant does not hear of it.
+        deploy.run.play(Fault::Cut { lines: lines(owner, &order[1..]), data: false, gossip: true });
+        deploy.run.play(Fault::Cut { lines: lines(provisional, &order[..4]), data: true, gossip: true });
+        deploy.cut(owner, claimant, true);
+        deploy.run.pass(4_000);
+        assert!(deploy.run.holds(provisional, slot) && deploy.machine(owner).holds_lease_at(deploy.run.now));
+        deploy.run.play(Fault::Mend { lines: lines(provisional, &order[1..4]) });
+        deploy.run.pass(3_000);
         deploy.assert_heals();
     }
 }

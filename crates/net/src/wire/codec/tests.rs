@@ -169,7 +169,11 @@ fn arb_request() -> impl Strategy<Value = Request> {
             .prop_map(|(cursor, slots, owned, wants)| Request::Sync { cursor, slots, owned, wants }),
         (vec(arb_key(), 0..4), any::<bool>()).prop_map(|(keys, older)| Request::Fetch { keys, older }),
         (arb_slots(), arb_number()).prop_map(|(slots, synced_to)| Request::Claim { slots, synced_to }),
-        (arb_slots(), arb_number()).prop_map(|(slots, term)| Request::Announce { slots, term }),
+        (arb_slots(), arb_number(), any::<bool>()).prop_map(|(slots, term, provisional)| Request::Announce {
+            slots,
+            term,
+            provisional
+        }),
         arb_copies().prop_map(Request::Handoff),
         (any::<u64>(), vec(any::<u64>(), 0..5), (".{0,20}", any::<u64>()))
             .prop_map(|(stream, ids, of)| Request::Resolve { stream, ids, of }),
@@ -577,7 +581,7 @@ fn numbers_out_of_range_are_refused() {
         (claim(vec![range(0, 16_384)]), true),
         (claim(vec![range(1, 16_384)]), false),
         (claim(vec![range(0, 16_384), range(0, 1)]), false),
-        (Request::Announce { slots: Vec::new(), term: u64::MAX }, false),
+        (Request::Announce { slots: Vec::new(), term: u64::MAX, provisional: false }, false),
         (batch(NUMBER_END - 1), true),
         (batch(u64::MAX), false),
     ] {

@@ -21,26 +21,18 @@ impl Deploy {
         // At the start of a leave, a node frees the locks of its own process. In the simulation these are all locks.
         let paused = std::mem::take(&mut deploy.run.visitors);
         deploy.run.play(Fault::Leave(2));
-        while deploy.machine(2).segment.table().state() != NodeState::Leaving {
-            deploy.run.step();
-        }
+        deploy.pass_until("leave", |it| it.machine(2).segment.table().state() == NodeState::Leaving);
         deploy.run.visitors = paused;
-        while deploy.machine(2).store.state(Key { namespace: b"", name: &name }).unwrap().is_none() {
-            deploy.run.step();
-        }
+        deploy
+            .pass_until("lock", |it| it.machine(2).store.state(Key { namespace: b"", name: &name }).unwrap().is_some());
         deploy.run.visitors.clear();
-
-        while deploy.machine(2).holds_lease_at(deploy.run.now) {
-            deploy.run.step();
-        }
+        deploy.pass_until("end of the lease", |it| !it.machine(2).holds_lease_at(it.run.now));
         deploy
     }
 
     fn assert_session_opens_soon(&mut self) {
         self.visit(0);
-        while self.run.visitors[0].is_busy() {
-            self.run.step();
-        }
+        self.pass_until("end of the request", |it| !it.run.visitors[0].is_busy());
         let visit = &self.run.visitors[0].visits[0];
         assert!(matches!(visit.opened, Some((at, Ok(_))) if at < visit.at + 300), "seed {}: {visit:?}", self.run.seed);
     }
@@ -49,9 +41,7 @@ impl Deploy {
 #[test]
 fn no_request_waits_for_the_session_lock_of_a_host_that_has_left() {
     for mut deploy in (1..=4).map(Deploy::closing_with_open_session) {
-        while deploy.run.hosts[2].machine.is_some() {
-            deploy.run.step();
-        }
+        deploy.pass_until("end of the host", |it| it.run.hosts[2].machine.is_none());
         deploy.assert_session_opens_soon();
     }
 }
