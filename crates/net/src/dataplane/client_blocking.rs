@@ -226,11 +226,10 @@ impl Blocking {
     /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
     /// are skipped. A signal does not end the wait.
     pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
-        let (mut answer, spinning) = (None, !spin::is_resting(Instant::now()) && self.spin_policy.next_spins());
+        let (mut answer, spinning) = (None, spin::may_spin(Instant::now()) && self.spin_policy.next_spins());
         self.call_all([request], spinning, deadline, |_, response| answer = Some(response))?;
         self.latency = self.used.elapsed();
         self.spin_policy.learn(spinning, self.latency);
-
         answer.ok_or(Unknown(Cause::Disconnected))
     }
 
@@ -477,7 +476,7 @@ impl Blocking {
             match self.read_once(RecvFlags::DONTWAIT) {
                 Err(Errno::AGAIN) if begun.elapsed() < SPINNING_MAX => {}
                 Err(Errno::AGAIN) => {
-                    spin::rest(Instant::now());
+                    spin::note_vain_spin(Instant::now());
                     return Err(Errno::AGAIN);
                 }
                 other => return other,

@@ -13,25 +13,28 @@ const TRY_EVERY: (u32, u32) = (32, 2_048);
 /// A peer is near if it has answered within so many nanoseconds. Waking the caller is then a large part of a call.
 const NEAR_NS: u64 = 120_000;
 
+/// It stays near for so many slower calls, because their caches may be cold.
+const NEAR_FOR: u32 = 256;
+
 /// A call of so many nanoseconds has waited for a processor, or for more than its answer.
 const STALLED_NS: u64 = 1_000_000;
 
 /// How long a thread does not spin after it has spun in vain: about the rest of a page.
-const REST: Duration = Duration::from_millis(3);
+const NO_SPIN_FOR: Duration = Duration::from_millis(3);
 
 thread_local! {
-    static RESTS_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+    static NO_SPIN_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Records that no answer has come while this thread spun. It may have kept the answer from a processor: a yield does
 /// not help if a hypervisor runs two virtual processors on one core.
-pub(super) fn rest(now: Instant) {
-    RESTS_UNTIL.set(Some(now + REST));
+pub(super) fn note_vain_spin(now: Instant) {
+    NO_SPIN_UNTIL.set(Some(now + NO_SPIN_FOR));
 }
 
-/// Whether this thread has just spun in vain.
-pub(super) fn is_resting(now: Instant) -> bool {
-    RESTS_UNTIL.get().is_some_and(|until| now < until)
+/// Whether this thread may spin: it has not just spun in vain.
+pub(super) fn may_spin(now: Instant) -> bool {
+    NO_SPIN_UNTIL.get().is_none_or(|until| now >= until)
 }
 
 /// The estimated latency of each mode on one connection, in nanoseconds; 0: unknown.
@@ -42,8 +45,8 @@ pub(super) struct SpinPolicy {
     /// Calls until the next trial of the slower mode. `every` is the current interval.
     left: u32,
     every: u32,
-    /// A slow call does not show that the peer is far: its caches may be cold.
-    is_near: bool,
+    /// For how many more calls the peer counts as near.
+    near_for: u32,
 }
 
 impl SpinPolicy {
@@ -62,13 +65,13 @@ impl SpinPolicy {
     /// Spinning costs CPU time, so it must save more than a quarter of the latency. For a near peer it must only not be
     /// clearly slower: the calls of a page differ more from each other than the two modes do.
     fn is_worth_spinning(&self, spinning_ns: u64, sleeping_ns: u64) -> bool {
-        4 * spinning_ns < sleeping_ns * if self.is_near { 12 } else { 3 }
+        4 * spinning_ns < sleeping_ns * if self.near_for != 0 { 12 } else { 3 }
     }
 
     /// Records the latency of an answered call.
     pub fn learn(&mut self, spinning: bool, took: Duration) {
         let (took, usual) = (took.as_nanos() as u64, self.is_worth_spinning(self.spinning, self.sleeping));
-        self.is_near |= took < NEAR_NS;
+        self.near_for = if took < NEAR_NS { NEAR_FOR } else { self.near_for.saturating_sub(1) };
         let known = if spinning { &mut self.spinning } else { &mut self.sleeping };
         // The estimate stays near the quick calls, unless they stall.
         let most = *known + if took < STALLED_NS { *known / 4 } else { *known };
@@ -108,9 +111,18 @@ mod tests {
         assert!(spinning_calls(&mut spin_policy, 80, 40) > 9_500);
         assert!(spinning_calls(&mut spin_policy, 20, 130) < 500, "among processes that compute");
         assert!(spinning_calls(&mut spin_policy, 80, 40) > 8_500);
-        assert!(spinning_calls(&mut spin_policy, 200, 200) > 9_500, "to a near peer with cold caches");
-        spin_policy = SpinPolicy::default();
-        assert!(spinning_calls(&mut spin_policy, 200, 200) < 500, "over a slow line");
+        let calls = spinning_calls(&mut spin_policy, 200, 200);
+        assert!(calls > 200, "to a near peer with cold caches");
+        assert!(calls < 500, "over a slow line");
         assert!(spinning_calls(&mut spin_policy, 90, 75) > 7_500, "to a near peer");
+    }
+
+    #[test]
+    fn a_thread_that_has_spun_in_vain_sleeps_for_a_while() {
+        let now = Instant::now();
+        assert!(may_spin(now));
+        note_vain_spin(now);
+        assert!(!may_spin(now + NO_SPIN_FOR / 2) && may_spin(now + NO_SPIN_FOR));
+        assert!(std::thread::spawn(move || may_spin(now)).join().unwrap());
     }
 }
