@@ -460,11 +460,22 @@ impl Locked<'_> {
 
     /// With `bare`, a tombstone does not list the shares that it ended. Then it needs no memory beyond its entry.
     pub fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
-        let (key, state) = (copy.key.as_key(), &copy.state);
-        let found = self.find(key, hash);
+        let found = self.find(copy.key.as_key(), hash);
         if sender_owns && found.is_some_and(|reference| self.follow_owners_share(copy, hash, reference)) {
             return Ok(Applied::Stored);
         }
+        self.merge_fully(copy, hash, found, sender_owns, bare)
+    }
+
+    pub(super) fn merge_fully(
+        &mut self,
+        copy: &KeyState,
+        hash: u64,
+        found: Option<u32>,
+        sender_owns: bool,
+        bare: bool,
+    ) -> Result<Applied, Fail> {
+        let (key, state) = (copy.key.as_key(), &copy.state);
         if let Some(reference) = found.filter(|reference| self.is_due_for_tombstone(*reference)) {
             self.leave_tombstone(reference)?;
         }

@@ -50,3 +50,52 @@ impl Locked<'_> {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Clock;
+    use crate::record::{Key, KeyBuf};
+    use crate::segment::Segment;
+    use crate::segment::table::Owner;
+    use crate::store::{Op, Store, StoreOptions, WriteRole};
+
+    #[test]
+    fn the_short_merge_gives_the_state_of_the_full_one() {
+        let (clock, hand) = Clock::manual(1_000);
+        let [owner, short, full] = [1, 2, 2].map(|identity| {
+            let segment = Segment::create_as(2 << 20, &[identity; 32]).unwrap();
+            Store::open(segment, clock.clone(), StoreOptions { clustered: true, value_max: 1 << 20 })
+        });
+        let (key, mut sent, mut shortened) = (Key { namespace: b"", name: b"n" }, Vec::new(), 0);
+        owner.segment().table().set_self_index(Some(0));
+        for step in 0..20_000_u64 {
+            let [kind, by, ttl, wait, late, ..] = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes()).to_le_bytes();
+            let (term, ttl_ms) = ((1 + step / 500) << 32, (ttl > 80).then_some(8 * u64::from(ttl)));
+            owner.segment().table().set_owner(crate::placement::slot(key.name), Owner::Member(0), term);
+            let op = match kind {
+                0..8 => Op::Del,
+                8..16 => Op::Expire { ttl_ms },
+                _ => Op::Incr { deltas: vec![i64::from(by % 7) - 2], ttl_ms, kind: None },
+            };
+            owner.execute(key, &op, WriteRole::Owner { term });
+            sent.extend(owner.state(key).unwrap().map(|state| KeyState { key: KeyBuf::new(key), state }));
+            hand.fetch_add(u64::from(wait % 90), Relaxed);
+            // Some copies are lost, and some come late.
+            let Some(copy) = sent.iter().rev().nth(usize::from(late % 16).saturating_sub(12)) else { continue };
+            for (store, may_shorten) in [(&short, true), (&full, false)] {
+                let hash = store.inner.area.hash(key);
+                let merged = store.attempt(hash, |locked| {
+                    let found = locked.find(key, hash);
+                    if may_shorten && found.is_some_and(|it| locked.follow_owners_share(copy, hash, it)) {
+                        return Ok(1);
+                    }
+                    locked.merge_fully(copy, hash, found, true, false).map(|_| 0)
+                });
+                shortened += merged.ok().unwrap();
+            }
+            assert_eq!(short.state(key), full.state(key), "step {step}");
+        }
+        assert!(shortened > 5_000, "only {shortened} short merges");
+    }
+}

@@ -289,8 +289,8 @@ impl Store {
     /// Applies another host's request at most once: one transaction makes the change and records the request id. It
     /// records no id for a request that changes nothing, or for [`Op::LimitAll`].
     ///
-    /// Returns the outcome and the key's state afterwards. Error: the id was used before, or [`Store::resolve`] has
-    /// voided it.
+    /// Returns the outcome and the key's state afterwards. A hit without an id may return no state, unless it counts in
+    /// the second half of its limit. Error: the id was used before, or [`Store::resolve`] has voided it.
     pub fn call(
         &self,
         key: Key<'_>,
