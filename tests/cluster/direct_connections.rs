@@ -73,14 +73,16 @@ fn writes_reads_and_locks_need_no_node_on_the_callers_host() {
         $is = fn ($result) => print (int)($result && !ephpm_kv_degraded());
         $is(ephpm_kv_set($k, $long)); $is(ephpm_kv_get($k) === $long); $is(ephpm_kv_get_fresh($k) === $long);
         $is(ephpm_kv_expire($k, 50)); $is(ephpm_kv_pttl($k) > 40000); $is(ephpm_kv_del($k)); $is(!ephpm_kv_exists($k));
-        $is(ephpm_kv_setnx($k, $token, 9)); $is(!ephpm_kv_setnx($k, 'other', 9)); $is(ephpm_kv_cas($k, $token, null));"
+        $is(ephpm_kv_setnx($k, $token, 9)); $is(!ephpm_kv_setnx($k, 'other', 9)); $is(ephpm_kv_cas($k, $token, null));
+        $is(ephpm_kv_setnx($k, $long)); $is(ephpm_kv_append($k, '!') === 9001); $is(ephpm_kv_get($k) === $long . '!');
+        $is(ephpm_kv_cas($k, $long . '!', 'a')); $is(ephpm_kv_append($k, 'b') === 2); $is(ephpm_kv_get($k) === 'ab');"
     );
     poll("answers without the node", Duration::from_secs(60), || {
         cluster.hosts[0].run(&connect(&key));
         signal(node, libc::SIGSTOP);
         let results = cluster.hosts[0].run(&calls);
         signal(node, libc::SIGCONT);
-        if results == "1111111111" {
+        if results == "1".repeat(16) {
             return Ok(());
         }
         // After a timeout, and after a change of owners, writes go through the node for a while.

@@ -86,7 +86,7 @@ impl Lines {
                 lines.lock().remove(&name);
                 drop(link);
                 let reply = estimate(&node.store, &call);
-                direct::leave_unanswered(&node.store, &owner, &call, RequestId { stream, id }, sent_ms);
+                direct::leave_unanswered(&node.store, &owner, &call, RequestId { stream, id }, sent_ms, None);
                 return answers.lock().push((number, Some(reply)));
             };
             if let Some(line) = lines.lock().get_mut(&name) {

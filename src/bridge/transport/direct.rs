@@ -237,7 +237,7 @@ impl SegmentAccess {
         let result =
             self.ask_together(cell, connection, call, &mut sent, node_deadline(deadline, self.config.timeout_ms));
         if let Some(request) = sent {
-            direct::leave_unanswered(&self.store, &connection.owner, call, request, sent_ms);
+            direct::leave_unanswered(&self.store, &connection.owner, call, request, sent_ms, None);
             return Some(estimate(&self.store, call));
         }
         let reply = result.ok()?;

@@ -16,13 +16,15 @@ use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
+use kv_store::segment::long_mail::{LONG_MESSAGE_MAX, Reservation};
 use kv_store::segment::mailbox::MESSAGE_MAX;
 use kv_store::segment::table::{NODE_ID_LEN_MAX, Owner};
-use kv_store::store::{Applied, Op, Outcome, Store, WriteRole};
+use kv_store::store::{Applied, Held, Op, Outcome, Store, WriteRole};
 
 pub use own::{PART_FOR_WITNESS, decide};
 
 use crate::caller::{amount, direct_owner, estimate, leave_for_node};
+use crate::router::changes;
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
 pub const PART_FOR_OTHERS: u32 = 4;
@@ -30,6 +32,9 @@ pub const PART_FOR_OTHERS: u32 = 4;
 /// Most bytes of the key and the values of a call that the node may have to resolve or undo. The rest of a message in
 /// the mailbox is the owner's name and fixed fields.
 pub(crate) const MAILED_MAX: usize = MESSAGE_MAX - NODE_ID_LEN_MAX - 90;
+
+/// The same for a conditional call that has reserved a long letter.
+const LONG_MAILED_MAX: usize = MAILED_MAX + LONG_MESSAGE_MAX - MESSAGE_MAX;
 
 /// The node at the other end of a direct connection.
 #[derive(Clone, Debug)]
@@ -75,16 +80,14 @@ pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
 /// Whether `call` may go straight to its owner, as far as this host's state says.
 pub fn is_possible(store: &Store, call: &Call) -> bool {
     let (key, now_ms) = (call.key.as_key(), store.clock().now_ms());
-    let fits = |values: usize| call.key.as_bytes().len() + values <= MAILED_MAX;
+    let fits = mailed_len(call) <= MAILED_MAX;
     let is_mailable = match &call.op {
-        Op::Limit { .. } if call.op.has_allowance() => return fits(0) && !store.is_buffered(key),
-        Op::Incr { .. } | Op::Limit { .. } => return fits(0),
+        Op::Limit { .. } if call.op.has_allowance() => return fits && !store.is_buffered(key),
+        Op::Incr { .. } | Op::Limit { .. } => return fits,
         Op::LimitAll(_) => return !store.is_buffered(key),
-        Op::IncrWithin { .. } => fits(2 * size_of::<i64>()),
-        Op::SetNx { value, .. } => fits(value.len()),
-        Op::Cas { expected, new, .. } => fits(expected.iter().chain(new).map(Bytes::len).sum()),
-        // Only the node can keep the bytes that the placeholder of a longer value replaces.
-        Op::Append { .. } => false,
+        Op::IncrWithin { .. } | Op::SetNx { .. } | Op::Cas { .. } | Op::Append { .. } => {
+            mailed_len(call) <= LONG_MAILED_MAX
+        }
         Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => true,
     };
     // The node sends buffered increments before a later call.
@@ -92,6 +95,22 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
         && store.segment().table().holds_lease(now_ms)
         && now_ms >= store.segment().annex().late_writes_until_ms.load(Relaxed)
         && !store.is_buffered(key)
+}
+
+/// The bytes of the key and the values that the node needs if `call` gets no answer.
+fn mailed_len(call: &Call) -> usize {
+    let values = match &call.op {
+        Op::IncrWithin { .. } => 2 * size_of::<i64>(),
+        Op::SetNx { value, .. } | Op::Append { value } => value.len(),
+        Op::Cas { expected, new, .. } => expected.iter().chain(new).map(Bytes::len).sum(),
+        _ => 0,
+    };
+    call.key.as_bytes().len() + values
+}
+
+/// Whether the undo of `call` would not fit into the mailbox.
+fn needs_long_letter(call: &Call) -> bool {
+    call.op.is_conditional() && mailed_len(call) > MAILED_MAX
 }
 
 /// Has the owner decide `direct`, and stores the states that it returns. `send` makes one request to the member at an
@@ -104,8 +123,10 @@ pub async fn ask<F: Future<Output = Exchanged>>(
 ) -> Result<Vec<Reply>, Detour> {
     let calls = direct.calls.clone();
     let at = calls.iter().position(|call| call.op.is_conditional()).unwrap_or(0);
-    let lock = LockChange::begin(store, &calls[at])?;
     let sent_ms = store.clock().since_boot_ms();
+    let letter =
+        needs_long_letter(&calls[at]).then(|| store.long_mail().reserve(sent_ms).ok_or(Detour::Node)).transpose()?;
+    let lock = LockChange::begin(store, &calls[at])?;
     let (request, response) = send(owner.index, Request::Direct(direct)).await;
     let mut replies = match response {
         Ok(Response::Direct(answer)) if (1..=calls.len()).contains(&answer.replies.len()) => {
@@ -126,14 +147,14 @@ pub async fn ask<F: Future<Output = Exchanged>>(
                     && send(owner.index, Request::Confirm(calls[at].key.clone(), term)).await.1 != Ok(Response::Done)
                 {
                     replies.truncate(at);
-                    replies.push(withdraw(store, owner, &calls[at], receipt, sent_ms));
+                    replies.push(withdraw(store, owner, &calls[at], receipt, sent_ms, letter));
                 }
             }
             let is_repeatable = matches!(calls[0].op, Op::Expire { .. }) || replies[0].outcome == Outcome::Done(false);
             if !is_kept && is_repeatable { Err(Detour::Node) } else { Ok(replies) }
         }
         Err(Unknown(_)) => {
-            leave_unanswered(store, owner, &calls[at], request, sent_ms);
+            leave_unanswered(store, owner, &calls[at], request, sent_ms, letter);
             let is_read = matches!(calls[0].op, Op::Get { .. });
             if is_read {
                 Err(Detour::Replicas)
@@ -175,9 +196,11 @@ fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
     if let Some(len) = state.byte_len() {
         let has_bytes = matches!(state.body, Body::Bytes(_));
         if !has_bytes || keeps == Keeps::Placeholder {
-            // Only the node can keep bytes that a placeholder replaces.
+            // Only the node can keep bytes that a placeholder replaces. After a confirmed append, no host needs them.
+            let is_appended = matches!(call.op, Op::Append { .. }) && changes(&reply.outcome);
+            let is_replaced = |held: &Held| held.whole && (held.incarnation, held.len) != (state.incarnation, len);
             match store.held(call.key.as_key()) {
-                Ok(held) if held.as_ref().is_none_or(|it| !it.whole || it.incarnation == state.incarnation) => {
+                Ok(held) if is_appended || !held.as_ref().is_some_and(is_replaced) => {
                     state.body = Body::Placeholder { len }
                 }
                 _ if has_bytes => {}
@@ -228,22 +251,38 @@ fn vouches(store: &Store, owner: &Callee, call: &Call, term: u64) -> bool {
 }
 
 /// Has the node undo a call that no quorum has confirmed, and returns its refusal.
-fn withdraw(store: &Store, owner: &Callee, call: &Call, receipt: Receipt, sent_ms: u64) -> Reply {
+fn withdraw(
+    store: &Store,
+    owner: &Callee,
+    call: &Call,
+    receipt: Receipt,
+    sent_ms: u64,
+    letter: Option<Reservation<'_>>,
+) -> Reply {
     leave_for_node(store.segment(), &Request::Receipt(receipt), Dropped::Undo);
-    leave_unanswered(store, owner, call, receipt.request, sent_ms);
+    leave_unanswered(store, owner, call, receipt.request, sent_ms, letter);
     estimate(store, call)
 }
 
 /// Reports an owner's timeout to the node, which resolves an increment and undoes a conditional call. `sent_ms` is in
-/// milliseconds since boot.
-pub fn leave_unanswered(store: &Store, owner: &Callee, call: &Call, RequestId { stream, id }: RequestId, sent_ms: u64) {
+/// milliseconds since boot. Without a `letter`, the report goes into the mailbox.
+pub fn leave_unanswered(
+    store: &Store,
+    owner: &Callee,
+    call: &Call,
+    RequestId { stream, id }: RequestId,
+    sent_ms: u64,
+    letter: Option<Reservation<'_>>,
+) {
     let (segment, mut message) = (store.segment(), BytesMut::new());
     let needs_node = call.op.is_conditional() || matches!(call.op, Op::Incr { .. });
     let mailed =
         Call { key: call.key.clone(), op: if needs_node { call.op.clone() } else { Op::Get { bytes: false } } };
     let (of, told) = ((owner.node_id.clone(), owner.origin), segment.hlc(store.clock()));
     encode_unanswered(&Unanswered { call: mailed, of, stream, id, sent_ms, told }, &mut message);
-    if !segment.leave_mail(&message) {
+    let is_left = letter.map_or_else(|| segment.mailbox().leave(&message), |letter| letter.leave(&message));
+    segment.ring();
+    if !is_left {
         segment.metrics().lose(Lost::Unresolved, amount(call));
         segment.annex().count_dropped(Dropped::Undo, call.op.is_conditional().into());
     }

@@ -10,7 +10,7 @@ use kv_store::segment::bell::Ring;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Outcome, Store, WriteRole};
 
-use super::{Callee, Detour, Exchanged, LockChange, is_regular, withdraw};
+use super::{Callee, Detour, Exchanged, LockChange, is_regular, needs_long_letter, withdraw};
 use crate::caller::still_holds_lease;
 
 /// A thread waits one part in this many of `ephpm_kv.timeout_ms` for the witness. Then its node asks all members.
@@ -23,6 +23,7 @@ pub(super) fn witness_of(store: &Store, direct: &DirectCalls) -> Option<u16> {
     // The undo of any other conditional call depends on their order, which only the node keeps.
     let is_possible = direct.confirmation != Confirmation::Quorum
         && calls.iter().any(Call::may_be_lock)
+        && !calls.iter().any(needs_long_letter)
         && table.owns(placement::slot(calls[0].key.as_key().name))
         && table.state() == NodeState::Ready
         && witnesses.indices().all(|index| table.member(index).takes_calls())
@@ -83,7 +84,7 @@ async fn apply_and_confirm<F: Future<Output = Exchanged>>(
         let request = RequestId { stream: segment.origin(), id: segment.hlc(store.clock()) };
         let after = replies[at].state.as_ref().map(State::write_id).unwrap_or_default();
         replies.truncate(at);
-        replies.push(withdraw(store, witness, call, Receipt { after, ..Receipt::of(request, before) }, begun_ms));
+        replies.push(withdraw(store, witness, call, Receipt { after, ..Receipt::of(request, before) }, begun_ms, None));
     } else if call.is_urgent() {
         segment.ring_for(Ring::Lock);
     }

@@ -174,7 +174,7 @@ impl Node {
 
     /// Handles the messages in the segment's mailbox.
     fn read_mail(&self) {
-        self.segment.mailbox().empty(|message| match decode_unanswered(message.into()) {
+        let read = |message: &[u8]| match decode_unanswered(message.into()) {
             Some(unanswered) => self.router.resolve_unanswered(unanswered),
             None => match request_in(message) {
                 Some(Request::Receipt(receipt)) => self.router.adopt_receipt(receipt),
@@ -182,7 +182,11 @@ impl Node {
                 Some(Request::Call(unlock)) => self.router.give_up_lock(&unlock),
                 _ => tracing::error!("cannot decode a message from a PHP process"),
             },
-        });
+        };
+        // In this order the receipt of a long call is read before the call.
+        let long = self.store.long_mail().take_all();
+        self.segment.mailbox().empty(read);
+        long.iter().for_each(|message| read(message));
     }
 
     /// Takes the call of a PHP thread, see [`Router::submit`].

@@ -103,7 +103,7 @@ impl Router {
 }
 
 /// Whether a conditional operation has changed anything.
-pub(super) fn changes(outcome: &Outcome) -> bool {
+pub fn changes(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Done(done) => *done,
         Outcome::Values(values) => values.iter().any(Result::is_ok),

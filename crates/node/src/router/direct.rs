@@ -50,7 +50,10 @@ impl Router {
                 begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(peer, call, term), begun));
             if let Some(begun) = begun.filter(|_| changes(&reply.outcome)) {
                 let receipt = self.issue_receipt(call, begun, &reply.outcome);
-                let len = reply.state.as_ref().map(|state| state.byte_len().unwrap_or(0) as usize);
+                // A witness needs the bytes, which the reply to an append may lack.
+                let is_whole =
+                    |state: &&State| call.op.written().is_some() || !matches!(state.body, Body::Placeholder { .. });
+                let len = reply.state.as_ref().filter(is_whole).map(|state| state.byte_len().unwrap_or(0) as usize);
                 let has_witness = confirmation == Confirmation::WithCaller
                     && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
                 answer.to_witness = has_witness.then(|| receipt.unwrap_or(Receipt::of(request, None)));

@@ -33,6 +33,7 @@ use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+pub use self::confirm::changes;
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
     timeout_ms_of,

@@ -10,6 +10,7 @@ pub mod descriptors;
 pub mod holder;
 pub mod lineage;
 pub mod listed_locks;
+pub mod long_mail;
 pub mod mailbox;
 pub mod mutex;
 pub mod position;

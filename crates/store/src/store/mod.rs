@@ -41,6 +41,7 @@ pub use crate::record::RequestId;
 use crate::record::{Incarnation, KeyState, State};
 use crate::segment::Segment;
 use crate::segment::listed_locks::ListedLocks;
+use crate::segment::long_mail::LongMail;
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
 /// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).
@@ -274,6 +275,11 @@ impl Store {
     /// The locks that this host's processes have taken by direct calls.
     pub fn listed_locks(&self) -> ListedLocks<'_> {
         self.inner.area.listed_locks()
+    }
+
+    /// The long messages of this host's processes to their node.
+    pub fn long_mail(&self) -> LongMail<'_> {
+        self.inner.area.long_mail()
     }
 
     /// The clock.

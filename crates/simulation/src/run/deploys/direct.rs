@@ -104,6 +104,27 @@ fn a_caller_with_a_busy_store_gets_its_lock() {
     });
 }
 
+/// Needs the long letter.
+#[test]
+fn a_long_conditional_call_without_a_reply_is_undone() {
+    let long = "x".repeat(9_000);
+    let (old, new) = (Bytes::from("old"), Bytes::from(format!("old{long}")));
+    let swap = Op::Cas { expected: Some(old), new: Some(new), ttl_ms: None, kind: None };
+    for op in [swap, Op::Append { value: long.clone().into() }] {
+        let (mut deploy, [owner, other, caller]) = Deploy::connected(1);
+        deploy.begin(caller, set("old"));
+        deploy.run.pass(100);
+        deploy.run.play(Fault::Cut { lines: vec![(owner, caller)], data: true, gossip: false });
+        deploy.begin(caller, op);
+        deploy.pass_until("change", |it| it.has(owner, &format!("old{long}")));
+        assert!(deploy.machine(caller).store.long_mail().reserve(0).is_none(), "the call is not direct");
+
+        assert!(!deploy.succeeds(2) && deploy.run.workload.records[2].degraded);
+        deploy.run.heal();
+        deploy.pass_until("undo", |it| it.has(owner, "old") && it.has(other, "old"));
+    }
+}
+
 /// Needs the time limit in a direct call.
 #[test]
 fn a_write_that_has_timed_out_does_not_overwrite_a_later_one() {

@@ -21,6 +21,7 @@ use crate::kind::Kind;
 use crate::record::{Incarnation, Key};
 use crate::segment::Segment;
 use crate::segment::listed_locks::{ListedLocks, LockCell};
+use crate::segment::long_mail::{LongLetter, LongMail};
 use crate::segment::mutex::RobustMutex;
 use crate::store::ops::denied::DeniedCell as Denied;
 
@@ -256,6 +257,8 @@ pub(crate) struct Area {
     closed: usize,
     listed_locks: usize,
     listed_lock_count: usize,
+    long_letters: usize,
+    long_letter_count: usize,
     sets: usize,
     /// Words of one bucket set, with its summary.
     set_words: usize,
@@ -294,7 +297,9 @@ impl Area {
         let denied_count = (memory / 16_384).next_power_of_two();
         let closed = denied + denied_count * size_of::<Denied>();
         let (listed_locks, listed_lock_count) = (closed + 2 * denied_count * 8, (memory >> 19).clamp(8, 512));
-        let sets = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
+        let long_letters = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
+        let long_letter_count = (memory >> 23).clamp(1, 16);
+        let sets = long_letters + long_letter_count * size_of::<LongLetter>();
         let groups = SHARDS * per_shard / GROUP;
         let set_words = groups + groups / 64;
         let edges = sets + SETS * set_words * 8;
@@ -320,6 +325,8 @@ impl Area {
             closed,
             listed_locks,
             listed_lock_count,
+            long_letters,
+            long_letter_count,
             sets,
             set_words,
             edges,
@@ -443,6 +450,10 @@ impl Area {
     pub fn listed_locks(&self) -> ListedLocks<'_> {
         let (at, count) = (self.listed_locks, self.listed_lock_count);
         ListedLocks { tags: self.slice_at(at, count), cells: self.slice_at(at + 8 * count, count) }
+    }
+
+    pub fn long_mail(&self) -> LongMail<'_> {
+        LongMail(self.slice_at(self.long_letters, self.long_letter_count))
     }
 
     /// One of the [`SETS`] bucket sets.
