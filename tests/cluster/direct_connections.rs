@@ -74,7 +74,8 @@ fn writes_reads_and_locks_need_no_node_on_the_callers_host() {
         $is(ephpm_kv_set($k, $long)); $is(ephpm_kv_get($k) === $long); $is(ephpm_kv_get_fresh($k) === $long);
         $is(ephpm_kv_expire($k, 50)); $is(ephpm_kv_pttl($k) > 40000); $is(ephpm_kv_del($k)); $is(!ephpm_kv_exists($k));
         $is(ephpm_kv_setnx($k, $token, 9)); $is(!ephpm_kv_setnx($k, 'other', 9)); $is(ephpm_kv_cas($k, $token, null));
-        $is(ephpm_kv_setnx($k, $long)); $is(ephpm_kv_append($k, '!') === 9001); $is(ephpm_kv_get($k) === $long . '!');
+        $long = str_repeat('x', 300);
+        $is(ephpm_kv_setnx($k, $long)); $is(ephpm_kv_append($k, '!') === 301); $is(ephpm_kv_get($k) === $long . '!');
         $is(ephpm_kv_cas($k, $long . '!', 'a')); $is(ephpm_kv_append($k, 'b') === 2); $is(ephpm_kv_get($k) === 'ab');"
     );
     poll("answers without the node", Duration::from_secs(60), || {
@@ -114,6 +115,20 @@ fn a_session_takes_two_messages_and_reads_the_write_of_another_host() {
             if messages == [2.0; 4] { Ok(()) } else { Err(format!("{messages:?}")) }
         });
     }
+}
+
+#[test]
+fn a_host_reads_its_own_conditional_writes_of_any_length() {
+    let mut cluster = Cluster::with(4, |spec| _ = spec.ini.insert("replicas".into(), "1".into()));
+    let code = "foreach ([1, 100, 300, 900, 3000, 5400, 5410, 20000] as $length) for ($i = 0; $i < 20; $i++) {
+            [$key, $part] = [\"$length:$i\", str_repeat('x', $length)];
+            $is = fn ($done, $value) => $done && ephpm_kv_get($key) === $value || print \"$key \";
+            $is(ephpm_kv_setnx($key, $part), $part);
+            $is(ephpm_kv_append($key, $part), $part . $part);
+            $is(!ephpm_kv_cas($key, $part, 'other'), $part . $part);
+            $is(ephpm_kv_cas($key, $part . $part, strtoupper($part)), strtoupper($part));
+        }";
+    assert_eq!(cluster.hosts[0].run(code), "");
 }
 
 #[test]
