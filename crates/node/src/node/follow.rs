@@ -297,7 +297,8 @@ impl Follower {
         let (suspects, complaints) = judge_members(node, view, &self.gossip_state);
         self.published.publish_complaints(gossip, suspects, complaints).await;
         let by = accusers(view, &self.gossip_state, complaints);
-        let change = self.ejection.step(!by.is_empty(), ready_others(view).next().is_none(), self.now);
+        let must_stay_out = !by.is_empty() || node.ownership.is_releasing();
+        let change = self.ejection.step(must_stay_out, ready_others(view).next().is_none(), self.now);
         match change {
             Some(Change::Ejected) => {
                 tracing::warn!(?by, "this host is ejected, because it misses deadlines or cannot be dialled");
@@ -306,8 +307,7 @@ impl Follower {
             Some(Change::Returns) => tracing::info!("no member complains of this host any more"),
             None => {}
         }
-        let released =
-            if self.ejection.must_release(self.now) { Some(node.ownership.release_all().await) } else { None };
+        let released = if self.ejection.must_release(self.now) { node.ownership.release_all().await } else { None };
         self.published.publish_release(gossip, released).await;
         let steps_down = self.ejection.is_ejected() && view.me().phase == Phase::Ready;
         if steps_down {

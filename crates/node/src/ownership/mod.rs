@@ -6,6 +6,7 @@
 
 mod announce;
 mod large_values;
+mod release;
 mod renewal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +78,8 @@ struct OwnershipState {
     spent_term: u64,
     /// A quorum of the voters has been replaced.
     has_lost_quorum: bool,
+    /// When all voters have been replaced, the set is empty again.
+    has_had_voters: bool,
     /// The voters of the last view, if this node was one of them and had no quorum.
     out_of_reach: Option<Voters>,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
@@ -92,6 +95,8 @@ struct OwnershipState {
     unannounced: BTreeSet<String>,
     /// The time since which some member has not replied to claims.
     silent_since: Option<Instant>,
+    /// The time since which this member, which is ejected, waits to release its slots.
+    releasing_since: Option<Instant>,
     reminded: Instant,
     /// At `reminded`, no slot needed a reminder.
     in_place: bool,
@@ -132,6 +137,7 @@ impl Ownership {
             highest_term: 0,
             spent_term: 0,
             has_lost_quorum: false,
+            has_had_voters: false,
             out_of_reach: None,
             contested: BTreeSet::new(),
             resending: BTreeSet::new(),
@@ -140,6 +146,7 @@ impl Ownership {
             scanned_at: Instant::now(),
             unannounced: BTreeSet::new(),
             silent_since: None,
+            releasing_since: None,
             reminded: Instant::now(),
             in_place: false,
             misplaced_since: None,
@@ -164,7 +171,8 @@ impl Ownership {
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.stale = true;
-        let has_lost_quorum = !view.voters.names().is_empty() && !view.voters.is_quorum(|_| true);
+        inner.has_had_voters |= !view.voters.names().is_empty();
+        let has_lost_quorum = inner.has_had_voters && !view.voters.is_quorum(|_| true);
         // The quorum that this node could not reach has left, or was forgotten.
         let stays =
             |voter: &str| view.voters.any(|it| it == voter) && view.member(voter).is_some_and(|it| !it.phase.leaves());
@@ -348,31 +356,6 @@ impl Ownership {
         let term = term_after(known.max(inner.spent_term), self.store.segment().origin());
         inner.highest_term = inner.highest_term.max(term);
         term
-    }
-
-    /// Gives up all slots without a handover, because this member is ejected. Returns a term that none of them exceeds.
-    /// Announcements may not reach this host, so its calls go to the intended owners.
-    pub async fn release_all(&self) -> u64 {
-        if self.freeze_all() {
-            // The takeover asks only the other members, so they need the last changes.
-            self.handoff.take(self.replicator.send_all().await.0);
-        }
-        let (table, mut inner, mut released) = (self.peers.table(), self.inner.lock(), Vec::new());
-        let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
-        for slot in 0..SLOTS as u16 {
-            let (owner, term) = table.ownership(slot);
-            if table.holds(slot) {
-                inner.highest_term = inner.highest_term.max(term);
-                released.push(slot);
-            } else if owner != Owner::Nobody {
-                continue;
-            }
-            let wanted = inner.placement.as_ref().and_then(|placement| indexes[usize::from(placement.owner(slot)?)]);
-            table.set_owner(slot, wanted.map_or(Owner::Nobody, Owner::Member), term);
-        }
-        inner.spent_term = inner.spent_term.max(inner.highest_term);
-        self.handoff.take_slots(&released);
-        inner.spent_term
     }
 
     /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
