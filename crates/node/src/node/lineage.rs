@@ -20,6 +20,9 @@ const OPEN_ALONE_FOR: u64 = 30 * 24 * OPEN_FOR;
 /// The hosts of another cluster appear one by one. Within so many milliseconds of each other, they get one warning.
 const ONE_MEETING_MS: u64 = 60_000;
 
+/// A member keeps its identity for so many milliseconds of a meeting, so that all hosts of the other cluster see it.
+const SHOWN_FOR_MS: u64 = 1_000;
+
 /// Keeps the host's [`Lineage`] current.
 #[derive(Default)]
 pub(super) struct Follower {
@@ -27,6 +30,8 @@ pub(super) struct Follower {
     met: BTreeSet<Identity>,
     /// By cluster: when it was last in the view, in milliseconds since boot.
     seen_ms: BTreeMap<Identity, u64>,
+    /// Until then this member takes no other identity.
+    shown_until_ms: u64,
 }
 
 impl Follower {
@@ -39,7 +44,9 @@ impl Follower {
         }
         if !matches!(wake, WakeState::Waiting | WakeState::Merging) && !*node.leaving.borrow() {
             self.meet(node, view, lineage.identity, others);
-            lineage.identity = next_identity(node, view, lineage.identity, others);
+            if node.peers.since_boot_ms() >= self.shown_until_ms {
+                lineage.identity = next_identity(node, view, lineage.identity, others);
+            }
             follow_resumption(node, &mut lineage, others);
         }
         if view.me().phase == Phase::Ready && node.segment.table().holds_lease(node.now_ms()) {
@@ -60,6 +67,7 @@ impl Follower {
         self.seen_ms.retain(|_, at_ms| now_ms < *at_ms + ONE_MEETING_MS);
         for identity in met.difference(&self.met).filter(|_| !view.me().info.client) {
             if !self.seen_ms.contains_key(identity) {
+                self.shown_until_ms = now_ms + SHOWN_FOR_MS;
                 let hosts: Vec<&str> = foreign().filter(|it| it.identity == *identity).map(|it| it.node_id).collect();
                 tracing::warn!(cluster = %own, other = %identity, ?hosts,
                     "two clusters have met and become one: a lock may have had two winners, and a counter may have given a number twice");
