@@ -18,6 +18,9 @@ pub const PROTOCOL: u16 = 2;
 /// The first version with direct calls of every kind, and with allowances.
 pub const DIRECT_SINCE: u16 = 2;
 
+/// The first version whose announcements say that they are provisional.
+pub const PROVISIONAL_SINCE: u16 = 2;
+
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = PROTOCOL - 1;
 
