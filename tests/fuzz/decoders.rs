@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kv_net::seal::Seals;
-use kv_net::seal::channel::{ANSWER_LEN, Handshake, OPENING_LEN, answer};
+use kv_net::seal::channel::{ANSWER_LEN, Algorithm, Handshake, OPENING_LEN, answer};
 use kv_net::seal::datagram::{Exchange, Opened};
 use kv_net::wire::hello::{decode_answer, decode_hello, encode_answer, encode_hello};
 use kv_net::wire::{Frame, decode_frame, decode_request, decode_response, encode_request, encode_response};
@@ -97,7 +97,8 @@ pub fn handshake(data: &[u8]) {
 pub fn channel(data: &[u8]) {
     let Some((honest, data)) = data.split_first() else { return };
     let keys = [SecretKey::of(b"hush"), SecretKey::of(b"before")];
-    let (opening, mut sent) = Handshake::new(&keys[usize::from(honest >> 7)]);
+    let algorithm = if honest & 64 == 0 { Algorithm::ChaCha } else { Algorithm::Aes };
+    let (opening, mut sent) = Handshake::new(&keys[usize::from(honest >> 7)], algorithm);
     if honest & 1 == 0 {
         sent.iter_mut().zip(data).for_each(|(sent, byte)| *sent ^= byte);
     }

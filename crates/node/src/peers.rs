@@ -212,7 +212,7 @@ impl Peers {
         let indices: BTreeMap<String, u16> = view
             .members
             .iter()
-            .filter_map(|member| Some((member.info.node_id.clone(), publish(table, member)?)))
+            .filter_map(|member| Some((member.info.node_id.clone(), publish(&self.segment, member)?)))
             .collect();
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
@@ -588,7 +588,8 @@ impl PeersState {
 
 /// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without
 /// slots. `None`: the table is full.
-fn publish(table: &Table, member: &Member) -> Option<u16> {
+fn publish(segment: &Segment, member: &Member) -> Option<u16> {
+    let table = segment.table();
     let known = table.index_of(&member.info.node_id);
     let index = known.or_else(|| table.free_cell());
     let Some(index) = index else {
@@ -597,6 +598,7 @@ fn publish(table: &Table, member: &Member) -> Option<u16> {
     };
     let cell = table.member(index);
     let same_generation = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
+    segment.annex().protocols[usize::from(index)].store(member.info.protocol, Ordering::Release);
     cell.node_id.set(&member.info.node_id);
     cell.address.set(&member.info.address.to_string());
     cell.origin.store(member.info.origin, Ordering::Release);

@@ -289,6 +289,7 @@ impl SegmentAccess {
             address: member.address.get().parse().ok()?,
             node_id: member.node_id.get(),
             key: seals.and_then(|seals| seals.now().channel.first().cloned()),
+            version: self.segment.annex().protocols[usize::from(index)].load(Ordering::Acquire),
         };
         let hello = LocalHello {
             cluster_id: self.config.cluster_id.clone(),

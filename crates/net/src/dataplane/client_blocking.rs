@@ -25,7 +25,7 @@ use super::io::tune;
 use super::spin::{self, SpinPolicy};
 use super::{UnixAddr, stream_of_process};
 use crate::seal::DecryptError;
-use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake};
+use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
 use crate::wire::protocol_1::request_for;
@@ -57,6 +57,8 @@ pub struct RemoteNode {
     pub node_id: String,
     /// The encryption key; `None`: no encryption.
     pub key: Option<SecretKey>,
+    /// The highest protocol version that it speaks.
+    pub version: u16,
 }
 
 /// After this idle time, [`Blocking::is_open`] checks whether the peer has closed the connection. A proxy may close
@@ -155,7 +157,7 @@ impl Blocking {
         tune(&stream)?;
         let mut blocking = Self { remote: Some(Box::default()), ..Self::over(stream.into(), frame_max)? };
         if let Some(key) = &remote.key {
-            let cipher = blocking.seal(key, deadline)?;
+            let cipher = blocking.seal(key, Algorithm::fastest(remote.version), deadline)?;
             blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
         }
         let answer = blocking.shake_hands(hello, false, deadline)?;
@@ -188,8 +190,8 @@ impl Blocking {
         })
     }
 
-    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectError> {
-        let (opening, bytes) = Handshake::new(key);
+    fn seal(&mut self, key: &SecretKey, algorithm: Algorithm, deadline: Instant) -> Result<Cipher, ConnectError> {
+        let (opening, bytes) = Handshake::new(key, algorithm);
         self.write.extend_from_slice(&bytes);
         self.send(deadline)?;
         while self.read.len() < ANSWER_LEN {

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::io::{Broken, Stream, poll_read};
 use crate::buffer::consume;
-use crate::seal::channel::{ANSWER_LEN, Cipher, Handshake, MAGIC, OPENING_LEN, answer};
+use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake, MAGIC_LEN, OPENING_LEN, answer};
 use crate::seal::{DecryptError, Seals};
 
 /// Bytes encrypted at a time. The caller sees no write progress until the whole chunk is written.
@@ -39,7 +39,7 @@ struct Sealing {
 pub(super) enum HandshakeError {
     /// The peer did not start an encryption handshake. Holds its first bytes.
     #[error("it does not seal its traffic: ephpm_kv.secret is set here and not there")]
-    Plain([u8; MAGIC.len()]),
+    Plain([u8; MAGIC_LEN]),
     /// The peer has a different secret, or none.
     #[error("{0}")]
     DecryptError(#[from] DecryptError),
@@ -63,7 +63,7 @@ impl<S: Stream> Channel<S> {
     pub(super) async fn call(mut stream: S, seals: Option<&Seals>) -> Result<Self, HandshakeError> {
         let Some(seals) = seals else { return Ok(Self::plain(stream)) };
         let keys = seals.now();
-        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(DecryptError)?);
+        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(DecryptError)?, Algorithm::ChaCha);
         stream.write_all(&bytes).await?;
         let mut answered = [0; ANSWER_LEN];
         match stream.read_exact(&mut answered).await {
@@ -85,9 +85,9 @@ impl<S: Stream> Channel<S> {
 
     async fn answered(stream: &mut S, seals: &Seals) -> Result<Cipher, HandshakeError> {
         let mut opening = [0; OPENING_LEN];
-        let (magic, rest) = opening.split_at_mut(MAGIC.len());
+        let (magic, rest) = opening.split_at_mut(MAGIC_LEN);
         stream.read_exact(magic).await?;
-        if magic != MAGIC {
+        if Algorithm::of_opening(magic).is_none() {
             return Err(HandshakeError::Plain(magic.try_into().expect("as long")));
         }
         stream.read_exact(rest).await?;

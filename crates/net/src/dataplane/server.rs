@@ -21,7 +21,7 @@ use super::io::{Broken, Stream, read_hello, tune};
 use super::sealed::{Channel, HandshakeError};
 use super::{Handler, Limits, Peer, UnixAddr};
 use crate::seal::Seals;
-use crate::seal::channel::MAGIC;
+use crate::seal::channel::Algorithm;
 use crate::wire::encode_response;
 use crate::wire::hello::{Hello, HelloRefused, LocalHello, RefusalCode, decode_hello, encode_answer};
 use crate::wire::message::Response;
@@ -244,7 +244,7 @@ async fn serve_connection<S: Stream>(
     let mut connection = Connection::new(stream, read, shared.limits);
     let hello = match hello {
         Ok(hello) => hello,
-        Err(Broken::Wire(_)) if connection.begins_with(&MAGIC) => {
+        Err(Broken::Wire(_)) if connection.begins_with(Algorithm::ChaCha.magic()) => {
             shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
             return connection.close().await;
         }

@@ -1,5 +1,4 @@
-//! Encrypts a connection with Noise: NNpsk0 over X25519, ChaCha20-Poly1305 and BLAKE2s (noiseprotocol.org, revision
-//! 34).
+//! Encrypts a connection with Noise: NNpsk0 over X25519, BLAKE2s and an [`Algorithm`] (noiseprotocol.org, revision 34).
 //!
 //! The pre-shared key is derived from the secret. Both sides create ephemeral keys for each connection. So recorded
 //! traffic cannot be replayed, and cannot be decrypted if the secret leaks later.
@@ -13,17 +12,56 @@ use snow::{Builder, HandshakeState, TransportState};
 
 use super::DecryptError;
 use crate::buffer::consume;
+use crate::wire::hello::DIRECT_SINCE;
 
-const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
+/// Length of the prefix of an opening; no plain hello starts with one.
+pub const MAGIC_LEN: usize = 4;
 
-/// Prefix of an opening; no plain hello starts with it. The last byte is the format version.
-pub const MAGIC: [u8; 4] = *b"EPS\x01";
+/// How records are encrypted. The initiator chooses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Algorithm {
+    /// ChaCha20-Poly1305. Every release knows it.
+    ChaCha,
+    /// AES-256-GCM, since protocol 2.
+    Aes,
+}
+
+impl Algorithm {
+    /// The fastest on this processor that a peer of this protocol version knows.
+    pub fn fastest(version: u16) -> Self {
+        #[cfg(target_arch = "x86_64")]
+        let has_aes = std::arch::is_x86_feature_detected!("aes");
+        #[cfg(not(target_arch = "x86_64"))]
+        let has_aes = false;
+        if has_aes && version >= DIRECT_SINCE { Self::Aes } else { Self::ChaCha }
+    }
+
+    /// The algorithm of the opening that begins with these bytes. `None`: it is no opening.
+    pub fn of_opening(bytes: &[u8]) -> Option<Self> {
+        [Self::ChaCha, Self::Aes].into_iter().find(|algorithm| bytes.starts_with(algorithm.magic()))
+    }
+
+    /// The prefix of an opening.
+    pub fn magic(self) -> &'static [u8; MAGIC_LEN] {
+        match self {
+            Self::ChaCha => b"EPS\x01",
+            Self::Aes => b"EPS\x02",
+        }
+    }
+
+    fn pattern(self) -> &'static str {
+        match self {
+            Self::ChaCha => "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s",
+            Self::Aes => "Noise_NNpsk0_25519_AESGCM_BLAKE2s",
+        }
+    }
+}
 
 /// Length of a Noise message of either direction: an ephemeral key and a tag.
 const MESSAGE_LEN: usize = 32 + TAG_LEN;
 
 /// Length of an opening.
-pub const OPENING_LEN: usize = MAGIC.len() + MESSAGE_LEN;
+pub const OPENING_LEN: usize = MAGIC_LEN + MESSAGE_LEN;
 
 /// Length of an answer.
 pub const ANSWER_LEN: usize = MESSAGE_LEN;
@@ -44,11 +82,11 @@ pub struct Handshake(HandshakeState);
 
 impl Handshake {
     /// Starts a handshake. The caller sends the returned opening.
-    pub fn new(key: &SecretKey) -> (Self, [u8; OPENING_LEN]) {
-        let mut noise = builder(key).build_initiator().expect("a pattern that this crate knows");
+    pub fn new(key: &SecretKey, algorithm: Algorithm) -> (Self, [u8; OPENING_LEN]) {
+        let mut noise = builder(key, algorithm).build_initiator().expect("a pattern that this crate knows");
         let mut opening = [0; OPENING_LEN];
-        opening[..MAGIC.len()].copy_from_slice(&MAGIC);
-        let len = noise.write_message(&[], &mut opening[MAGIC.len()..]).expect("room for a message");
+        opening[..MAGIC_LEN].copy_from_slice(algorithm.magic());
+        let len = noise.write_message(&[], &mut opening[MAGIC_LEN..]).expect("room for a message");
         debug_assert_eq!(len, MESSAGE_LEN);
         (Self(noise), opening)
     }
@@ -62,11 +100,11 @@ impl Handshake {
 
 /// The responder's side: finds the key that authenticates `opening`, and returns the cipher and the answer to send.
 pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Cipher, [u8; ANSWER_LEN]), DecryptError> {
-    let message = opening.strip_prefix(&MAGIC).ok_or(DecryptError)?;
+    let (algorithm, message) = (Algorithm::of_opening(opening).ok_or(DecryptError)?, &opening[MAGIC_LEN..]);
     let mut noise = keys
         .iter()
         .find_map(|key| {
-            let mut noise = builder(key).build_responder().expect("a pattern that this crate knows");
+            let mut noise = builder(key, algorithm).build_responder().expect("a pattern that this crate knows");
             noise.read_message(message, &mut []).is_ok().then_some(noise)
         })
         .ok_or(DecryptError)?;
@@ -75,9 +113,9 @@ pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Cipher
     Ok((Cipher::new(noise), answer))
 }
 
-fn builder(key: &SecretKey) -> Builder<'_> {
-    let pattern = PATTERN.parse().expect("a pattern that this crate knows");
-    let with_prologue = Builder::new(pattern).prologue(&MAGIC);
+fn builder(key: &SecretKey, algorithm: Algorithm) -> Builder<'_> {
+    let pattern = algorithm.pattern().parse().expect("a pattern that this crate knows");
+    let with_prologue = Builder::new(pattern).prologue(algorithm.magic());
     with_prologue.and_then(|builder| builder.psk(0, &key.0)).expect("one prologue, one key")
 }
 
@@ -140,7 +178,7 @@ mod tests {
     use super::*;
 
     fn pair(caller: &str, called: &str) -> Result<(Cipher, Cipher), DecryptError> {
-        let (opening, sent) = Handshake::new(&keys(caller).unwrap()[0]);
+        let (opening, sent) = Handshake::new(&keys(caller).unwrap()[0], Algorithm::ChaCha);
         let (cipher, answered) = answer(&keys(called).unwrap(), &sent)?;
         Ok((opening.finish(&answered)?, cipher))
     }
@@ -163,6 +201,20 @@ mod tests {
     }
 
     #[test]
+    fn the_initiator_chooses_aes_and_nobody_can_change_the_choice() {
+        assert_eq!(Algorithm::fastest(1), Algorithm::ChaCha);
+        let keys = keys("hush").unwrap();
+        let (opening, mut sent) = Handshake::new(&keys[0], Algorithm::Aes);
+        let (mut called, answered) = answer(&keys, &sent).unwrap();
+        let mut caller = opening.finish(&answered).unwrap();
+        for _ in 0..REKEY_AFTER + 2 {
+            assert_eq!(carried(&mut caller, &mut called, b"count").unwrap(), &b"count"[..]);
+        }
+        sent[..MAGIC_LEN].copy_from_slice(Algorithm::ChaCha.magic());
+        assert!(answer(&keys, &sent).is_err());
+    }
+
+    #[test]
     fn a_secret_is_changed_host_by_host() {
         assert!(pair("old", "old,new").is_ok() && pair("new,old", "old,new").is_ok());
         assert!(pair("new", "new,old").is_ok());
@@ -180,7 +232,7 @@ mod tests {
     #[test]
     fn one_bit_changed_anywhere_is_refused() {
         let keys = keys("hush").unwrap();
-        let (_, sent) = Handshake::new(&keys[0]);
+        let (_, sent) = Handshake::new(&keys[0], Algorithm::ChaCha);
         for bit in 0..OPENING_LEN * 8 {
             let mut sent = sent;
             sent[bit / 8] ^= 1 << (bit % 8);
@@ -188,7 +240,7 @@ mod tests {
             assert!(answer(&keys, &sent).is_err(), "bit {bit} of the opening");
         }
         for bit in 0..ANSWER_LEN * 8 {
-            let (opening, sent) = Handshake::new(&keys[0]);
+            let (opening, sent) = Handshake::new(&keys[0], Algorithm::ChaCha);
             let (_, mut answered) = answer(&keys, &sent).unwrap();
             answered[bit / 8] ^= 1 << (bit % 8);
             assert!(opening.finish(&answered).is_err(), "bit {bit} of the answer");

@@ -1,7 +1,7 @@
 //! Words in the padding behind the header. Release 0.1.0 leaves them zero, and zero is valid for each. They keep the
 //! positions of layout 7, because a reload reads them in the segment of an earlier release.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use super::allowances::Allowances;
 use super::lineage::LineageCell;
@@ -103,6 +103,8 @@ pub struct Annex {
     pub outcomes: [AtomicU64; CallOutcome::LABELS.len()],
     /// 1 while the node is about to send a lock that a thread has changed.
     pub(super) has_rung_for_lock: AtomicU32,
+    /// By index of the table: the highest protocol version of that member.
+    pub protocols: [AtomicU16; MEMBERS_MAX],
 }
 
 /// The kind of PHP process that has made a segment.
