@@ -37,7 +37,7 @@ use super::injection::{FaultyHandler, Injection};
 use super::network::{Arrival, At, ConnId, HostIndex, Life, Network, Packet, Way};
 
 /// Memory of a simulated segment: the least, so that it fills soon.
-const MEMORY: u64 = 2 << 20;
+pub const MEMORY: u64 = 2 << 20;
 
 /// Rounds of gossip in which the others hear of a departure.
 const ROUNDS_TO_SAY_GOODBYE: u64 = 2;
@@ -115,9 +115,9 @@ pub struct Disk {
 }
 
 impl Machine {
-    /// A new one with an empty segment.
-    pub fn new(identity: &[u8; 32], base_ms: u64, now: u64) -> Self {
-        let segment = Segment::create_as(MEMORY, identity).expect("a segment");
+    /// A new one with an empty segment of `memory` bytes.
+    pub fn new(memory: u64, identity: &[u8; 32], base_ms: u64, now: u64) -> Self {
+        let segment = Segment::create_as(memory, identity).expect("a segment");
         let (clock, hand) = Clock::manual(base_ms + now);
         let options = StoreOptions { clustered: true, value_max: 1 << 20 };
         let store = Store::open(segment.clone(), clock, options);

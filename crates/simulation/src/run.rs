@@ -14,7 +14,7 @@ use super::check::{self, Verdict};
 use super::faults::{DELAY_MS, Fault, Plan, Weather};
 use super::gossip::Gossips;
 use super::history::{How, KeyUse, OwnerLog, Use};
-use super::host::{Host, Machine, World};
+use super::host::{Host, MEMORY, Machine, World};
 use super::injection::Injection;
 use super::invariants::{Invariant, Watcher};
 use super::network::{Arrival, HostIndex, Life, Network};
@@ -82,6 +82,8 @@ pub struct Run {
     pub wiped_at: Option<u64>,
     threads: Vec<Thread>,
     world: World,
+    /// The bytes of each new segment.
+    memory: u64,
     gossips: Gossips,
     now: u64,
     lives: Life,
@@ -167,6 +169,7 @@ impl Run {
             lost_before: [0; 3],
             has_lost_quorum: false,
             wiped_at: None,
+            memory: MEMORY,
             threads,
             world: World { network, config, injection, log },
             gossips,
@@ -583,7 +586,8 @@ impl Run {
             // Clocks of machines differ by minutes.
             let base = 1_000_000_000 + self.random.between(0, 600_000);
             let disk = self.hosts[place].disk.as_ref();
-            let machine = Machine::new(&self.random.identity(), disk.map_or(base, |disk| disk.base_ms), self.now);
+            let machine =
+                Machine::new(self.memory, &self.random.identity(), disk.map_or(base, |disk| disk.base_ms), self.now);
             if let Some(disk) = disk {
                 kv_store::snapshot::load(&machine.store, &self.world.config, std::io::Cursor::new(&disk.snapshot))
                     .expect("a snapshot");

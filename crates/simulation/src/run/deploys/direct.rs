@@ -13,7 +13,10 @@ fn set(value: &'static str) -> Op {
 impl Deploy {
     /// Three hosts. The last of the order has a direct connection to the owner.
     fn connected(seed: u64) -> (Self, [HostIndex; 3]) {
-        let mut deploy = Self::new(seed);
+        let mut deploy = Self::before_founding(seed);
+        // The least that has a long letter.
+        deploy.run.memory = 8 << 20;
+        deploy.run.pass(2_500);
         let order = [0, 1, 2].map(|at| deploy.order[at]);
         deploy.begin(order[2], Op::Del);
         deploy.run.pass(100);
@@ -115,6 +118,7 @@ fn a_long_conditional_call_without_a_reply_is_undone() {
         deploy.begin(caller, set("old"));
         deploy.run.pass(100);
         deploy.run.play(Fault::Cut { lines: vec![(owner, caller)], data: true, gossip: false });
+        assert!(deploy.machine(caller).store.long_mail().reserve(0).is_some());
         deploy.begin(caller, op);
         deploy.pass_until("change", |it| it.has(owner, &format!("old{long}")));
         assert!(deploy.machine(caller).store.long_mail().reserve(0).is_none(), "the call is not direct");

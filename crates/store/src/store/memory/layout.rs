@@ -298,7 +298,7 @@ impl Area {
         let closed = denied + denied_count * size_of::<Denied>();
         let (listed_locks, listed_lock_count) = (closed + 2 * denied_count * 8, (memory >> 19).clamp(8, 512));
         let long_letters = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
-        let long_letter_count = (memory >> 23).clamp(1, 16);
+        let long_letter_count = (memory >> 23).min(16);
         let sets = long_letters + long_letter_count * size_of::<LongLetter>();
         let groups = SHARDS * per_shard / GROUP;
         let set_words = groups + groups / 64;
