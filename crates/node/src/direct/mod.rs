@@ -24,7 +24,6 @@ use kv_store::store::{Applied, Held, Op, Outcome, Store, WriteRole};
 pub use own::{PART_FOR_WITNESS, decide};
 
 use crate::caller::{amount, direct_owner, estimate, leave_for_node};
-use crate::router::changes;
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
 pub const PART_FOR_OTHERS: u32 = 4;
@@ -197,7 +196,7 @@ fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
         let has_bytes = matches!(state.body, Body::Bytes(_));
         if !has_bytes || keeps == Keeps::Placeholder {
             // Only the node can keep bytes that a placeholder replaces. After a confirmed append, no host needs them.
-            let is_appended = matches!(call.op, Op::Append { .. }) && changes(&reply.outcome);
+            let is_appended = matches!(call.op, Op::Append { .. }) && reply.outcome.has_changed();
             let is_replaced = |held: &Held| held.whole && (held.incarnation, held.len) != (state.incarnation, len);
             match store.held(call.key.as_key()) {
                 Ok(held) if is_appended || !held.as_ref().is_some_and(is_replaced) => {

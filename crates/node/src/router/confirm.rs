@@ -40,7 +40,7 @@ impl Router {
 
     /// Queues the receipt for the members, and returns it. Call it right after applying, so that no batch with the change leaves first.
     pub(super) fn issue_receipt(&self, call: &Call, begun: Begun, outcome: &Outcome) -> Option<Receipt> {
-        if !changes(outcome) || call.unlocks_session() {
+        if !outcome.has_changed() || call.unlocks_session() {
             return None;
         }
         let key = call.key.as_key();
@@ -76,7 +76,7 @@ impl Router {
 
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
     pub(super) async fn confirm(&self, call: &Call, begun: Begun, reply: Reply, witness: Option<&str>) -> Reply {
-        if !changes(&reply.outcome) {
+        if !reply.outcome.has_changed() {
             return reply;
         }
         let slot = placement::slot(call.key.as_key().name);
@@ -99,14 +99,5 @@ impl Router {
     pub(super) fn owns(&self, slot: u16, term: u64) -> bool {
         let table = self.peers.table();
         table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
-    }
-}
-
-/// Whether a conditional operation has changed anything.
-pub fn changes(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Done(done) => *done,
-        Outcome::Values(values) => values.iter().any(Result::is_ok),
-        Outcome::Decided(_) | Outcome::DecidedAll(_) | Outcome::Refused(_) => false,
     }
 }

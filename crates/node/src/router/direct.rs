@@ -10,7 +10,7 @@ use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State};
 use kv_store::store::{Op, Outcome};
 
 use super::Router;
-use super::confirm::{Begun, changes};
+use super::confirm::Begun;
 use crate::direct::apply_as_owner;
 
 /// A conditional call that is applied, and needs the acknowledgements of nodes.
@@ -48,7 +48,7 @@ impl Router {
             let begun = call.op.is_conditional().then(|| self.begin(request, call, term)).transpose();
             let (mut reply, begun) =
                 begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(peer, call, term), begun));
-            if let Some(begun) = begun.filter(|_| changes(&reply.outcome)) {
+            if let Some(begun) = begun.filter(|_| reply.outcome.has_changed()) {
                 let receipt = self.issue_receipt(call, begun, &reply.outcome);
                 // A witness needs the bytes, which the reply to an append may lack.
                 let is_whole =
@@ -122,7 +122,7 @@ impl Router {
         let Unconfirmed { call, begun, at, witness } = unconfirmed;
         if let Response::Direct(DirectReplies { replies, to_witness, .. }) = &mut response {
             replies[at].0 = self.confirm(&call, begun, replies[at].0.clone(), witness.as_deref()).await;
-            if !changes(&replies[at].0.outcome) {
+            if !replies[at].0.outcome.has_changed() {
                 replies.truncate(at + 1);
                 *to_witness = None;
             }

@@ -33,7 +33,6 @@ use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-pub use self::confirm::changes;
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
     timeout_ms_of,
@@ -179,7 +178,7 @@ impl Router {
             }
         };
         self.note_lock(&call, &reply);
-        if let Some(request) = request.filter(|_| confirm::changes(&reply.outcome) && !call.unlocks_session()) {
+        if let Some(request) = request.filter(|_| reply.outcome.has_changed() && !call.unlocks_session()) {
             self.note_success(ticket, request, &call);
         }
         reply

@@ -23,7 +23,6 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::Router;
-use super::confirm::changes;
 use super::recent::Recent;
 use crate::caller::{as_owner, role_of_write};
 
@@ -210,7 +209,7 @@ impl Router {
             let bounds = before.min(*bounds.start())..=before.max(*bounds.end());
             let back = Op::IncrWithin { by: by.checked_neg()?, bounds, ttl_ms: None };
             let (outcome, _) = self.store.call(key, &back, self.role_of_undo(key), None).ok()?;
-            return changes(&outcome).then(|| lists.counted.insert(request, None, 0));
+            return outcome.has_changed().then(|| lists.counted.insert(request, None, 0));
         }
         let receipt = lists.receipts.get(&request)?.current();
         // `undo_refused` tries again.

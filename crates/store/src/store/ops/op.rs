@@ -199,6 +199,15 @@ impl OpKind {
 }
 
 impl Outcome {
+    /// Whether a conditional operation has changed anything.
+    pub fn has_changed(&self) -> bool {
+        match self {
+            Self::Done(done) => *done,
+            Self::Values(values) => values.iter().any(Result::is_ok),
+            Self::Decided(_) | Self::DecidedAll(_) | Self::Refused(_) => false,
+        }
+    }
+
     /// The result of an operation that answers yes or no. Errors: its refusal; NoOwner for a result of another type.
     pub fn into_bool(self) -> Result<bool, Refusal> {
         match self {
