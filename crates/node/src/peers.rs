@@ -16,7 +16,7 @@ use kv_store::error::{CallResult, Cause};
 use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState};
 use kv_store::segment::Segment;
-use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
+use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, SLOTS, Table};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -536,11 +536,12 @@ impl Peers {
         }
     }
 
-    /// The highest term that an announcement or a copy has shown for any of `slots`, which must be ascending.
+    /// The highest term that an announcement or a copy has shown for any slot; 0 if none of `slots` has had an owner. All
+    /// slots count, because a handover behind a partition can give one slot the term of another.
     pub fn highest_term(&self, slots: &[u16]) -> u64 {
         let inner = self.inner.lock();
-        let of_copies = inner.copy_terms.iter().filter(|(slot, _)| slots.binary_search(slot).is_ok());
-        slots.iter().map(|slot| self.table().term(*slot)).chain(of_copies.map(|(_, term)| *term)).max().unwrap_or(0)
+        let term = |slot: u16| self.table().term(slot).max(inner.copy_terms.get(&slot).copied().unwrap_or(0));
+        if slots.iter().all(|slot| term(*slot) == 0) { 0 } else { (0..SLOTS as u16).map(term).max().unwrap_or(0) }
     }
 
     /// The slots in which copies on this host outrank the owner's writes. Their owner must claim them again.
