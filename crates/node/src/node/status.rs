@@ -40,11 +40,12 @@ fn behind(node: &Node, view: &View) -> String {
 
 /// The sources whose entries this node does not have yet, or that it cannot call.
 pub(super) fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
-    let lacks = |member: &&Member| {
-        node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
-            || !node.peers.is_reachable(&member.info.node_id)
-    };
-    sources(view).filter(lacks)
+    sources(view).filter(|member| lacks_keys_of(node, member))
+}
+
+fn lacks_keys_of(node: &Node, member: &Member) -> bool {
+    node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
+        || !node.peers.is_reachable(&member.info.node_id)
 }
 
 /// The members that have the cluster's keys: the ready ones, or the leaving ones if no other is ready.
@@ -59,13 +60,19 @@ pub(super) fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
     view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.info.client)
 }
 
-/// The time up to which this node has all keys of the ready members. `None`: it lacks some.
+/// The time up to which this node has all keys of the ready members, and of others that still own slots. `None`: it
+/// lacks some.
 pub(super) fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     let view = node.peers.view();
-    if awaited(node, &view).next().is_some() {
+    let owns_slots = |index| (0..SLOTS as u16).any(|slot| node.peers.other_owner(slot) == Some(index));
+    let is_owner = |member: &&Member| {
+        member.phase == Phase::Ready || node.peers.index_of(&member.info.node_id).is_some_and(owns_slots)
+    };
+    let owners: Vec<&Member> = members(&view).filter(|member| !member.is_me).filter(is_owner).collect();
+    if awaited(node, &view).next().is_some() || owners.iter().any(|member| lacks_keys_of(node, member)) {
         return None;
     }
-    let mut answered_ago = ready_others(&view).map(|member| node.peers.answered_ago(&member.info.node_id));
+    let mut answered_ago = owners.iter().map(|member| node.peers.answered_ago(&member.info.node_id));
     let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
     Some(now.saturating_sub(longest.as_millis() as u64))
 }
