@@ -123,7 +123,7 @@ impl Extremes {
             1 => Op::Append { value },
             2 => Op::Cas { expected: self.option(Self::bytes), new: self.option(|_| value), ttl_ms, kind: self.kind() },
             3 => Op::Incr { deltas: self.list(Self::amount), ttl_ms, kind: self.kind() },
-            4 => Op::Set { value, ttl_ms, kind: self.kind() },
+            4 => Op::Set { value, ttl_ms, kind: self.kind(), over: None },
             5 => Op::Limit { rule, hit },
             6 => Op::LimitAll(self.list(|it| Limited { key: key.clone(), ..it.limited() })),
             7 => Op::Del,

@@ -365,6 +365,7 @@ impl Workload {
                     value: Bytes::from(random.between(0, 1_000).to_string()),
                     ttl_ms: ttl(random),
                     kind: None,
+                    over: None,
                 },
                 2 => Op::Expire { ttl_ms: ttl(random) },
                 _ => {
@@ -378,7 +379,7 @@ impl Workload {
                 _ => {
                     let len = *random.pick(&[1, 20, 300]);
                     let text = format!("{}-{}", self.records.len(), "v".repeat(len));
-                    Op::Set { value: Bytes::from(text), ttl_ms: ttl(random), kind: None }
+                    Op::Set { value: Bytes::from(text), ttl_ms: ttl(random), kind: None, over: None }
                 }
             },
             Use::Once => {

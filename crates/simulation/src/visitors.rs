@@ -15,7 +15,7 @@ use kv_node::session::{Opening, Session, SessionHost};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Op, Outcome, Store};
@@ -286,10 +286,8 @@ impl SessionHost for Thread {
         })
     }
 
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
-        self.change(key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None })
-            .await
-            .map(drop)
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, over: Option<Incarnation>) -> Result<bool, Refusal> {
+        self.change(key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over }).await
     }
 
     async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {

@@ -62,8 +62,9 @@ impl Backlog {
             let steps = if ttl_ms == Some(0) {
                 [(replaced.is_some() || has_expiry).then_some(Op::Del), None, None]
             } else {
-                let replaced = replaced
-                    .map(|op| if let Op::Set { value, kind, .. } = op { Op::Set { value, ttl_ms, kind } } else { op });
+                let replaced = replaced.map(|op| {
+                    if let Op::Set { value, kind, over, .. } = op { Op::Set { value, ttl_ms, kind, over } } else { op }
+                });
                 [
                     replaced,
                     added.map(|sum| Op::Incr { deltas: vec![sum], ttl_ms, kind }),

@@ -118,8 +118,25 @@ impl Host {
             return Err(Refusal::ValueTooLarge);
         }
         let inline = |store: &Store, role| store.set_as(kind, key, value, ttl_ms, role);
-        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind };
+        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None };
         access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
+    }
+
+    /// Like [`Self::set`], for a session that was read in the version `over`. Returns whether it was written.
+    pub fn set_over(
+        &self,
+        key: Key<'_>,
+        value: &[u8],
+        ttl_ms: u64,
+        over: Option<Incarnation>,
+    ) -> Result<bool, Refusal> {
+        let access = self.access()?;
+        if over.is_none() || value.len() > access.config.value_max as usize {
+            return self.set(key, value, Some(ttl_ms)).map(|()| true);
+        }
+        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over };
+        let inline = |store: &Store, role| store.execute(key, &op(), role).into_bool();
+        access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool())
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.

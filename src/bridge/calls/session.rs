@@ -7,7 +7,7 @@ use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::session::{Session, SessionHost, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::record::{Body, Key, KeyBuf, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Store, Value};
 
@@ -112,8 +112,8 @@ impl SessionHost for BlockingCalls<'_> {
         self.access.state(key, Read::VALUE)
     }
 
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
-        self.host.set(key, value, Some(ttl_ms))
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, over: Option<Incarnation>) -> Result<bool, Refusal> {
+        self.host.set_over(key, value, ttl_ms, over)
     }
 
     async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {

@@ -47,7 +47,10 @@ impl Host {
         values: impl Iterator<Item = (KeyBuf, &'v [u8])>,
         ttl_ms: Option<u64>,
     ) -> Result<(), (usize, Refusal)> {
-        let set = |(key, value)| Call { key, op: Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind: None } };
+        let set = |(key, value)| Call {
+            key,
+            op: Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind: None, over: None },
+        };
         let calls: Vec<(usize, Call)> = values.map(set).enumerate().collect();
         let (mut replies, mut any_degraded) =
             (self.access().map_err(|refusal| (0, refusal))?.ask_owners(&calls), false);

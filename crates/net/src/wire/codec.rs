@@ -74,6 +74,7 @@ mod kind {
     pub const WITNESS: u8 = 0x2e;
     pub const INCR_WITHIN: u8 = 0x2f;
     pub const ANNOUNCE_PROVISIONAL: u8 = 0x30;
+    pub const SET_OVER: u8 = 0x31;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -220,11 +221,14 @@ fn encode_call(id: u64, Call { key, op }: &Call, out: &mut BytesMut) {
             put_ttl_and_kind(out, *ttl_ms, *kind);
             put_list(out, deltas, |out, delta| out.put_i64_le(*delta));
         }),
-        Op::Set { value, ttl_ms, kind } => encode_frame(kind::SET, id, out, |out| {
-            put_key(out, key);
-            put_ttl_and_kind(out, *ttl_ms, *kind);
-            put_blob(out, value);
-        }),
+        Op::Set { value, ttl_ms, kind, over } => {
+            encode_frame(over.map_or(kind::SET, |_| kind::SET_OVER), id, out, |out| {
+                put_key(out, key);
+                put_ttl_and_kind(out, *ttl_ms, *kind);
+                put_blob(out, value);
+                over.iter().for_each(|over| put_incarnation(out, over));
+            })
+        }
         Op::SetNx { value, ttl_ms, kind } => encode_frame(kind::SET_NX, id, out, |out| {
             put_key(out, key);
             put_ttl_and_kind(out, *ttl_ms, *kind);
@@ -287,7 +291,11 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         }),
         kind::SET => call(r.key()?, {
             let (ttl_ms, kind) = r.ttl_and_kind()?;
-            Op::Set { value: r.blob()?, ttl_ms, kind }
+            Op::Set { value: r.blob()?, ttl_ms, kind, over: None }
+        }),
+        kind::SET_OVER => call(r.key()?, {
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
+            Op::Set { value: r.blob()?, ttl_ms, kind, over: Some(r.incarnation()?) }
         }),
         kind::SET_NX => call(r.key()?, {
             let (ttl_ms, kind) = r.ttl_and_kind()?;

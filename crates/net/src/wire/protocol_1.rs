@@ -1,7 +1,8 @@
 //! Turns messages into those of protocol 1, for a peer of release 0.1.0 or 0.2.0.
 //!
-//! Protocol 2 adds the kinds of keys, a full host's request to evict, the stamp of an evicted tombstone, and provisional
-//! announcements. A message without these has the same bytes in both. So the decoder needs no version.
+//! Protocol 2 adds the kinds of keys, a full host's request to evict, the stamp of an evicted tombstone, provisional
+//! announcements, and the version in the write of a session. A message without these has the same bytes in both.
+//! So the decoder needs no version.
 
 use std::borrow::Cow;
 
@@ -30,6 +31,9 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
         }
         Request::Call(call) | Request::Undo(_, call) => {
             call.op.drop_allowance();
+            if let Op::Set { over, .. } = &mut call.op {
+                *over = None;
+            }
             if let Op::Incr { kind, .. } | Op::Set { kind, .. } | Op::SetNx { kind, .. } | Op::Cas { kind, .. } =
                 &mut call.op
             {

@@ -377,6 +377,7 @@ impl Router {
             (_, Some(len)) => {
                 if let (Op::Set { value, .. }, Body::Placeholder { .. }) = (&call.op, &state.body)
                     && len == value.len()
+                    && reply.outcome == Outcome::Done(true)
                 {
                     // The owner does not echo the bytes of a `set`.
                     state.body = Body::Bytes(value.clone());

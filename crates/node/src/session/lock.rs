@@ -103,26 +103,15 @@ impl Lock {
         replies.next()
     }
 
-    /// Writes `session` and releases the lock in one message. `false`: neither has happened. Errors: the write's.
-    pub async fn write_and_release(
-        &mut self,
-        host: &impl SessionHost,
-        session: &KeyBuf,
-        data: &Bytes,
-        ttl_ms: u64,
-    ) -> Result<bool, Refusal> {
-        let LockState::Held { value, .. } = &self.state else { return Ok(false) };
-        let write =
-            Call { key: session.clone(), op: Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None } };
-        let Some(replies) = host.ask_directly(DirectCalls::new(vec![write, self.unlock(value.clone())])).await else {
-            return Ok(false);
-        };
-        replies[0].outcome.clone().into_bool()?;
+    /// Makes the `write` and releases the lock in one message. Returns the write's outcome; `None`: neither has happened.
+    pub async fn write_and_release(&mut self, host: &impl SessionHost, write: Call) -> Option<Outcome> {
+        let LockState::Held { value, .. } = &self.state else { return None };
+        let replies = host.ask_directly(DirectCalls::new(vec![write, self.unlock(value.clone())])).await?;
         // After any other outcome, the close tries again.
         if replies.get(1).is_some_and(|reply| reply.outcome == Outcome::Done(true)) {
             self.state = LockState::Unused;
         }
-        Ok(true)
+        Some(replies[0].outcome.clone())
     }
 
     /// Takes a lock that was missed or lost, if it is free now.

@@ -12,12 +12,12 @@ mod tests;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kv_net::wire::message::{Confirmation, DirectCalls, Reply};
+use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use kv_store::segment::holder::Holder;
-use kv_store::store::{Store, WriteRole, text_of};
+use kv_store::store::{Op, Store, WriteRole, text_of};
 use lock::Lock;
 
 /// Longest id, as in PHP's `files` handler.
@@ -38,8 +38,8 @@ pub trait SessionHost {
     async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
     /// Reads as [`Self::get`] does, and returns the whole state. It is a placeholder if no reachable host has the bytes.
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal>;
-    /// Replaces the value.
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal>;
+    /// Replaces the value, as [`Op::Set`] does. Returns whether it did.
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, over: Option<Incarnation>) -> Result<bool, Refusal>;
     /// Replaces the value if it equals `from`. Returns whether it did.
     async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal>;
     /// Sets the expiry. Returns whether the key exists.
@@ -299,17 +299,35 @@ impl Session {
         // The owner would count this write on top of its own version, which need not be the one that was read.
         let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
         let in_doubt = has_rival || self.degraded || self.awaits_replay(store)?;
-        match self.version.filter(|_| in_doubt) {
-            Some(read) if store.write_session(key, read, &data, ttl_ms)? => {}
-            Some(_) => return Err(SessionRefusal::LockLost),
-            None if is_last && !in_doubt && self.lock.write_and_release(host, &self.key, &data, ttl_ms).await? => {}
-            None => host.set(key, &data, ttl_ms).await?,
+        let is_written = match self.version.filter(|_| in_doubt) {
+            Some(read) => store.write_session(key, read, &data, ttl_ms)?,
+            None => self.put_at_owner(host, &data, ttl_ms, is_last && !in_doubt).await?,
+        };
+        if !is_written {
+            return Err(SessionRefusal::LockLost);
         }
         (self.data, self.version) = (Some(data), self.held_version(store).unwrap_or(self.version));
         if in_doubt || host.degraded() {
             host.reconcile(&self.key).await;
         }
         Ok(())
+    }
+
+    /// `false`: a version with more writes has reached the owner since the read, and stays.
+    async fn put_at_owner(
+        &mut self,
+        host: &impl SessionHost,
+        data: &Bytes,
+        ttl_ms: u64,
+        releases: bool,
+    ) -> Result<bool, Refusal> {
+        let over = self.version.filter(|_| self.lock.is_held());
+        let write =
+            Call { key: self.key.clone(), op: Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over } };
+        if releases && let Some(outcome) = self.lock.write_and_release(host, write).await {
+            return outcome.into_bool();
+        }
+        host.set(self.key.as_key(), data, ttl_ms, over).await
     }
 
     /// Keeps a session whose data has not changed for `ttl_ms` from now. Errors: those of [`Self::write`].

@@ -49,8 +49,8 @@ impl SessionHost for Client {
         self.owner.state(key)
     }
 
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64) -> Result<(), Refusal> {
-        self.owner.set(key, value, Some(ttl_ms), WriteRole::Degraded)
+    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, _: Option<Incarnation>) -> Result<bool, Refusal> {
+        self.owner.set(key, value, Some(ttl_ms), WriteRole::Degraded).map(|()| true)
     }
 
     async fn cas(&self, _: Key<'_>, _: Option<&[u8]>, _: Option<&[u8]>, _: u64) -> Result<bool, Refusal> {

@@ -62,7 +62,7 @@ impl Scene {
     }
 
     fn set(&mut self, rank: usize, value: &'static [u8]) {
-        self.call(rank, Op::Set { value: Bytes::from_static(value), ttl_ms: None, kind: None });
+        self.call(rank, Op::Set { value: Bytes::from_static(value), ttl_ms: None, kind: None, over: None });
     }
 
     fn append(&mut self, word: &'static [u8]) {

@@ -327,7 +327,7 @@ fn a_value_that_cannot_fit_evicts_nothing() {
 fn a_named_kind_stays_over_increments_copies_and_snapshots() {
     let (owner, copy) = (Host::owner(), Host::with(2, 2 << 20, Some(|_| false)));
     let incr = |kind| Op::Incr { deltas: vec![1], ttl_ms: None, kind };
-    let set = |value: &'static str, kind| Op::Set { value: value.into(), ttl_ms: None, kind };
+    let set = |value: &'static str, kind| Op::Set { value: value.into(), ttl_ms: None, kind, over: None };
     for (name, ops) in [
         ("cache", [set("5", Some(Kind::Cache)), incr(None)]),
         ("integer", [set("4", None), set("5", None)]),

@@ -89,7 +89,7 @@ fn a_process_of_the_host_calls_its_node() {
             assert_eq!(blocking.id_last(), id as u64);
         }
         // More than the socket's buffers hold: sent in parts.
-        let large = call("k", Op::Set { value: vec![7; 1 << 20].into(), ttl_ms: None, kind: None });
+        let large = call("k", Op::Set { value: vec![7; 1 << 20].into(), ttl_ms: None, kind: None, over: None });
         assert_eq!(blocking.call(&large, soon()).unwrap(), value(1 << 20));
         let Response::Page { copies, .. } =
             blocking.call(&Request::Sync { cursor: 1 << 20, slots: vec![], owned: true, wants: None }, soon()).unwrap()
@@ -188,7 +188,7 @@ fn a_deadline_that_has_passed_sends_nothing() {
     let mut blocking = host.connect();
     let outcome = blocking.call(&incr(1), Instant::now());
     assert!(matches!(outcome, Err(NotApplied(_))), "{outcome:?}");
-    let large = call("k", Op::Set { value: vec![7; 3 << 20].into(), ttl_ms: None, kind: None });
+    let large = call("k", Op::Set { value: vec![7; 3 << 20].into(), ttl_ms: None, kind: None, over: None });
     assert!(matches!(blocking.call(&large, soon()), Err(NotApplied(_))));
     assert!(!blocking.is_lost());
     assert_eq!(blocking.call(&incr(1), soon()).unwrap(), value(1));
@@ -309,7 +309,7 @@ fn a_process_calls_another_hosts_node() {
         for id in 1..=100 {
             assert_eq!(blocking.call(&incr(1), soon()).unwrap(), value(id));
         }
-        let large = call("k", Op::Set { value: vec![7; 1 << 20].into(), ttl_ms: None, kind: None });
+        let large = call("k", Op::Set { value: vec![7; 1 << 20].into(), ttl_ms: None, kind: None, over: None });
         assert_eq!(blocking.call(&large, soon()).unwrap(), value(1 << 20));
         let peer = host.handler.peers.lock()[0].clone();
         assert!(peer.is_process() && !peer.local && peer.client);

@@ -94,7 +94,7 @@ async fn unsendable_requests_fail_at_once() {
     let (link, mut events) = node.link_as(local("caller"), Limits { pending_max: 2, ..limits() }, None);
     assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
     up(&mut events).await;
-    let large = call("k", Op::Set { value: vec![0; 3 << 20].into(), ttl_ms: None, kind: None });
+    let large = call("k", Op::Set { value: vec![0; 3 << 20].into(), ttl_ms: None, kind: None, over: None });
     assert_eq!(link.call(&large).err(), Some(NotApplied(Cause::TooLarge)));
     let first = link.call(&get("first")).unwrap();
     // An abandoned request still counts as pending.

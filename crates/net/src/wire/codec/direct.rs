@@ -28,7 +28,15 @@ fn call(r: &mut Reader) -> Result<Call, WireError> {
     let frame = r.frame()?;
     let is_direct = matches!(
         frame.kind,
-        kind::SET | kind::DEL | kind::EXPIRE | kind::GET | kind::SET_NX | kind::CAS | kind::APPEND | kind::INCR_WITHIN
+        kind::SET
+            | kind::SET_OVER
+            | kind::DEL
+            | kind::EXPIRE
+            | kind::GET
+            | kind::SET_NX
+            | kind::CAS
+            | kind::APPEND
+            | kind::INCR_WITHIN
     );
     match is_direct.then(|| decode_request(frame)) {
         Some(Ok((0, Request::Call(call)))) => Ok(call),

@@ -15,7 +15,7 @@ use super::*;
 use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::ANNOUNCE_PROVISIONAL;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::SET_OVER;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -110,7 +110,8 @@ fn arb_op() -> impl Strategy<Value = Op> {
             ttl_ms,
             kind
         }),
-        (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::Set { value, ttl_ms, kind }),
+        (arb_bytes(60), arb_ttl_and_kind(), proptest::option::of(arb_incarnation()))
+            .prop_map(|(value, (ttl_ms, kind), over)| Op::Set { value, ttl_ms, kind, over }),
         (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::SetNx { value, ttl_ms, kind }),
         arb_bytes(60).prop_map(|value| Op::Append { value }),
         (any::<[i64; 3]>(), proptest::option::of(arb_number())).prop_map(|([by, min, max], ttl_ms)| Op::IncrWithin {
@@ -559,7 +560,7 @@ fn meaningless_fields_are_refused() {
 fn keys_and_values_are_not_copied() {
     let mut out = BytesMut::new();
     let value = Bytes::from(vec![7; 1_000]);
-    encode_request(1, &call(key(b"k"), Op::Set { value, ttl_ms: None, kind: None }), &mut out);
+    encode_request(1, &call(key(b"k"), Op::Set { value, ttl_ms: None, kind: None, over: None }), &mut out);
     let range = out.as_ptr_range();
     let frame = decode_frame(&mut out, 1 << 20).unwrap().unwrap();
     let Ok((1, Request::Call(Call { op: Op::Set { value, .. }, .. }))) = decode_request(frame) else {

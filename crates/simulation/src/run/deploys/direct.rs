@@ -7,7 +7,7 @@ fn lock() -> Op {
 }
 
 fn set(value: &'static str) -> Op {
-    Op::Set { value: Bytes::from(value), ttl_ms: None, kind: None }
+    Op::Set { value: Bytes::from(value), ttl_ms: None, kind: None, over: None }
 }
 
 impl Deploy {

@@ -10,7 +10,7 @@ use crate::error::{CallResult, Cause, Refusal};
 use crate::kind::Kind;
 use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Policy, Rule};
-use crate::record::{Key, Limited, RequestId, State};
+use crate::record::{Incarnation, Key, Limited, RequestId, State};
 use crate::store::memory::layout::shard_of;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
@@ -47,6 +47,8 @@ pub enum Op {
         ttl_ms: Option<u64>,
         /// `None`: the operation and the value decide.
         kind: Option<Kind>,
+        /// For a session: the version that its request has read. A version with more writes than the next one stays.
+        over: Option<Incarnation>,
     },
     /// Sets the value unless the key exists. Never degraded.
     SetNx {
@@ -101,7 +103,7 @@ pub enum Op {
 pub enum Outcome {
     /// Increments: the value after each delta, or why that delta was refused. Append: the new length in bytes.
     Values(Vec<Result<i64, Refusal>>),
-    /// Set: always true. SetNx and Cas: whether it was applied. Del, Expire and Get: whether the key existed.
+    /// Set, SetNx and Cas: whether it was applied. Del, Expire and Get: whether the key existed.
     /// IncrWithin: false if the result is out of bounds.
     Done(bool),
     /// The decision of a rate limit.
@@ -252,6 +254,9 @@ impl Locked<'_> {
             Op::IncrWithin { by, bounds, ttl_ms } => {
                 let (value, reference) = self.increment_within(change, *by, bounds, *ttl_ms)?;
                 (value.map_or(Outcome::Done(false), |value| Outcome::Values(vec![Ok(value)])), reference)
+            }
+            Op::Set { value, ttl_ms, over: Some(read), .. } => {
+                done(self.replace_version(change, *read, value, *ttl_ms)?)
             }
             Op::Set { value, ttl_ms, .. } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
             Op::SetNx { value, ttl_ms, .. } => done(self.set_nx(change, value, *ttl_ms)?),

@@ -9,12 +9,13 @@
 //! higher counts wins, regardless of terms. A delete has the highest write count.
 
 use super::change::Change;
+use super::kinds::Write;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Incarnation, Key, State, canonical_integer};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
-use crate::store::{Store, StoreCore, WriteRole};
+use crate::store::{Fail, Store, StoreCore, WriteRole};
 
 /// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
 const FLAG: u64 = 1 << 62;
@@ -79,6 +80,35 @@ pub(crate) fn kind_after_use(item: &Item) -> Kind {
 }
 
 impl Locked<'_> {
+    /// Writes a session that was `read` in this version, unless one with more writes has arrived since. Returns whether
+    /// it did, and the entry.
+    pub fn replace_version(
+        &mut self,
+        change: &Change<'_>,
+        read: Incarnation,
+        value: &[u8],
+        ttl_ms: Option<u64>,
+    ) -> Result<(bool, Option<u32>), Fail> {
+        let (found, now_ms) = self.open(change);
+        let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+        let is_rival = |(_, held): &&(u32, Item)| {
+            is_after(held.incarnation, read)
+                && self
+                    .next_version(change.key, found.as_ref(), value)
+                    .is_some_and(|next| is_after(next, held.incarnation))
+        };
+        let Some((reference, rival)) = found.as_ref().filter(is_rival) else {
+            return Ok((true, Some(self.replace_at(change, Write::Set, found, value, expires_at)?)));
+        };
+        let version = self.inner.version_after(Some(read));
+        if is_after(rival.incarnation, version) {
+            self.unpin();
+            return Ok((false, Some(*reference)));
+        }
+        let change = Change { kind: Some(kind_after_use(rival)), ..*change };
+        Ok((true, Some(self.replace_in(&change, found, value, expires_at, Some(version))?)))
+    }
+
     /// The version for writing `value` over `found`; `None`: not a session. Unchanged bytes keep their version, because
     /// both the owner and the caller make a write whose reply is lost.
     pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Incarnation> {
@@ -149,7 +179,7 @@ mod tests {
     use crate::clock::Clock;
     use crate::record::{KeyBuf, KeyState};
     use crate::segment::Segment;
-    use crate::store::StoreOptions;
+    use crate::store::{Op, Outcome, StoreOptions};
 
     const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
     const OLD: WriteRole = WriteRole::Owner { term: 1 };
@@ -165,6 +195,25 @@ mod tests {
 
     fn write(store: &Store, role: WriteRole, values: &[&str]) {
         values.iter().for_each(|value| store.set(KEY, value.as_bytes(), None, role).unwrap());
+    }
+
+    #[test]
+    fn an_owner_counts_a_write_from_the_version_that_was_read() {
+        for rivals in [&[][..], &["a"], &["a", "b"]].repeat(20) {
+            let (owner, replica) = (host(), host());
+            write(&owner, OLD, &["login"]);
+            let read = copy(&owner).state.incarnation;
+            write(&owner, OLD, rivals);
+            replica.apply_copy(&copy(&owner), true);
+            let set = Op::Set { value: "mine".into(), ttl_ms: None, kind: None, over: Some(read) };
+            for _attempt in 0..2 {
+                assert_eq!(owner.execute(KEY, &set, OLD), Outcome::Done(rivals.len() < 2));
+            }
+            replica.apply_copy(&copy(&owner), true);
+            let State { body, incarnation, .. } = copy(&replica).state;
+            let (value, writes) = if rivals.len() < 2 { ("mine", 1) } else { ("b", 2) };
+            assert_eq!((body, (version(incarnation) >> 8) - (version(read) >> 8)), (Body::Bytes(value.into()), writes));
+        }
     }
 
     /// The new owner's final value, after it has written twice and a partitioned host has run `cut_off`.
