@@ -342,7 +342,7 @@ pub enum Response {
     Voided,
     /// To Replicate.
     Acked {
-        /// The batch's position.
+        /// The batch's position; 0 while the receiver has to pull earlier ones. Release 0.2.0 never says 0, nor reads it.
         position: u64,
         /// Indexes of the batch's copies that did not fit in memory.
         full: Vec<u32>,

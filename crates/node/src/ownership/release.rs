@@ -40,15 +40,17 @@ impl Ownership {
     }
 
     /// Freezes the slots, and sends their last changes, because the takeover asks only the other members. Returns `true`
-    /// when one of them has these. After the length of a lease this host counts as cut off, and waits no longer.
+    /// when they have these. After the length of a lease this host counts as cut off, and waits no longer.
     async fn deliver_last_changes(&self) -> bool {
         let since = *self.inner.lock().releasing_since.get_or_insert_with(Instant::now);
         self.freeze_all();
         self.handoff.take(self.replicator.send_all().await.0);
-        let has_them = |node_id: &String| self.replicator.has_acked_all(node_id);
+        let has_them = |node_id: &String| self.replicator.has_received_all(node_id);
         let owners = self.inner.lock().eligible.clone();
+        let is_delivered =
+            if self.peers.table().copies_all() { owners.iter().any(has_them) } else { owners.iter().all(has_them) };
         // A handover that has failed meanwhile has given its slots back.
-        if !self.freeze_all() && owners.iter().any(has_them) {
+        if !self.freeze_all() && is_delivered {
             return true;
         }
         let is_over = since.elapsed() >= Duration::from_millis(LEASE_MS);

@@ -372,7 +372,8 @@ impl Replicator {
         if is_busy {
             return Refusal::Busy.into();
         }
-        Response::Acked { position: batch.position, full, vouches, shortage }
+        let position = if sender.have.is_some() { batch.position } else { 0 };
+        Response::Acked { position, full, vouches, shortage }
     }
 
     /// Whether a later batch of the same generation has already arrived on another connection. That batch showed a gap

@@ -44,6 +44,8 @@ pub(super) struct Receiver {
     pub receipts: Vec<Receipt>,
     /// It may have missed a batch. It will be sent this host's position, so that it sees the gap.
     pub behind: bool,
+    /// Its last acknowledgement said that it has to pull earlier batches.
+    is_pulling: bool,
     /// It was sent all of its batches after this position, and had room for them.
     pub complete_since: u64,
     /// Position of the last batch that it failed to acknowledge, to vouch for or to store.
@@ -222,6 +224,7 @@ impl Replicator {
         let (replicator, node_id) = (self.clone(), node_id.to_string());
         tokio::spawn(async move {
             let answer = in_flight.reply.await;
+            let is_pulling = matches!(&answer, Ok(Ok(Response::Acked { position: has, .. })) if *has < position);
             let (mut acked, mut stored, mut vouched) = (false, false, false);
             if let Ok(Ok(Response::Acked { full, vouches, shortage, .. })) = answer {
                 if vouches {
@@ -237,6 +240,7 @@ impl Replicator {
             if let Some(receiver) = inner.receivers.get_mut(&node_id) {
                 receiver.unacked.retain(|(sent, _)| *sent != position);
                 receiver.behind |= !acked;
+                receiver.is_pulling = is_pulling;
                 if acked && !stored {
                     receiver.complete_since = receiver.complete_since.max(position);
                 }
@@ -313,6 +317,19 @@ impl Replicator {
         };
         // If a paused process holds a shard, the request ids in that shard are not drained.
         inner.all_drained && inner.receivers.get(node_id).is_some_and(all)
+    }
+
+    /// Like [`Self::has_acked_all`], and `node_id` has pulled the batches that it missed. If not, asks it again.
+    pub fn has_received_all(self: &Arc<Self>, node_id: &str) -> bool {
+        if !self.has_acked_all(node_id) {
+            return false;
+        }
+        let mut inner = self.inner.lock();
+        let (position, scope) = (inner.position, inner.scope.clone());
+        let Some(receiver) = inner.receivers.get_mut(node_id).filter(|it| it.is_pulling) else { return true };
+        let batch = Batch { position, after: receiver.last, copies: Vec::new(), applied: Vec::new() };
+        self.post(&scope, receiver, node_id, batch);
+        false
     }
 
     /// Sends all changes and waits until `node_id` has acknowledged them. The peer reports having everything up to
