@@ -8,7 +8,7 @@ use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState};
 use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
-use kv_store::store::{Applied, Drained, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole};
+use kv_store::store::{Applied, Drained, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole};
 
 const TERM: u64 = 1 << 32;
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
@@ -292,4 +292,20 @@ fn a_copy_follows_the_amounts_of_its_owner_and_never_goes_back() {
         assert_eq!(to.incr(KEY, 0, None, WriteRole::Degraded).unwrap().value, 111);
         to.verify().unwrap();
     }
+}
+
+#[test]
+fn the_reply_to_a_late_replay_ends_the_counter_that_has_expired_since() {
+    let ((from, hand), (to, _)) = (owner(), host());
+    let [late, _] = [(); 2].map(|()| {
+        from.incr(KEY, 1, Some(300), OWNER).unwrap();
+        to.apply_copy(&copy(&from), true);
+        to.expire(KEY, Some(2_500), WriteRole::Degraded).unwrap();
+        hand.fetch_add(400, Ordering::Relaxed);
+        copy(&to)
+    });
+    to.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    let Replayed::Yielded(Some(state)) = from.replay(&late, TERM) else { panic!("it has expired") };
+    to.settle_replay(&KeyState { key: late.key, state }, late.state.diverged.unwrap(), false);
+    assert!(copy(&to).state.is_tombstone());
 }

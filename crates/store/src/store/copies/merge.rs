@@ -47,7 +47,7 @@ fn join(shares: &mut Vec<Share>, share: Share) -> bool {
     }
 }
 
-fn follows(later: Incarnation, incarnation: Incarnation) -> bool {
+pub(super) fn follows(later: Incarnation, incarnation: Incarnation) -> bool {
     incarnation.origin == later.origin && incarnation.stamp < later.stamp
 }
 
