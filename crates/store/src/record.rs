@@ -334,10 +334,13 @@ pub struct WriteId {
     pub deleted_at: u64,
 }
 
+/// The highest term that a message can carry. Only a faulty peer takes a slot that far.
+pub const TERM_MAX: u64 = (1 << 62) - 1;
+
 /// The term that follows `previous`. The upper 32 bits count the slot's changes of owner. The lower 32 are a hash of
 /// the claimant, which breaks ties after a partition.
 pub fn term_after(previous: u64, claimant: u64) -> u64 {
-    (((previous >> 32) + 1) << 32) | (claimant & 0xffff_ffff)
+    (((previous >> 32) + 1).min(TERM_MAX >> 32) << 32) | (claimant & 0xffff_ffff)
 }
 
 /// Parses a canonical decimal integer. `set` stores such a value as a counter, because it reads back byte for byte.
@@ -368,6 +371,7 @@ mod tests {
     fn a_later_term_is_larger_for_any_claimant() {
         let first = term_after(0, u64::MAX);
         assert!(term_after(first, 0) > first);
+        assert_eq!(term_after(TERM_MAX, u64::MAX), TERM_MAX);
         assert_ne!(term_after(first, 1), term_after(first, 2));
     }
 }

@@ -18,7 +18,7 @@ use kv_net::cluster::{Phase, View, Voters};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
-use kv_store::record::{Key, KeyState, WriteId, term_after};
+use kv_store::record::{Key, KeyState, TERM_MAX, WriteId, term_after};
 use kv_store::segment::annex::SlotBits;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::Store;
@@ -181,7 +181,7 @@ impl Ownership {
         inner.out_of_reach = (!view.quorum && view.voters.any(|voter| view.is_me(voter))).then(|| view.voters.clone());
         if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {
             let known = self.peers.highest_term(&(0..SLOTS as u16).collect::<Vec<_>>());
-            inner.spent_term = known.max(inner.spent_term) + (TERMS_OF_A_LOST_QUORUM << 32);
+            inner.spent_term = (known.max(inner.spent_term) + (TERMS_OF_A_LOST_QUORUM << 32)).min(TERM_MAX);
         }
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
