@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// A suspicion, and the memory of a late reply, last this long.
 const WINDOW_MS: u64 = 1_000;
 
-/// Late replies that arrive within this time count once, because a single pause makes many replies late.
+/// Stalls within this time count once: a member that has paused answers its late pings one by one.
 const STALL_MS: u64 = 70;
 
 /// A member with this many stalls in one window keeps missing deadlines.
@@ -29,8 +29,10 @@ pub struct Health {
 #[derive(Debug, Default)]
 struct Record {
     suspected_until_ms: u64,
-    /// When the latest stalls ended.
+    /// When the latest stalls were noticed.
     stalls_ms: VecDeque<u64>,
+    /// It has not replied since the latest one.
+    is_stalled: bool,
     unreachable_since_ms: Option<u64>,
 }
 
@@ -53,23 +55,34 @@ impl Health {
         self.members.retain(|node_id, _| stays(node_id));
     }
 
+    /// The time in which a member must answer.
+    pub fn deadline_ms(&self) -> u64 {
+        self.deadline_ms
+    }
+
     /// Records that a call to a member has timed out.
     pub fn suspect(&mut self, node_id: &str, now_ms: u64) {
         self.record(node_id).suspected_until_ms = now_ms + WINDOW_MS;
     }
 
+    /// Records that a ping has just passed its deadline. The stall counts now, so that the member finds the complaint as
+    /// soon as it runs again.
+    pub fn note_overdue(&mut self, node_id: &str, now_ms: u64) {
+        self.suspect(node_id, now_ms);
+        let is_own_fault = self.stalled_ms + self.deadline_ms > now_ms || now_ms > self.due_ms + self.deadline_ms / 2;
+        let Record { stalls_ms, is_stalled, .. } = self.record(node_id);
+        if !is_own_fault && !*is_stalled && stalls_ms.front().is_none_or(|last_ms| now_ms >= last_ms + STALL_MS) {
+            *is_stalled = true;
+            stalls_ms.push_front(now_ms);
+            stalls_ms.truncate(STALLS_MAX);
+        }
+    }
+
     /// Records that a member has answered a ping after `took_ms`.
     pub fn note_reply(&mut self, node_id: &str, took_ms: u64, now_ms: u64) {
+        self.record(node_id).is_stalled = false;
         if took_ms > self.deadline_ms / 2 {
             self.suspect(node_id, now_ms);
-        }
-        let has_stalled = self.stalled_ms > now_ms - took_ms || now_ms > self.due_ms + self.deadline_ms / 2;
-        if took_ms > self.deadline_ms && !has_stalled {
-            let stalls_ms = &mut self.record(node_id).stalls_ms;
-            if stalls_ms.front().is_none_or(|last_ms| now_ms >= last_ms + STALL_MS) {
-                stalls_ms.push_front(now_ms);
-                stalls_ms.truncate(STALLS_MAX);
-            }
         }
     }
 
@@ -109,10 +122,16 @@ mod tests {
     fn one_long_pause_is_not_slow_but_repeated_short_ones_are() {
         let mut health = Health::new(50);
         health.due_ms = 10_000;
+        (0..27).for_each(|ping| health.note_overdue("a", 4_450 + 20 * ping));
         (0..30).for_each(|ping| health.note_reply("a", 600 - 20 * ping, 5_000 + ping / 10));
         assert!(health.is_suspected("a", 5_010) && !health.is_slow("a", 5_010));
         assert!(!health.is_suspected("a", 6_010));
-        [7_000, 7_100, 7_200].into_iter().for_each(|now_ms| health.note_reply("a", 70, now_ms));
+        for now_ms in [7_000, 7_100] {
+            health.note_overdue("a", now_ms);
+            health.note_reply("a", 70, now_ms + 20);
+        }
+        assert!(!health.is_slow("a", 7_199));
+        health.note_overdue("a", 7_200);
         assert!(health.is_slow("a", 7_200) && !health.is_slow("b", 7_200) && !health.is_slow("a", 8_000));
     }
 
@@ -120,8 +139,10 @@ mod tests {
     fn a_node_that_stalls_itself_finds_no_member_slow() {
         let mut health = Health::new(50);
         for now_ms in (1_000..2_000).step_by(100) {
+            health.note_overdue("before the timer", now_ms);
             health.note_reply("before the timer", 80, now_ms);
             health.tick(20, now_ms);
+            health.note_overdue("after the timer", now_ms);
             health.note_reply("after the timer", 80, now_ms);
         }
         assert!(!health.is_slow("before the timer", 1_900) && !health.is_slow("after the timer", 1_900));

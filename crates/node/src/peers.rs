@@ -1,6 +1,7 @@
 //! Keeps a link and a circuit breaker for each node of the view, and publishes these nodes in the host's table.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -56,6 +57,8 @@ pub struct Peers {
     others_miss: AtomicBool,
     /// Notified when owners or the view change. Wakes the calls that wait for an owner.
     pub changed: Notify,
+    /// Notified when a member becomes suspected or slow.
+    pub health_worsened: Notify,
 }
 
 struct PeersState {
@@ -114,6 +117,7 @@ impl Peers {
             }),
             others_miss: AtomicBool::new(false),
             changed: Notify::new(),
+            health_worsened: Notify::new(),
         }
     }
 
@@ -147,6 +151,17 @@ impl Peers {
     /// How the other members answer. Take no other lock while you hold it.
     pub fn health(&self) -> MutexGuard<'_, Health> {
         self.health.lock()
+    }
+
+    /// Makes a `note` on the health of a member, with the time.
+    fn judge(&self, node_id: &str, note: impl FnOnce(&mut Health, &str, u64)) {
+        let (mut health, now_ms) = (self.health(), self.since_boot_ms());
+        let verdict = |health: &Health| (health.is_suspected(node_id, now_ms), health.is_slow(node_id, now_ms));
+        let before = verdict(&health);
+        note(&mut health, node_id, now_ms);
+        if verdict(&health) != before {
+            self.health_worsened.notify_one();
+        }
     }
 
     /// Records the members that others suspect of being slow.
@@ -368,11 +383,19 @@ impl Peers {
     /// Sends `request` to `node_id` and waits for the answer.
     pub async fn ask(&self, node_id: &str, request: Request, timeout: Duration) -> CallResult<Response> {
         let sent_ms = self.since_boot_ms();
-        let answer = self.send(node_id, request)?.answer();
-        let response = tokio::time::timeout(timeout, answer).await.map_err(|_| Unknown(Cause::TimedOut))??;
+        let deadline = (request == Request::Ping).then(|| Duration::from_millis(self.health().deadline_ms()));
+        let mut answer = pin!(tokio::time::timeout(timeout, self.send(node_id, request)?.answer()));
+        let result = tokio::select! {
+            biased;
+            result = &mut answer => result,
+            () = tokio::time::sleep(deadline.unwrap_or_default()), if deadline.is_some() => {
+                self.judge(node_id, Health::note_overdue);
+                answer.await
+            }
+        };
+        let response = result.map_err(|_| Unknown(Cause::TimedOut))??;
         if let Response::Pong { vouches } = response {
-            let now_ms = self.since_boot_ms();
-            self.health().note_reply(node_id, now_ms - sent_ms, now_ms);
+            self.judge(node_id, |health, node_id, now_ms| health.note_reply(node_id, now_ms - sent_ms, now_ms));
             if vouches {
                 self.note_vouch(node_id, sent_ms);
             }
@@ -435,7 +458,7 @@ impl Peers {
     /// Counts a timeout of the member at `index` towards opening its circuit breaker.
     pub fn timed_out(&self, index: u16) {
         let cell = self.table().member(index);
-        self.health().suspect(&cell.node_id.get(), self.since_boot_ms());
+        self.judge(&cell.node_id.get(), Health::suspect);
         if cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_TO_OPEN {
             self.open(cell, Reason::Silent);
         }

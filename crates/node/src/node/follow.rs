@@ -61,6 +61,7 @@ pub(super) async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHan
             biased;
             () = node.next_tick(&mut tick) => {}
             _ = gossip_states.changed() => {}
+            () = node.peers.health_worsened.notified() => {}
         }
         follower.gossip_state = gossip_states.borrow_and_update().clone();
         // A node that has just become ready may found the cluster at once.
@@ -296,6 +297,10 @@ impl Follower {
         }
         let (suspects, complaints) = judge_members(node, view, &self.gossip_state);
         self.published.publish_complaints(gossip, suspects, complaints).await;
+        if members(view).any(|member| node.peers.is_watched(&member.info.node_id)) {
+            // The pings must not miss the next stall.
+            node.end_rest();
+        }
         let by = accusers(view, &self.gossip_state, complaints);
         let must_stay_out = !by.is_empty() || node.ownership.is_releasing();
         let change = self.ejection.step(must_stay_out, ready_others(view).next().is_none(), self.now);

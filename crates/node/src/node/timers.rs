@@ -221,7 +221,6 @@ async fn ping_members(node: Arc<Node>) {
             let node_id = &member.info.node_id;
             let Some(open) = node.peers.is_breaker_open(node_id) else { continue };
             if !member.info.client && node.peers.is_watched(node_id) {
-                node.end_rest();
                 let (node, node_id) = (node.clone(), node_id.clone());
                 tokio::spawn(async move {
                     node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT + node.call_timeout()).await

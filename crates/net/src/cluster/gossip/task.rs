@@ -107,11 +107,12 @@ impl GossipTask {
         self.handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await
     }
 
-    /// Wakes when a vote arrives, or a number whose name begins with `health.`. [`GossipTask::changes`] waits for the next round.
+    /// Wakes when a phase or a vote arrives, or a number whose name begins with `health.`.
+    /// [`GossipTask::changes`] waits for the next round.
     pub async fn news(&self) -> Arc<Notify> {
         let news = Arc::new(Notify::new());
         let subscribe = |chitchat: &mut chitchat::Chitchat| {
-            for prefix in [VOTE_BY_NAME, &format!("{NUMBER}health.")] {
+            for prefix in [PHASE, VOTE_BY_NAME, &format!("{NUMBER}health.")] {
                 let news = news.clone();
                 chitchat.subscribe_event(prefix, move |_| news.notify_one()).forever();
             }
