@@ -29,8 +29,9 @@ impl Host {
     /// Returns the host's segment when its node has joined, or has had its time for that.
     pub(crate) fn wait_for_join<'a>(&'a self, mut access: &'a SegmentAccess) -> &'a SegmentAccess {
         loop {
-            access = self.settle(self.current().unwrap_or(access));
+            // Read first: if the wait is over by this time, then `settle` has seen that too, and has marked a stand-in.
             let now_ms = access.store.clock().now_ms();
+            access = self.settle(self.current().unwrap_or(access));
             if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire)
                 && !access.awaits_successor(now_ms)
             {
