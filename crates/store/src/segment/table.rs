@@ -369,17 +369,32 @@ impl Table {
     /// Whether an inline operation at `now_ms` holds the lease.
     #[inline]
     pub fn holds_lease(&self, now_ms: u64) -> bool {
-        now_ms < self.lease_until_ms.load(Ordering::Acquire) && !self.has_slept_past_lease()
+        now_ms < self.lease_until_ms.load(Ordering::Acquire) && !self.has_slept_past_lease(now_ms)
     }
 
-    /// The monotonic clock stands still during a suspend. The clock since boot does not, but takes longer to read. So it
-    /// is read only if the coarse wall clock is past the lease's end, which may also mean that it was set.
+    /// The monotonic clock stands still during a suspend. But it advances while the kernel stops and starts the machine,
+    /// so the other clocks need only one look for each of its ticks.
     #[inline]
-    fn has_slept_past_lease(&self) -> bool {
-        let is_past = |now_ms: u64, until_ms: u32| (now_ms as u32).wrapping_sub(until_ms) < 1 << 31;
+    fn has_slept_past_lease(&self, now_ms: u64) -> bool {
+        static LAST_AWAKE: AtomicU64 = AtomicU64::new(0);
         let until_wall_ms = self.lease_until_wall_ms.load(Ordering::Relaxed);
-        until_wall_ms != 0
-            && !(1..=LEASE_MAX_MS).contains(&until_wall_ms.wrapping_sub(Clock::System.wall_ms() as u32))
+        let tick_and_lease = now_ms << 32 | u64::from(until_wall_ms);
+        if LAST_AWAKE.load(Ordering::Relaxed) == tick_and_lease || until_wall_ms == 0 {
+            return false;
+        }
+        let has_slept = self.is_past_lease_since_boot(until_wall_ms);
+        if !has_slept {
+            LAST_AWAKE.store(tick_and_lease, Ordering::Relaxed);
+        }
+        has_slept
+    }
+
+    /// The clock since boot runs during a suspend, but takes long to read. So it is read only if the coarse wall clock is
+    /// past the lease's end, which may also mean that it was set.
+    #[inline(never)]
+    fn is_past_lease_since_boot(&self, until_wall_ms: u32) -> bool {
+        let is_past = |now_ms: u64, until_ms: u32| (now_ms as u32).wrapping_sub(until_ms) < 1 << 31;
+        !(1..=LEASE_MAX_MS).contains(&until_wall_ms.wrapping_sub(Clock::System.wall_ms() as u32))
             && is_past(Clock::System.since_boot_ms(), self.lease_until_boot_ms.load(Ordering::Relaxed))
     }
 
