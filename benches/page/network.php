@@ -118,7 +118,8 @@ final class Network
     {
         $oneWay = DELAYED_ROUND_TRIP_US / 2;
         fprintf($this->relayPipes[0], "%d\n", $oneWay);
-        $excess = median([$this->roundTrip(), $this->roundTrip(), $this->roundTrip()]) - DELAYED_ROUND_TRIP_US;
+        // A busy machine only adds time. If that counted as excess, the link would have too short a delay later.
+        $excess = min(array_map(fn(): float => $this->roundTrip(), range(1, 5))) - DELAYED_ROUND_TRIP_US;
         fprintf($this->relayPipes[0], "%d\n", max(0, $oneWay - $excess / 2));
     }
 }

@@ -38,6 +38,9 @@ for ($roundTrips = []; count($roundTrips) < $rounds;) {
     $roundTrips[] = $network->roundTrip();
     $measurement->round();
 }
+if ($scenario->isDelayed && median($roundTrips) < 0.8 * DELAYED_ROUND_TRIP_US) {
+    throw new RuntimeException(sprintf('the delayed link has a round trip of only %.0f us: the machine was busy at the start', median($roundTrips)));
+}
 echo json_encode([
     'samples' => $measurement->samples,
     'round_trip' => median($roundTrips),
