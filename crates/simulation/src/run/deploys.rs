@@ -12,6 +12,7 @@ use super::super::history::Ret;
 use super::*;
 
 mod direct;
+mod last_writes;
 mod sessions;
 
 /// Three hosts, and places for three more. The run has one key, and no calls but those of the scene.
@@ -193,29 +194,6 @@ fn terms_grow_when_all_voters_come_back_empty_one_after_the_other() {
         run.pass(1_500);
         run.play(Fault::Start(0));
         Deploy { run, order: Vec::new() }.assert_heals();
-    }
-}
-
-/// Needs the wait for an acknowledgement before the release.
-#[test]
-fn an_ejected_owner_delivers_its_last_increments_before_it_gives_up_its_slots() {
-    for mut deploy in (1..=4).map(Deploy::new) {
-        let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
-        let slot = deploy.run.workload.keys[0].slot;
-        let key = deploy.run.workload.keys[0].key.clone();
-        deploy.run.play(Fault::Slow { place: owner, delay_ms: (40, 60) });
-        deploy.pass_until("ejection", |it| it.machine(owner).segment.annex().ejections.load(Ordering::Relaxed) != 0);
-        deploy.cut(owner, successor, false);
-        deploy.run.play(Fault::Slow { place: owner, delay_ms: (1, 3) });
-        deploy.run.pass(950);
-        deploy.run.play(Fault::Cut { lines: vec![(owner, third)], data: true, gossip: false });
-        let term = deploy.machine(owner).segment.table().own_term(slot).expect("its slot");
-        deploy.machine(owner).store.incr(key.as_key(), 7, None, WriteRole::Owner { term }).unwrap();
-        deploy.run.pass(400);
-        deploy.run.play(Fault::Mend { lines: vec![(owner, third)] });
-        deploy.pass_until_it_holds(successor, slot);
-        let state = deploy.machine(successor).store.state(key.as_key()).unwrap();
-        assert_eq!(state.as_ref().and_then(counter_value), Some(7), "seed {}", deploy.run.seed);
     }
 }
 
