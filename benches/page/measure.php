@@ -152,3 +152,10 @@ final class Measurement
         return $responses;
     }
 }
+
+/** @return array{int, int} the clock ticks that a hypervisor has taken from all processors, and all their ticks */
+function stolen_and_all_ticks(): array
+{
+    $ticks = sscanf(file_get_contents('/proc/stat'), 'cpu %d %d %d %d %d %d %d %d');
+    return [$ticks[7], array_sum($ticks)];
+}

@@ -34,16 +34,19 @@ array_walk($sides, static fn(Side $side) => $side->warmUp());
 
 $extras = array_keys(EXTRA_PARTS);
 $measurement = new Measurement($sides, $sides[OURS]->hasAllowance() ? $extras : array_values(array_diff($extras, ['allowance'])));
+[$stolenBefore, $allBefore] = stolen_and_all_ticks();
 for ($roundTrips = []; count($roundTrips) < $rounds;) {
     $roundTrips[] = $network->roundTrip();
     $measurement->round();
 }
+[$stolen, $all] = stolen_and_all_ticks();
 if ($scenario->isDelayed && median($roundTrips) < 0.8 * DELAYED_ROUND_TRIP_US) {
     throw new RuntimeException(sprintf('the delayed link has a round trip of only %.0f us: the machine was busy at the start', median($roundTrips)));
 }
 echo json_encode([
     'samples' => $measurement->samples,
     'round_trip' => median($roundTrips),
+    'steal_percent' => 100 * ($stolen - $stolenBefore) / max(1, $all - $allBefore),
     'requests' => array_map(static fn(Side $side): int => $side->requests, $sides),
     'failures' => array_map(static fn(Side $side): array => $side->failures, $sides),
     'request_limits' => measure_request_limits($sides[OURS], $rounds),

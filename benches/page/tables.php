@@ -28,6 +28,7 @@ function introduction(int $rounds): string
           The figures are medians of the rounds' means; ± is half the interquartile range.
         - Under load all workers of one side are busy, and processor time includes php-fpm's own work for the request.
         - On a delayed link the kernel receives packets in the relay's processor time, which counts for no side.
+        - Steal time is the processor time that a hypervisor has withheld. Over about 3%, the times mostly show that.
 
         TEXT;
 }
@@ -38,6 +39,7 @@ function scenario_section(string $title, array $result): string
     $samples = $result['samples'];
     $pages = count($samples['time'][WHOLE_PAGE][OURS]);
     $text = sprintf("\n## %s\n\nMeasured round trip: %.0f us. Timed pages of each side: %d.\n", $title, $result['round_trip'], $pages);
+    $text .= sprintf("Steal time: %.1f%%.\n", $result['steal_percent']);
     foreach ($result['failures'] as $side => $failures) {
         foreach ($failures as $part => $count) {
             $text .= "\n**Failed, missed or degraded** in $count of {$result['requests'][$side]} requests: $side, " . ROW_TITLES[$part] . ".\n";
