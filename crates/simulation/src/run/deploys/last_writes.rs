@@ -93,3 +93,23 @@ fn the_term_of_a_takeover_is_above_those_of_all_other_slots() {
     deploy.pass_until_it_holds(successor, slot);
     assert!(Some(term(&deploy, slot)) > highest);
 }
+
+/// The new hosts cannot tell this from a first start, so they found a cluster.
+#[test]
+fn a_host_that_is_paused_while_all_others_come_back_empty_keeps_its_counts() {
+    for mut deploy in (1..=3).map(Deploy::new) {
+        deploy.fill();
+        deploy.run.play(Fault::StopNode { place: 2, until: deploy.run.now + 3_000 });
+        [Fault::KillHost(0), Fault::KillHost(1), Fault::Start(0), Fault::Start(1)]
+            .into_iter()
+            .for_each(|fault| deploy.run.play(fault));
+        deploy.fill();
+        assert!(deploy.machine(0).holds_lease_at(deploy.run.now));
+        deploy.run.pass(500 + AGREE_WITHIN_MS);
+        assert_eq!(deploy.run.all_ready(), Ok(()));
+        for (place, name) in (0..600).map(|at| (at % 3, format!("u{}", at / 3))) {
+            let state = deploy.machine(place).store.state(Key { namespace: b"", name: name.as_bytes() }).unwrap();
+            assert_eq!(state.as_ref().and_then(counter_value), Some(2), "seed {}: {name}", deploy.run.seed);
+        }
+    }
+}
