@@ -3,7 +3,6 @@
 //! The bell is a datagram socket, because the node's runtime cannot wait for a futex. Its name is no secret: a needless
 //! ring costs one pass.
 
-use std::cell::Cell;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -13,11 +12,6 @@ use super::Segment;
 
 /// Most writes of one tick that get a batch of their own.
 const URGENT_WRITES_MAX: u32 = 16;
-
-thread_local! {
-    /// The socket that this thread rings with, and the process that has opened it. Opening one takes longer than a write.
-    static SOCKET: Cell<Option<(u32, UnixDatagram)>> = const { Cell::new(None) };
-}
 
 /// Why a thread rings. It is the only byte of the datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,23 +96,9 @@ impl Segment {
 
     fn send_ring(&self, ring: Ring) {
         // After a failure the node finds the work at its next tick.
-        let _ = take_socket().and_then(|(pid, socket)| {
-            socket.send_to_addr(&[ring as u8], &self.bell_address()?)?;
-            let _ = SOCKET.try_with(|kept| kept.set(Some((pid, socket))));
-            Ok(())
+        let _ = UnixDatagram::unbound().and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            socket.send_to_addr(&[ring as u8], &self.bell_address()?)
         });
     }
-}
-
-/// The id of this process, and this thread's socket or a new one.
-fn take_socket() -> io::Result<(u32, UnixDatagram)> {
-    let pid = std::process::id();
-    match SOCKET.try_with(Cell::take) {
-        Ok(Some(kept)) if kept.0 == pid => return Ok(kept),
-        // A forked node has closed the descriptor, and its number may name another file by now.
-        inherited => std::mem::forget(inherited),
-    }
-    let socket = UnixDatagram::unbound()?;
-    socket.set_nonblocking(true)?;
-    Ok((pid, socket))
 }
