@@ -258,6 +258,7 @@ impl Host {
         if inner.family.may_be_master() {
             access.save_without_node();
         }
+        Segment::close_bell_socket();
     }
 
     /// At a normal exit of the process, with or without [`Self::shutdown`]. The last one waits for the node.

@@ -3,6 +3,7 @@
 //! The bell is a datagram socket, because the node's runtime cannot wait for a futex. Its name is no secret: a needless
 //! ring costs one pass.
 
+use std::cell::Cell;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -12,6 +13,11 @@ use super::Segment;
 
 /// Most writes of one tick that get a batch of their own.
 const URGENT_WRITES_MAX: u32 = 16;
+
+thread_local! {
+    /// The socket that this thread rings with, and the process that has opened it. Opening one takes longer than a write.
+    static SOCKET: Cell<Option<(u32, UnixDatagram)>> = const { Cell::new(None) };
+}
 
 /// Why a thread rings. It is the only byte of the datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,11 +100,35 @@ impl Segment {
         self.annex().urgent_writes_max.store(0, Relaxed);
     }
 
+    /// Closes the socket that this thread rings with. Its next ring opens another.
+    pub fn close_bell_socket() {
+        drop(take_socket(std::process::id()));
+    }
+
     fn send_ring(&self, ring: Ring) {
+        let pid = std::process::id();
         // After a failure the node finds the work at its next tick.
-        let _ = UnixDatagram::unbound().and_then(|socket| {
-            socket.set_nonblocking(true)?;
-            socket.send_to_addr(&[ring as u8], &self.bell_address()?)
+        let _ = take_socket(pid).map_or_else(open_socket, Ok).and_then(|socket| {
+            socket.send_to_addr(&[ring as u8], &self.bell_address()?)?;
+            let _ = SOCKET.try_with(|kept| kept.set(Some((pid, socket))));
+            Ok(())
         });
     }
+}
+
+fn open_socket() -> io::Result<UnixDatagram> {
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// This thread's socket, if the process `pid` has opened it.
+fn take_socket(pid: u32) -> Option<UnixDatagram> {
+    let (opener, socket) = SOCKET.try_with(Cell::take).ok()??;
+    if opener != pid {
+        // A forked node has closed the descriptor, and its number may name another file by now.
+        std::mem::forget(socket);
+        return None;
+    }
+    Some(socket)
 }
