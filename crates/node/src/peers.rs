@@ -175,6 +175,11 @@ impl Peers {
         by_others || self.health().is_suspected(node_id, self.since_boot_ms())
     }
 
+    /// Whether any member of `view` [is watched](Self::is_watched).
+    pub fn is_any_watched(&self, view: &View) -> bool {
+        view.members.iter().any(|member| !member.info.client && self.is_watched(&member.info.node_id))
+    }
+
     /// Records the ejected members that have given up their slots up to a term. These slots have no owner now.
     pub fn set_released(&self, terms: BTreeMap<String, u64>) {
         for (index, term) in terms.iter().filter_map(|(node_id, term)| Some((self.index_of(node_id)?, *term))) {

@@ -297,7 +297,7 @@ impl Follower {
         }
         let (suspects, complaints) = judge_members(node, view, &self.gossip_state);
         self.published.publish_complaints(gossip, suspects, complaints).await;
-        if members(view).any(|member| node.peers.is_watched(&member.info.node_id)) {
+        if node.peers.is_any_watched(view) {
             // The pings must not miss the next stall.
             node.end_rest();
         }

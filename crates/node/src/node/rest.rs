@@ -68,7 +68,7 @@ impl Node {
             && !*self.leaving.borrow()
             && !view.misses_anyone()
             && view.members.iter().all(|member| member.is_me || self.peers.is_reachable(&member.info.node_id))
-            && !view.members.iter().any(|member| !member.info.client && self.peers.is_watched(&member.info.node_id))
+            && !self.peers.is_any_watched(&view)
             && self.membership.lock().vote().promised.is_none()
             && self.handoff.all_delivered()
             && !self.router.watches_locks()
