@@ -18,7 +18,7 @@ final class Host
     /** @param array<string, string|int> $settings */
     public function __construct(array $settings)
     {
-        $this->process = proc_open([...php($settings), $_SERVER['SCRIPT_FILENAME']], [['pipe', 'r'], ['pipe', 'w'], STDERR], $this->pipes);
+        $this->process = proc_open([...php($settings), $_SERVER['SCRIPT_FILENAME']], [['pipe', 'r'], ['pipe', 'w']], $this->pipes);
         $this->eval('1');
     }
 

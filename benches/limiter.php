@@ -43,7 +43,7 @@ final class Host
 
     public function __construct(public readonly int $number, array $command)
     {
-        $this->process = proc_open($command, [['pipe', 'r'], ['pipe', 'w'], STDERR], $this->pipes);
+        $this->process = proc_open($command, [['pipe', 'r'], ['pipe', 'w']], $this->pipes);
     }
 
     /** Sends an optional line and returns the numbers in the reply. */

@@ -89,7 +89,7 @@ final class Servers
     /** Starts a server and returns its process id. With `$until`, waits until the server prints that text. */
     public function start(array $command, string $until = ''): int
     {
-        $process = proc_open($command, [['pipe', 'r'], ['pipe', 'w'], STDERR], $pipes);
+        $process = proc_open($command, [['pipe', 'r'], ['pipe', 'w']], $pipes);
         $this->started[] = [$process, $pipes];
         for ($line = ''; !str_contains($line, $until);) {
             $line = fgets($pipes[1]) ?: throw new RuntimeException(implode(' ', $command) . ' did not start');
