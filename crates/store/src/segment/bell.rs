@@ -105,7 +105,8 @@ impl Segment {
         drop(take_socket(std::process::id()));
     }
 
-    fn send_ring(&self, ring: Ring) {
+    /// Rings, whatever the load.
+    pub(crate) fn send_ring(&self, ring: Ring) {
         let pid = std::process::id();
         // After a failure the node finds the work at its next tick.
         let _ = take_socket(pid).map_or_else(open_socket, Ok).and_then(|socket| {

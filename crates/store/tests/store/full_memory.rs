@@ -1,5 +1,6 @@
 //! A full memory: what gives way, what never does, and what the free memory is good for afterwards.
 
+use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -381,6 +382,29 @@ fn an_owner_evicts_for_a_smaller_host_and_both_keep_the_same_keys() {
     owner.drain().iter().for_each(|copy| assert_eq!(small.store.apply_copy(copy, true), Applied::Stored));
     assert_eq!(small.store.stats().entries, owner.store.stats().entries);
     assert!(small.percent(Kind::Limit) >= 85 && small.store.segment().table().copies_dropped() == 0);
+}
+
+#[test]
+fn an_owner_rings_before_its_unsent_writes_exceed_its_share_of_the_free_memory() {
+    // The bell's name comes from the identity, so no other test has this one.
+    let host = Host::with(201, SEGMENT, Some(|_| true));
+    host.store.segment().table().members_live.store(4, Ordering::Relaxed);
+    let bell = UnixDatagram::bind_addr(&host.store.segment().bell_address().unwrap()).unwrap();
+    bell.set_nonblocking(true).unwrap();
+    let per_mille_until_ring = |round: &str| {
+        host.drain();
+        while bell.recv(&mut [0]).is_ok() {}
+        let rings = |number: &u64| {
+            host.write(Kind::Limit, &format!("{round} {number:06}")).unwrap();
+            bell.recv(&mut [0]).is_ok()
+        };
+        (1..20_000).find(rings).expect("a ring") * 96_000 / host.total()
+    };
+    let with_room = per_mille_until_ring("room");
+    host.flood(Kind::Cache);
+    let full = per_mille_until_ring("full");
+    // A fifth of the memory is a quarter of what is left. The slack is 50 per mille.
+    assert!((190..=200).contains(&with_room) && (11..=13).contains(&full), "{with_room} and {full}");
 }
 
 #[test]

@@ -102,6 +102,7 @@ impl Store {
         let resumed = pass.running;
         if !pass.running {
             (pass.running, pass.missed, pass.group) = (true, false, 0);
+            self.inner.area.global().unsent_bytes.store(0, Ordering::Relaxed);
             for list in &self.inner.applied {
                 pass.applied.append(&mut list.lock());
             }

@@ -283,7 +283,7 @@ impl StoreCore {
             }
         }
         hand.store(at, Relaxed);
-        let owners = area.segment().table().members_live.load(Relaxed).max(2) as usize;
+        let owners = self.owners();
         let best = sample
             .best
             .filter(|_| reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(kind, owners))?;

@@ -112,6 +112,8 @@ pub(crate) struct Global {
     pub pending: AtomicU64,
     /// By kind: the sum of the shards' bytes. A killed process may leave it wrong until a sweep has gone round.
     pub bytes: [AtomicU64; KINDS],
+    /// The bytes that this host's writes have taken since a replication pass has begun or was asked for.
+    pub unsent_bytes: AtomicU64,
     /// By kind: how many buckets eviction has passed.
     pub hands: [AtomicU64; KINDS],
     /// By kind: evictions and refusals, in all and at the last report.

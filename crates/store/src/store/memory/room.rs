@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::evict::Reach;
 use crate::kind::Kind;
+use crate::segment::bell::Ring;
 use crate::segment::damage::guard;
 use crate::store::{Store, StoreCore};
 
@@ -170,6 +171,23 @@ impl StoreCore {
         // The next kind does not give way instead: other owners evict their keys, or the node sends the tombstones.
         let next = |exhausted: &[Kind]| self.giving_way(None, |_| exhausted.is_empty());
         self.evict(self.slack_used().min(2 * bytes), Reach::Own, next);
+    }
+
+    /// In a cluster: counts a write of `bytes`, and has the node send the changes once they take this owner's share of
+    /// the free memory. Otherwise all owners would fill the same room, and then each would evict for the whole surplus.
+    pub(crate) fn note_unsent(&self, bytes: usize) {
+        let (unsent, segment) = (&self.area.global().unsent_bytes, self.area.segment());
+        let room = self.area.free_bytes().max(self.area.capacity() / SLACK_PARTS);
+        let share = room / self.owners() as u64;
+        if unsent.fetch_add(bytes as u64, Relaxed).saturating_add(bytes as u64) > share {
+            unsent.store(0, Relaxed);
+            segment.send_ring(Ring::Write);
+        }
+    }
+
+    /// How many owners fill the memory of a cluster; at least two.
+    pub(super) fn owners(&self) -> usize {
+        self.area.segment().table().members_live.load(Relaxed).max(2) as usize
     }
 }
 

@@ -416,6 +416,7 @@ impl Store {
             let Err(Fail::Need(need)) = result else {
                 if allocated != 0 && room == Room::Own && self.inner.options.clustered {
                     self.inner.restore_slack(allocated);
+                    self.inner.note_unsent(allocated);
                 }
                 return result;
             };
