@@ -203,6 +203,18 @@ fn what_a_placeholder_has_replaced_is_kept_until_its_bytes_are_there() {
 }
 
 #[test]
+fn a_placeholder_in_the_reply_to_a_replay_keeps_the_replaced_value_too() {
+    let (owner, host) = (Host::new(), Host::new());
+    owner.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
+    host.take(&owner.whole());
+    host.store.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
+    let sent = host.whole().state;
+    owner.store.set(KEY, &long(b'b'), None, OWNER).unwrap();
+    host.store.settle_replay(&owner.placeholder(), sent.diverged.expect("a diverged write"), false);
+    assert_eq!(host.store.replaced(KEY).unwrap().map(|copy| copy.state.body), Some(sent.body));
+}
+
+#[test]
 fn an_owner_goes_back_to_what_a_placeholder_has_replaced_and_only_for_that_placeholder() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();

@@ -452,7 +452,7 @@ impl Locked<'_> {
         let (_, content) = shares_and_content(&copy.state);
         let item = self.item_of(&copy.state, now_ms, true);
         if let Verdict::Write(item, content, lost) = self.merge_newer(local, item, content, now_ms) {
-            self.save(copy.key.as_key(), hash, Some(reference), &item, content, None)?;
+            self.save_received(copy.key.as_key(), hash, Some((reference, local)), &item, content)?;
             self.inner.lose(lost);
         }
         Ok(())
@@ -499,12 +499,7 @@ impl Locked<'_> {
                     rank(&mut item, local, state);
                 }
                 let content = if bare && item.form == Form::Tombstone { Content::Drop } else { content };
-                let local = found.zip(local.as_ref()).filter(|_| matches!(item.form, Form::Placeholder(_)));
-                let replaced = local.and_then(|(at, local)| self.replaced_by(at, local, &item, now_ms));
-                self.save(key, hash, found, &item, content, None)?;
-                if let Some((_, local)) = local {
-                    self.keep_replaced(key, local, &item, replaced);
-                }
+                self.save_received(key, hash, found.zip(local.as_ref()), &item, content)?;
                 self.inner.lose(lost);
                 Ok(Applied::Stored)
             }

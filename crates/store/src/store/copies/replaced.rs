@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use crate::error::Refusal;
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
 use crate::store::Held;
-use crate::store::memory::item::{Form, Item};
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::shard::Locked;
-use crate::store::{Store, StoreCore};
+use crate::store::{Fail, Store, StoreCore};
 
 /// How long a value is kept after it was replaced or last requested. An owner looks for the bytes of a placeholder for
 /// half a minute before it falls back to an older value.
@@ -74,16 +74,33 @@ impl StoreCore {
 }
 
 impl Locked<'_> {
+    /// Saves a received state over the `local` entry. If it is a placeholder, keeps the value that it replaces.
+    pub fn save_received(
+        &mut self,
+        key: Key<'_>,
+        hash: u64,
+        local: Option<(u32, &Item)>,
+        item: &Item,
+        content: Content<'_>,
+    ) -> Result<(), Fail> {
+        let replaced = local.and_then(|(at, local)| self.replaced_by(at, local, item));
+        self.save(key, hash, local.map(|(at, _)| at), item, content, None)?;
+        if let Some((_, local)) = local {
+            self.keep_replaced(key, local, item, replaced);
+        }
+        Ok(())
+    }
+
     /// The state that `placeholder` replaces, if it has bytes that an owner wrote.
-    pub fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item, now_ms: u64) -> Option<State> {
+    fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item) -> Option<State> {
         let replaces = matches!((local.form, placeholder.form), (Form::Bytes(_), Form::Placeholder(_)));
-        let state = replaces.then(|| self.state_of(reference, local, now_ms))??;
+        let state = replaces.then(|| self.state_of(reference, local, self.inner.clock.now_ms()))??;
         state.has_owners_bytes().then_some(State { diverged: None, ..state })
     }
 
     /// Keeps `replaced` after `placeholder` has overwritten `local`. If `local` was a placeholder, too, the value that
     /// was kept for it stays: it is still the newest readable one.
-    pub fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
+    fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
         let Form::Placeholder(len) = placeholder.form else { return };
         let (by, at_ms) = ((placeholder.incarnation, len), self.inner.clock.now_ms());
         let mut kept = self.inner.replaced.lock();
