@@ -250,6 +250,19 @@ fn only_failures_count_and_simultaneous_ones_do_not_pass() {
 }
 
 #[test]
+fn a_copy_that_lacks_a_refund_refuses_no_request() {
+    // With such batches a refund waits for a tick. A request lasts longer, so its hit has reached all copies by then.
+    let lines =
+        ["ephpm_ratelimit.rules=1/3600", "ephpm_ratelimit.policy=allowance", "ephpm_ratelimit.count_status=401"];
+    let plans: Vec<Plan> = patient(3, &lines).into_iter().map(|plan| plan.set("replicate_ms", "100")).collect();
+    let ((_hosts, clients), room) = (start(&plans), Room::new(1));
+    for (done, client) in (1..=9).zip(clients.iter().cycle()) {
+        assert_eq!(send(client, &room.lasting(120)).status, 200, "request {done}");
+        until("the refund", || outcomes(&clients, "count_status", "refunded") == f64::from(done));
+    }
+}
+
+#[test]
 fn worker_time_is_charged_also_over_the_budget() {
     let (_hosts, clients) = start(&patient(3, &["ephpm_ratelimit.worker_time=0.1/3600"]));
     assert_eq!(send(&clients[0], &Room::new(1).lasting(150).arg("end", "exit")).status, 200);
