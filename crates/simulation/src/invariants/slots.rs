@@ -62,11 +62,13 @@ impl Slots {
                 continue;
             }
             let last = self.last[key].replace((owner, true));
-            let Some((last, has_lease)) = last.filter(|(last, _)| *last != owner) else { continue };
-            if owner.term <= last.term {
+            if last.is_some_and(|(last, _)| last == owner) {
+                continue;
+            }
+            if let Some((last, _)) = last.filter(|(last, _)| owner.term <= last.term) {
                 broken.note(run, Invariant::TermsGrow, format!("in slot {slot}, {owner:x?} follows {last:x?}"));
             }
-            moved.push(Moved { key, is_handover: has_lease });
+            moved.push(Moved { key, is_handover: last.is_some_and(|(_, has_lease)| has_lease) });
         }
         moved
     }
