@@ -10,6 +10,7 @@
 //! - If a counter has a departed host's share that the owner lacks, the host offers it. The takeover may have happened
 //!   while this host was absent or paused.
 //! - The owner's own share of a former incarnation follows the owner's state. If the owner lacks it, it has ended.
+//!   If it lacks its share of the current incarnation, the host offers it.
 //!
 //! A digest is the sum of a hash of each live entry (key, value, term, stamp, incarnation). Free memory costs nothing to
 //! scan.
@@ -283,7 +284,6 @@ impl Replicator {
     async fn repair(&self, owner: &str, slots: &[u16]) {
         let (mut known, mut offers, mut repaired, mut cursor) = (BTreeSet::new(), Vec::new(), 0, 0);
         let Some(origin) = self.peers.view().member(owner).map(|member| member.info.origin) else { return };
-        let live_origins = [self.store.segment().origin(), origin];
         loop {
             let request = Request::Sync { cursor, slots: ranges_of(slots), owned: true, wants: None };
             let Ok(Response::Page { copies, next }) = self.peers.ask(owner, request, PAGE_TIMEOUT).await else {
@@ -292,7 +292,7 @@ impl Replicator {
             for copy in copies {
                 repaired += u64::from(self.repair_copy(&copy, origin));
                 let term = self.peers.table().term(placement::slot(copy.key.as_key().name));
-                let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, &live_origins));
+                let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, origin));
                 if let Some(state) = more {
                     offers.push(KeyState { key: copy.key.clone(), state });
                 }

@@ -182,7 +182,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
 #[test]
 fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     let ((gone, _), (owner, _), (copy, _)) = (host(), host(), host());
-    let origins = [owner.segment().origin(), copy.segment().origin()];
+    let origin = owner.segment().origin();
     gone.incr(key(b"k"), 10, None, OWNER).unwrap();
     send(&gone, &owner, b"k");
     gone.incr(key(b"k"), 1, None, OWNER).unwrap();
@@ -192,14 +192,29 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(10), Some(11)));
     let shown =
         |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap().unwrap() };
-    let more = copy.beyond(&shown(&owner), &origins).expect("one that the owner lacks");
-    assert_eq!(copy.beyond(&shown(&owner), &[gone.segment().origin()]), None, "that one tells itself");
+    let more = copy.beyond(&shown(&owner), origin).expect("one that the owner lacks");
+    assert_eq!(copy.beyond(&shown(&owner), gone.segment().origin()), None, "that one tells itself");
     owner.merge_handoff(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
     owner.incr(key(b"k"), 1, None, OWNER).unwrap();
     assert_eq!(value(&owner, b"k"), Some(12));
-    assert_eq!(copy.beyond(&shown(&owner), &origins), None);
+    assert_eq!(copy.beyond(&shown(&owner), origin), None);
     send(&owner, &copy, b"k");
-    assert_eq!((value(&copy, b"k"), copy.beyond(&shown(&owner), &origins)), (Some(12), None));
+    assert_eq!((value(&copy, b"k"), copy.beyond(&shown(&owner), origin)), (Some(12), None));
+}
+
+#[test]
+fn a_share_that_its_owner_has_dropped_comes_back_from_a_copy() {
+    let ((gone, _), (owner, _), (copy, _)) = (host(), host(), host());
+    gone.incr(key(b"k"), 10, None, OWNER).unwrap();
+    let without = KeyState { key: KeyBuf::new(key(b"k")), state: gone.state(key(b"k")).unwrap().unwrap() };
+    owner.apply_copy(&without, true);
+    owner.incr(key(b"k"), 1, None, OWNER).unwrap();
+    send(&owner, &copy, b"k");
+    assert!(owner.drop_copy(key(b"k")));
+    owner.apply_copy(&without, true);
+    let state = copy.beyond(&without, owner.segment().origin()).expect("the owner's share");
+    owner.merge_handoff(&KeyState { state, ..without }, 1 << 32);
+    assert_eq!(value(&owner, b"k"), Some(11));
 }
 
 #[test]

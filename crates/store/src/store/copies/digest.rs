@@ -138,9 +138,9 @@ impl Store {
     }
 
     /// The local state of a counter, if it has a later share than the owner's `copy`. Such a share comes from a
-    /// departed host that reached only this one. Shares of the segments `live_origins` are ignored: they send their
-    /// own.
-    pub fn beyond(&self, copy: &KeyState, live_origins: &[u64]) -> Option<State> {
+    /// departed host that reached only this one. Or it is the share of the segment `owner`, which has dropped it in a
+    /// diverged write that did not stand. This host's own shares go by hinted handoff.
+    pub fn beyond(&self, copy: &KeyState, owner: u64) -> Option<State> {
         let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key()).ok()??) else {
             return None;
         };
@@ -148,7 +148,11 @@ impl Store {
         let later = |share: &Share| {
             let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
             let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
-            !live_origins.contains(&share.origin) && theirs.iter().find(same).is_none_or(older)
+            let known = theirs.iter().find(same);
+            if share.origin == owner {
+                return known.is_none() && share.incarnation == mine.incarnation;
+            }
+            share.origin != self.segment().origin() && known.is_none_or(older)
         };
         let counts = |share: &&Share| !is_end_marker(share) && !share.is_compaction();
         (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
