@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State, term_after};
-use kv_store::store::{Applied, Joined, Replayed, Ttl, Value, WriteRole};
+use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -37,6 +37,27 @@ fn hand_off(from: &Host, to: &Host, term: u64) -> Joined {
 
 fn replicate(from: &Host, to: &Host) -> Applied {
     to.store.apply_copy(&from.copy().unwrap(), true)
+}
+
+#[test]
+fn a_late_copy_does_not_replace_an_amount_that_has_come_back() {
+    for case in ["only share", "second share", "diverged expiry"] {
+        let (a, b) = (Host::new(1_000), Host::new(9_000));
+        let after = |by| {
+            a.store.incr(KEY, by, None, owner(1)).unwrap();
+            a.copy().unwrap()
+        };
+        let [first, late, last] = [10, 1, -1].map(after);
+        b.store.apply_copy(&first, true);
+        match case {
+            "second share" => _ = b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap(),
+            "diverged expiry" => _ = b.store.execute(KEY, &Op::Expire { ttl_ms: Some(9_000) }, WriteRole::Degraded),
+            _ => {}
+        }
+        let before = counter_value(&b.copy().unwrap().state);
+        assert_eq!([last, late].map(|copy| b.store.apply_copy(&copy, true)), [Applied::Stale; 2], "{case}");
+        assert_eq!(counter_value(&b.copy().unwrap().state), before, "{case}");
+    }
 }
 
 #[test]

@@ -121,6 +121,13 @@ enum Verdict<'a> {
     Stale,
     /// The item to write, its content, and the amount that counts as lost.
     Write(Item, Content<'a>, u64),
+    /// Only sequences have risen. They are stored, or a late copy with an amount from in between would win.
+    Confirm(Item),
+}
+
+/// The verdict on a state that has changed no amount of `local`. `joined` is their join.
+fn without_news<'a>(local: &Item, joined: Item) -> Verdict<'a> {
+    if joined.shares == local.shares { Verdict::Stale } else { Verdict::Confirm(joined) }
 }
 
 /// Merges two states of the same bytes: the newer one gives the expiry and stamp, and either gives the bytes.
@@ -298,7 +305,7 @@ impl Locked<'_> {
             item.flags |= Meta::PENDING | Meta::DIRTY;
         }
         if !self.join_into(&mut item, theirs) && earlier.is_none() && item.flags == local.flags {
-            return Verdict::Stale;
+            return without_news(local, item);
         }
         if !sender_owns {
             item.flags |= Meta::DIRTY;
@@ -313,11 +320,11 @@ impl Locked<'_> {
         let counters = matches!(state.body, Body::Counter(_)) && local.form == Form::Counter;
         let joined = counters && local.incarnation == state.incarnation && self.join_into(&mut item, theirs);
         if item.term == local.term && !joined {
-            return Verdict::Stale;
+            return without_news(local, item);
         }
         // The owner may have changed, so send the write again at once.
         item.flags |= Meta::PENDING | Meta::DIRTY;
-        Verdict::Write(item, if joined { Content::Shares } else { Content::Keep }, 0)
+        Verdict::Write(item, if counters { Content::Shares } else { Content::Keep }, 0)
     }
 
     fn tidy(&self, item: &mut Item) {
@@ -461,8 +468,10 @@ impl Locked<'_> {
     /// With `bare`, a tombstone does not list the shares that it ended. Then it needs no memory beyond its entry.
     pub fn apply(&mut self, copy: &KeyState, hash: u64, sender_owns: bool, bare: bool) -> Result<Applied, Fail> {
         let found = self.find(copy.key.as_key(), hash);
-        if sender_owns && found.is_some_and(|reference| self.follow_owners_share(copy, hash, reference)) {
-            return Ok(Applied::Stored);
+        if sender_owns
+            && let Some(applied) = found.and_then(|reference| self.follow_owners_share(copy, hash, reference))
+        {
+            return Ok(applied);
         }
         self.merge_fully(copy, hash, found, sender_owns, bare)
     }
@@ -494,6 +503,7 @@ impl Locked<'_> {
                 self.unpin();
                 Ok(Applied::Stale)
             }
+            Verdict::Confirm(item) => self.save(key, hash, found, &item, Content::Shares, None).map(|_| Applied::Stale),
             Verdict::Write(mut item, content, lost) => {
                 if let Some(local) = local.as_ref().filter(|local| local.is_live(now_ms)) {
                     rank(&mut item, local, state);

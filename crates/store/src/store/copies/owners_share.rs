@@ -1,4 +1,4 @@
-//! The short way of the most frequent merge: only the owner has counted, and its amount has changed.
+//! The short way of the most frequent merge: only the owner has counted.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,17 +6,18 @@ use super::merge::TRANSIT_TOLERANCE_MS;
 use crate::kind::Kind;
 use crate::record::{Body, KeyState};
 use crate::segment::position::WakeState;
+use crate::store::Applied;
 use crate::store::memory::item::is_end_marker;
 use crate::store::memory::layout::{Meta, STAMP, Shape};
 use crate::store::memory::shard::Locked;
 
 impl Locked<'_> {
-    /// Stores the owner's `copy` in the entry at `reference`, if both differ only in a newer amount of their only
-    /// share. Returns whether it did. The result is that of the full merge.
-    pub(super) fn follow_owners_share(&mut self, copy: &KeyState, hash: u64, reference: u32) -> bool {
+    /// Stores the owner's `copy` in the entry at `reference`, if both differ only in the sequence and the amount of their
+    /// only share. The result is that of the full merge. `None`: that one is needed.
+    pub(super) fn follow_owners_share(&mut self, copy: &KeyState, hash: u64, reference: u32) -> Option<Applied> {
         let (state, entry) = (&copy.state, self.area.checked_entry(reference));
-        let Body::Counter(shares) = &state.body else { return false };
-        let ([share], shape) = (&shares[..], entry.shape()) else { return false };
+        let Body::Counter(shares) = &state.body else { return None };
+        let ([share], shape) = (&shares[..], entry.shape()) else { return None };
         let is_plain_share = (share.origin, share.incarnation) == (state.incarnation.origin, state.incarnation)
             && share.origin != self.inner.origin()
             && !is_end_marker(share)
@@ -34,11 +35,16 @@ impl Locked<'_> {
             ttl_ms != 0 && (1..=ttl_ms.saturating_add(TRANSIT_TOLERANCE_MS)).contains(&left_ms)
         });
         let [sequence, amount] = entry.room(shape);
-        let is_news = sequence.load(Relaxed) < share.sequence && amount.load(Relaxed) != share.amount as u64;
-        if !(is_plain_share && is_plain_entry && is_same_write && keeps_expiry && is_news)
+        let is_later = sequence.load(Relaxed) < share.sequence;
+        if !(is_plain_share && is_plain_entry && is_same_write && keeps_expiry && is_later)
             || self.area.segment().annex().position.wake() == WakeState::Merging
         {
-            return false;
+            return None;
+        }
+        if amount.load(Relaxed) == share.amount as u64 {
+            // One word needs no journal, and no script can see it.
+            sequence.store(share.sequence, Relaxed);
+            return Some(Applied::Stale);
         }
         let (own, meta) = self.pin(reference);
         let uses = meta.uses().max(u8::from(kind == Kind::Limit));
@@ -47,7 +53,7 @@ impl Locked<'_> {
         self.put_pair(reference, own, Meta::new(flags, kind, uses, hash, self.next_revision()));
         self.finish();
         self.wake_later(copy.key.as_key(), hash);
-        true
+        Some(Applied::Stored)
     }
 }
 
@@ -87,7 +93,7 @@ mod tests {
                 let hash = store.inner.area.hash(key);
                 let merged = store.attempt(hash, |locked| {
                     let found = locked.find(key, hash);
-                    if may_shorten && found.is_some_and(|it| locked.follow_owners_share(copy, hash, it)) {
+                    if may_shorten && found.is_some_and(|it| locked.follow_owners_share(copy, hash, it).is_some()) {
                         return Ok(1);
                     }
                     locked.merge_fully(copy, hash, found, true, false).map(|_| 0)
