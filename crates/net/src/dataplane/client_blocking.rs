@@ -228,7 +228,7 @@ impl Blocking {
     /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
     /// are skipped. A signal does not end the wait.
     pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
-        let (mut answer, spinning) = (None, spin::may_spin(Instant::now()) && self.spin_policy.next_spins());
+        let (mut answer, spinning) = (None, !spin::has_spun_in_vain(Instant::now()) && self.spin_policy.next_spins());
         self.call_all([request], spinning, deadline, |_, response| answer = Some(response))?;
         self.latency = self.used.elapsed();
         self.spin_policy.learn(spinning, self.latency);

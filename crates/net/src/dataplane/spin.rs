@@ -32,9 +32,9 @@ pub(super) fn note_vain_spin(now: Instant) {
     NO_SPIN_UNTIL.set(Some(now + NO_SPIN_FOR));
 }
 
-/// Whether this thread may spin: it has not just spun in vain.
-pub(super) fn may_spin(now: Instant) -> bool {
-    NO_SPIN_UNTIL.get().is_none_or(|until| now >= until)
+/// Whether this thread has just spun in vain, and should sleep instead.
+pub(super) fn has_spun_in_vain(now: Instant) -> bool {
+    NO_SPIN_UNTIL.get().is_some_and(|until| now < until)
 }
 
 /// The estimated latency of each mode on one connection, in nanoseconds; 0: unknown.
@@ -120,9 +120,9 @@ mod tests {
     #[test]
     fn a_thread_that_has_spun_in_vain_sleeps_for_a_while() {
         let now = Instant::now();
-        assert!(may_spin(now));
+        assert!(!has_spun_in_vain(now));
         note_vain_spin(now);
-        assert!(!may_spin(now + NO_SPIN_FOR / 2) && may_spin(now + NO_SPIN_FOR));
-        assert!(std::thread::spawn(move || may_spin(now)).join().unwrap());
+        assert!(has_spun_in_vain(now + NO_SPIN_FOR / 2) && !has_spun_in_vain(now + NO_SPIN_FOR));
+        assert!(std::thread::spawn(move || !has_spun_in_vain(now)).join().unwrap());
     }
 }
