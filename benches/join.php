@@ -36,7 +36,7 @@ function work(array $hosts): array
 }
 
 /**
- * Waits until each node uses less than 40% of a processor. Anti-entropy, the sweep and the traffic take their part.
+ * Waits until each node uses less than 20% of a processor. Anti-entropy, the sweep and the traffic take their part.
  *
  * @param list<Host> $hosts
  */
@@ -47,7 +47,7 @@ function until_calm(array $hosts): void
         $before = work($hosts);
         usleep(500_000);
         $most = max(array_map(static fn(float $now, float $then): float => $now - $then, work($hosts), $before));
-    } while ($most > 0.2 && time() < $until);
+    } while ($most > 0.1 && time() < $until);
 }
 
 foreach (array_map(intval(...), array_slice($argv, 2)) as $count) {

@@ -15,7 +15,7 @@ use kv_store::segment::table::NodeState;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Node;
 use super::follow::follow_membership;
@@ -156,8 +156,7 @@ async fn serve_processes(node: Arc<Node>) {
 /// Sweeps the store, cleans up after killed processes, and fetches missing large values. It never rests.
 async fn housekeep(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
-    let steps = node.config.sweep_interval_s.max(1) * SWEEPS_PER_SECOND;
-    let mut round: u64 = 0;
+    let (mut round, mut sweep_begun) = (0_u64, Instant::now());
     let (mut dropped, mut dropped_log) = (node.segment.annex().dropped(), LogThrottle::default());
     loop {
         tick.tick().await;
@@ -173,7 +172,9 @@ async fn housekeep(node: Arc<Node>) {
             dropped = so_far;
         }
         inspect::sample_if_due(&node.store);
-        sweep(&node, steps).await;
+        if sweep(&node, sweep_begun).await {
+            sweep_begun = Instant::now();
+        }
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
             resend_pending(&node);
             node.store.rescan_buffer();
@@ -184,19 +185,22 @@ async fn housekeep(node: Arc<Node>) {
     }
 }
 
-/// Sweeps one of `steps` parts of the store, and lets other tasks run in between.
-async fn sweep(node: &Node, steps: u64) {
-    let stats = node.store.stats();
-    // Twice the average, so that a round ends within the interval while entries come and go.
-    let entries = 2 * (stats.entries.saturating_add(stats.tombstones) / steps) as usize;
+/// Sweeps the part of the store that is due, and lets other tasks run in between. Returns whether the round has ended.
+async fn sweep(node: &Node, round_begun: Instant) -> bool {
+    let (stats, interval_s) = (node.store.stats(), node.config.sweep_interval_s.max(1));
+    let due_progress = (round_begun.elapsed().as_millis() as u64 + 1_000 / SWEEPS_PER_SECOND) / interval_s;
+    // A late round catches up at twice its speed.
+    let entries = 2 * (stats.entries.saturating_add(stats.tombstones) / (interval_s * SWEEPS_PER_SECOND)) as usize;
     for part in 0..entries / SWEEP_STEP + 1 {
         if part != 0 {
             tokio::task::yield_now().await;
         }
-        if node.store.sweep(SWEEP_STEP).round_ended {
-            return;
+        let swept = node.store.sweep(SWEEP_STEP);
+        if swept.round_ended || u64::from(swept.progress) > due_progress {
+            return swept.round_ended;
         }
     }
+    false
 }
 
 /// Sends the shares again that await hinted handoff. An isolated host skips its own slots: their shares stay

@@ -175,6 +175,8 @@ pub struct Swept {
     pub freed: usize,
     /// Whether the end of the memory was reached: the next sweep begins a new round.
     pub round_ended: bool,
+    /// How much of the round is done, in thousandths.
+    pub progress: u32,
 }
 
 /// How full the store is.

@@ -173,6 +173,7 @@ impl Store {
                 break;
             };
             cursor.store(group as u64 + 1, Ordering::Relaxed);
+            swept.progress = (1_000 * (group + 1) / (area.bucket_count() / GROUP)) as u32;
             let (entries, freed) = stuck.lock(&self.inner, group).map_or((0, 0), |mut locked| locked.sweep(group));
             (seen, swept.freed) = (seen + entries.max(1), swept.freed + freed);
         }
