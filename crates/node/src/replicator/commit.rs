@@ -23,6 +23,10 @@ const RESEND_AFTER: Duration = Duration::from_millis(20);
 /// A commit first asks only as many peers as it needs. After this time it asks all.
 const ASK_ALL_AFTER: Duration = Duration::from_millis(2);
 
+/// A peer with so many unacknowledged batches gets urgent writes only at its ticks. A batch for each would soon fill its
+/// queue, and it would have to pull all keys again.
+const BUSY_UNACKED: usize = 16;
+
 /// Counts the immediate replication passes that commits have requested, and those that are done.
 #[derive(Default)]
 pub(super) struct Commits {
@@ -96,7 +100,10 @@ impl Replicator {
         let (targets, is_for_all) =
             (std::mem::take(&mut *self.commits.targets.lock()), self.commits.is_for_all.swap(false, Ordering::Relaxed));
         let (foreign, all) = self.drain_all().await;
-        self.post_waiting_of(|node_id| is_for_all || targets.contains(node_id));
+        let is_awaited = !self.commits.open.borrow().is_empty();
+        self.post_waiting_of(|node_id, receiver| {
+            (is_for_all || targets.contains(node_id)) && (is_awaited || receiver.unacked.len() < BUSY_UNACKED)
+        });
         if all {
             self.commits.made.fetch_max(asked, Ordering::AcqRel);
             self.acked.notify_waiters();
@@ -107,14 +114,14 @@ impl Replicator {
     /// Sends all changes to all peers now. Returns the same entries as [`Replicator::tick`], and whether that were all.
     pub async fn send_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let drained = self.drain_all().await;
-        self.post_waiting_of(|_| true);
+        self.post_waiting_of(|_, _| true);
         drained
     }
 
-    fn post_waiting_of(self: &Arc<Self>, is_wanted: impl Fn(&str) -> bool) {
+    fn post_waiting_of(self: &Arc<Self>, is_wanted: impl Fn(&str, &Receiver) -> bool) {
         let mut inner = self.inner.lock();
         let scope = inner.scope.clone();
-        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(node_id, _)| is_wanted(node_id)) {
+        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(node_id, it)| is_wanted(node_id, it)) {
             self.post_waiting(&scope, receiver, node_id);
         }
     }
@@ -200,7 +207,7 @@ impl Replicator {
         }
         let begun = self.position();
         self.send(vec![KeyState { key: key.clone(), state }], Vec::new());
-        self.post_waiting_of(|_| true);
+        self.post_waiting_of(|_, _| true);
         Some((begun, self.position()))
     }
 

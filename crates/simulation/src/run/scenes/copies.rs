@@ -229,3 +229,18 @@ fn hosts_that_drop_their_copies_after_an_isolation_keep_what_they_have_counted()
     (0..5).for_each(|rank| assert_eq!(scene.state(rank).as_ref().and_then(counter_value), Some(1_111), "rank {rank}"));
     scene.run.assert_invariants_held();
 }
+
+/// Needs writes that wait for a tick while a link is busy. With a batch for each, the host would pull all keys again.
+#[test]
+fn a_host_that_pauses_for_a_moment_under_writes_misses_no_batch() {
+    let mut scene = Scene::new(1);
+    let until = scene.run.now + 200;
+    scene.run.play(Fault::StopHost { place: scene.order[4], until });
+    while scene.run.now < until + 200 {
+        let set = Op::Set { value: Bytes::from_static(b"token"), ttl_ms: None, kind: None, over: None };
+        scene.run.call(scene.order[1], 0, set);
+        scene.run.step();
+        assert!(scene.store(4).segment().table().is_complete(), "at {} of {until}", scene.run.now);
+    }
+    scene.assert_has(4, b"token");
+}
