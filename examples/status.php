@@ -669,6 +669,7 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
         'refused' => 'a host refused the connection', 'silent' => 'a host did not answer in time', 'not_joined' => 'this host had not joined',
         'no_quorum' => 'there was no quorum', 'wrong_secret' => 'a host had another secret', 'other_protocol' => 'releases were too far apart',
         'settings' => 'settings were wrong', 'no_node' => 'this host\'s node was paused or dead', 'moving' => 'the key was changing hosts',
+        'allowance' => 'a silent or dead host had an allowance',
         'memory_full' => 'memory was full', 'unresolved' => 'a host was killed', 'window_ended' => 'the key had expired (harmless for limits)',
     ];
     $rows = ['Degraded answers' => number($samples['ephpm_kv_degraded_total'] ?? 0)];

@@ -110,12 +110,52 @@ fn an_answer_that_needs_the_reserve_of_a_silent_host_is_degraded() {
 }
 
 #[test]
+fn a_hit_that_a_dead_host_may_have_taken_says_so() {
+    let mut cluster = granted(3);
+    let key = cluster.keys_owned_by("host0", "dead", 1).remove(0);
+    let hit =
+        |cost| format!("ephpm_ratelimit('{key}', 90, 600, {cost}, 'allowance'); echo ephpm_kv_degraded_reason();");
+    assert_eq!(cluster.hosts[0].run(&hit(80)), "");
+    cluster.hosts.remove(2).kill();
+    await_takeover(&mut cluster);
+    let reason = cluster.hosts[1].run(&hit(10));
+    assert!(reason.starts_with("allowance: this host shares"), "{reason}");
+}
+
+#[test]
 fn a_reset_ends_the_hits_that_other_hosts_have_not_reported() {
     let mut cluster = granted(3);
     for key in (0..18).map(|at| format!("key{at}")) {
         let hit = |cost| format!("echo (int)ephpm_ratelimit('{key}', 90, 60, {cost}, 'allowance')['allowed'];");
         cluster.hosts.iter_mut().for_each(|host| assert_eq!(host.run(&hit(1)), "1"));
         assert_eq!(cluster.hosts[0].run(&format!("ephpm_ratelimit_reset('{key}'); {}", hit(90))), "1", "{key}");
+    }
+}
+
+#[test]
+fn no_host_refuses_after_a_refund_or_a_reset() {
+    // With such batches, no change of the owner arrives in time by itself.
+    let slow = Cluster::with(3, |spec| _ = spec.ini.insert("replicate_ms".into(), "100".into()));
+    let mut cluster = with_grants(slow);
+    let mut keys = cluster.keys_owned_by("host0", "login", 16).into_iter();
+    for (limit, giver) in [(5, 0), (5, 1), (90, 0), (90, 1)] {
+        for (way, room) in [("refund", 0), ("refund", 1), ("reset", 0), ("several", 0)] {
+            let key = keys.next().expect("a key");
+            let hit = |cost: i64| format!("ephpm_ratelimit('{key}', {limit}, 600, {cost}, 'allowance')['allowed']");
+            assert_eq!(cluster.hosts[0].eval(&hit(limit - room)), "true");
+            cluster.hosts[2].becomes(
+                &format!("ephpm_ratelimit_peek('{key}', {limit}, 600, 'allowance')['remaining']"),
+                &room.to_string(),
+            );
+            assert_eq!(cluster.hosts[2].eval(&hit(2)), "false");
+            let give = match way {
+                "refund" => hit(-2),
+                "reset" => format!("ephpm_ratelimit_reset('{key}')"),
+                _ => format!("ephpm_ratelimit_multi([['{key}', {limit}, 600, -2, 'allowance']])['allowed']"),
+            };
+            assert_eq!(cluster.hosts[giver].eval(&format!("{give} && !ephpm_kv_degraded()")), "true");
+            assert_eq!(cluster.hosts[2].eval(&hit(2)), "true", "{way} on host{giver}, room for {room} of {limit}");
+        }
     }
 }
 

@@ -56,6 +56,8 @@ pub enum Injection {
     RedirectToCaller,
     /// A host answers the recall of a key, and goes on allowing hits.
     IgnoreRecall,
+    /// A host says that it has stored a refund, and waits for the next batch.
+    IgnoreRefund,
 }
 
 /// The real handler behind the notes and the fault.
@@ -129,7 +131,7 @@ impl FaultyHandler {
             (Injection::StaleCopy | Injection::Resurrect, Request::Replicate(batch)) => {
                 Ok(Request::Replicate(self.exchange(batch)))
             }
-            (Injection::SkipValues, Request::Witness(..))
+            (Injection::SkipValues | Injection::IgnoreRefund, Request::Witness(..))
             | (Injection::DropUndo, Request::Undo(..))
             | (Injection::IgnoreRecall, Request::Recall(Some(_))) => {
                 self.played();

@@ -16,11 +16,12 @@ pub enum Reason {
     NoNode,
     Moving,
     MemoryFull,
+    Allowance,
 }
 
 impl Reason {
     /// Every reason, in the order of its numbers.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Refused,
         Self::Silent,
         Self::NotJoined,
@@ -31,6 +32,7 @@ impl Reason {
         Self::NoNode,
         Self::Moving,
         Self::MemoryFull,
+        Self::Allowance,
     ];
 
     /// Its label in the metric.
@@ -46,6 +48,7 @@ impl Reason {
             "no_node",
             "moving",
             "memory_full",
+            "allowance",
         ][self as usize]
     }
 
@@ -62,6 +65,7 @@ impl Reason {
             Self::NoNode => "has no node that answers",
             Self::Moving => "is waiting for the key's slot or value to move",
             Self::MemoryFull => "has evicted limits or refused a key, because its memory is full (ephpm_kv.memory)",
+            Self::Allowance => "shares this limit with a silent or dead host, whose last hits are unknown",
         }
     }
 }

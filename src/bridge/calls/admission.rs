@@ -134,7 +134,7 @@ impl<'p> Admission<'_, 'p> {
     fn hit(&mut self, limit: &'p RequestLimit, may_refund: bool) -> Result<(), Decided<'p>> {
         let key = Key { namespace: self.namespace, name: &limit.key };
         let asked_at = may_refund.then(Instant::now);
-        let decided = self.host.limit_request(key, &limit.rule, may_refund);
+        let decided = self.host.limit_request(key, &limit.rule);
         if let Ok((decision @ Decision { allowed: true, .. }, degraded)) = &decided {
             self.taken.hits.extend(asked_at.map(|at| CountedHit::new(key, limit.rule, at, decision)));
             self.host.end_with_period(key, limit.left_ms.filter(|_| !degraded), decision);

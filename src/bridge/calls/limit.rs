@@ -24,17 +24,16 @@ impl Host {
     /// Decides a hit by a rate limit and counts it, if it is allowed.
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
         let access = self.access()?;
-        let decision = access.decide(key, rule, hit, false)?;
+        let decision = access.decide(key, rule, hit)?;
         access.flag_inexact(rule, &decision);
         Ok(decision)
     }
 
     /// The same for a request whose script has not begun. Also returns whether it was decided without the owner; the
     /// script does not see that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
-    /// `may_refund`: requests under this rule often get their hit back.
-    pub fn limit_request(&self, key: Key<'_>, rule: &Rule, may_refund: bool) -> Result<(Decision, bool), Refusal> {
+    pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
         let access = self.access()?;
-        let mut decision = access.decide(key, rule, Hit { cost: 1, counts: true }, may_refund);
+        let mut decision = access.decide(key, rule, Hit { cost: 1, counts: true });
         let degraded = self.degraded();
         // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
         decision.iter().for_each(|decision| _ = access.flag_inexact(rule, decision));
@@ -95,8 +94,8 @@ impl Host {
 impl SegmentAccess {
     /// Decides a hit, and counts the decision in the metrics.
     #[inline]
-    fn decide(&self, key: Key<'_>, rule: &Rule, hit: Hit, may_refund: bool) -> Result<Decision, Refusal> {
-        let decision = self.route_hit(key, rule, hit, may_refund)?;
+    fn decide(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
+        let decision = self.limit(key, rule, hit)?;
         if hit.counts {
             self.count_decision(key, rule, &decision);
         }
@@ -124,7 +123,7 @@ impl SegmentAccess {
         let known = match self.route(key) {
             Route::Here(role, true) => self.store.limit(key, rule, peek, role).ok(),
             Route::Here(_, false) => None,
-            Route::Node => self.store.denied(key, rule, peek).ok().inspect(|_| {
+            Route::Node => self.decide_for_owner(key, rule, peek).ok().filter(|it| !it.allowed).inspect(|_| {
                 self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
             }),
         };
@@ -140,13 +139,6 @@ impl SegmentAccess {
 
     /// Decides a hit here, if this host can, or has the owner do it.
     pub(crate) fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
-        self.route_hit(key, rule, hit, false)
-    }
-
-    /// With `may_refund`, a copy without room refuses nothing: the refund of its last hit may be on its way.
-    fn route_hit(&self, key: Key<'_>, rule: &Rule, hit: Hit, may_refund: bool) -> Result<Decision, Refusal> {
-        let by_copy =
-            || spend_allowance(&self.store, &self.config, key, rule, hit).filter(|it| it.allowed || !may_refund);
         match self.route(key) {
             Route::Here(role, holds_lease) => {
                 let role = role_of_hit(rule, role, holds_lease);
@@ -158,7 +150,7 @@ impl SegmentAccess {
                 self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
                 decision
             }
-            Route::Node => match self.store.denied(key, rule, hit).or_else(|ask| by_copy().ok_or(ask)) {
+            Route::Node => match self.decide_for_owner(key, rule, hit) {
                 Ok(decision) => {
                     self.record(Some(key), OpKind::Limit, true);
                     if !decision.allowed {
@@ -166,8 +158,18 @@ impl SegmentAccess {
                     }
                     Ok(decision)
                 }
-                Err(ask) => self.ask_limit(key, rule, hit, Some(ask)),
+                Err(ask) => self.ask_limit(key, rule, hit, ask),
             },
+        }
+    }
+
+    /// Decides a hit on another host's key without a call. `Err`: the owner must be asked; with `Some`, its no may be cached.
+    #[inline]
+    fn decide_for_owner(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Option<Ask>> {
+        match rule.policy {
+            // A cached denial could outlast a refund.
+            Policy::Allowance => spend_allowance(&self.store, &self.config, key, rule, hit).ok_or(None),
+            _ => self.store.denied(key, rule, hit).map_err(Some),
         }
     }
 

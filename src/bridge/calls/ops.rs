@@ -286,7 +286,7 @@ impl Host {
             }
         };
         if !flushed {
-            access.explain(None, false);
+            access.explain(None);
         }
         let path = if flushed { Path::Remote } else { Path::Degraded };
         thread_stats::record(access.segment.metrics(), OpKind::Del, path);
@@ -521,8 +521,11 @@ impl SegmentAccess {
 
     /// Records why the current call, on the key with this name, is degraded.
     #[cold]
-    fn explain(&self, name: Option<&[u8]>, timed_out: bool) {
-        let why = Why::of(&self.segment, name.map(placement::slot), timed_out, self.store.clock().now_ms());
+    fn explain(&self, name: Option<&[u8]>) {
+        self.record_why(Why::of(&self.segment, name.map(placement::slot), false, self.store.clock().now_ms()));
+    }
+
+    fn record_why(&self, why: Why) {
         thread_stats::record_why(
             &self.segment,
             if !self.clustered { Why { reason: Reason::NoNode, ..why } } else { why },
@@ -533,7 +536,7 @@ impl SegmentAccess {
     pub(crate) fn record(&self, key: Option<Key<'_>>, op: OpKind, holds_lease: bool) {
         let holds_lease = holds_lease && !self.is_stand_in();
         if !holds_lease {
-            self.explain(key.map(|key| key.name), false);
+            self.explain(key.map(|key| key.name));
         }
         thread_stats::record(self.segment.metrics(), op, if holds_lease { Path::Local } else { Path::Degraded });
     }
@@ -560,10 +563,8 @@ impl SegmentAccess {
     /// Counts a call that another process has answered, or should have answered by `deadline`.
     pub(crate) fn record_reply(&self, call: &Call, reply: &Reply, deadline: Instant) {
         if reply.degraded {
-            self.explain(
-                Some(call.key.as_key().name),
-                Instant::now() >= node_deadline(deadline, self.config.timeout_ms),
-            );
+            let timed_out = Instant::now() >= node_deadline(deadline, self.config.timeout_ms);
+            self.record_why(Why::of_call(&self.segment, call, timed_out, self.store.clock().now_ms()));
         }
         thread_stats::record(
             self.segment.metrics(),

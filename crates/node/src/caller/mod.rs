@@ -32,7 +32,7 @@ use kv_net::wire::message::{Call, Reply, Request};
 use kv_store::config::Config;
 use kv_store::metrics::Dropped;
 use kv_store::placement;
-use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
+use kv_store::ratelimit::{Decision, Hit, Rule};
 use kv_store::record::{Key, KeyState, RequestId};
 use kv_store::segment::Segment;
 use kv_store::store::Op;
@@ -48,11 +48,8 @@ pub fn timeout_ms_of(config: &Config, call: &Call) -> u64 {
     config.timeout_ms.max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
 }
 
-/// Decides a hit on another host's key without a call, if its policy is "allowance" and this host can.
+/// Decides a hit of the policy "allowance" on another host's key without a call, if this host can.
 pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule, hit: Hit) -> Option<Decision> {
-    if rule.policy != Policy::Allowance {
-        return None;
-    }
     let owner = direct_owner(store.segment().table(), placement::slot(key.name))?;
     // A report waits for a tick, and perhaps for the reply to the one before.
     store.spend_allowance(owner, key, rule, hit, 2 * config.replicate_ms + 10)

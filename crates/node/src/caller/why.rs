@@ -2,9 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_net::wire::message::Call;
+use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
+use kv_store::store::Op;
 
 /// A reason, and the host that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +52,30 @@ impl Why {
         Self { reason, member }
     }
 
+    /// Like [`Self::of`], for a call that another process has answered or should have.
+    #[cold]
+    pub fn of_call(segment: &Segment, call: &Call, timed_out: bool, now_ms: u64) -> Self {
+        let (key, slot) = (call.key.as_key(), placement::slot(call.key.as_key().name));
+        let why = Self::of(segment, Some(slot), timed_out, now_ms);
+        let Owner::Member(owner) = segment.table().owner(slot) else { return why };
+        let is_granted = || segment.annex().allowances.grants[usize::from(owner)].get().is_some();
+        let needs_all_hosts = call.op.has_allowance() || call.op == Op::Del && key.is_limit() && is_granted();
+        // The owner is in place and well, so it has missed another host.
+        if needs_all_hosts && why.reason == Reason::Moving {
+            Self { reason: Reason::Allowance, member: None }
+        } else {
+            why
+        }
+    }
+
     /// The label, a colon and a sentence.
     pub fn describe(self, segment: &Segment) -> String {
         let (label, words, state) = (self.reason.label(), self.reason.words(), segment.table().reason.get());
         match self.member {
             Some(index) => format!("{label}: {} {words}", segment.table().member(index).node_id.get()),
-            None if state.is_empty() || self.reason == Reason::MemoryFull => format!("{label}: this host {words}"),
+            None if state.is_empty() || matches!(self.reason, Reason::MemoryFull | Reason::Allowance) => {
+                format!("{label}: this host {words}")
+            }
             None => format!("{label}: {state}"),
         }
     }

@@ -13,7 +13,7 @@ use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
-use kv_store::record::KeyBuf;
+use kv_store::record::{KeyBuf, KeyState};
 use kv_store::segment::allowances::HostCount;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Op, Outcome, WriteRole};
@@ -67,20 +67,24 @@ impl Router {
         Instant::now() + self.call_timeout * 3 / 4
     }
 
-    /// Decides hits or a reset as the owner in `term`, after a recall if they need one. If a host does not answer that, a
-    /// hit is degraded. `None`: the slot has moved, and nothing was counted.
+    /// Decides hits or a reset as the owner in `term`, after a recall if they need one. If a host does not answer, the
+    /// reply is degraded. `None`: the slot has moved, and nothing was counted.
     pub(super) async fn decide_reserved(self: &Arc<Self>, call: &Call, term: u64, deadline: Instant) -> Option<Reply> {
         let (deadline, mut is_exact) = (deadline.min(self.recall_deadline()), true);
         if call.op == Op::Del {
             // The hits of a host that does not answer count after the reset.
-            let holders = self.allowances.holders.lock().clone();
-            self.recall(&holders, Some((call.key.clone(), 0)), deadline).await;
+            is_exact = self.set_up_reserve(deadline).await
+                && self.ask_holders(Request::Recall(Some((call.key.clone(), 0))), deadline).await;
         }
         loop {
             if self.peers.table().own_term(placement::slot(call.key.as_key().name)) != Some(term) {
                 return None;
             }
             let reply = self.apply_here(call, term);
+            if call.op == Op::Del {
+                is_exact &= self.spread_room(call, term, deadline).await;
+                return Some(Reply { degraded: reply.degraded || !is_exact, ..reply });
+            }
             if reply.outcome != Outcome::Refused(Refusal::Reserved) {
                 return Some(reply);
             }
@@ -90,6 +94,7 @@ impl Router {
                 plain.op.drop_allowance();
                 let reply = self.apply_here(&plain, term);
                 is_exact &= !self.needs_lost_hits(call, &reply.outcome);
+                is_exact &= self.spread_room(call, term, deadline).await;
                 return Some(Reply { degraded: reply.degraded || !is_exact, ..reply });
             }
             is_exact = Instant::now() < deadline
@@ -98,6 +103,25 @@ impl Router {
                     None => self.set_up_reserve(deadline).await,
                 };
         }
+    }
+
+    /// Has all holders store the limits that `call` has reset or refunded, so that none refuses by an old copy. Returns
+    /// whether they did.
+    async fn spread_room(&self, call: &Call, term: u64, deadline: Instant) -> bool {
+        let is_refund = |hit: &Hit| hit.cost < 0 && hit.counts;
+        let keys = match &call.op {
+            Op::Limit { hit, .. } if !is_refund(hit) => Vec::new(),
+            Op::LimitAll(calls) => calls.iter().filter(|it| is_refund(&it.hit)).map(|it| &it.key).collect(),
+            _ => vec![&call.key],
+        };
+        let mut copies = Vec::new();
+        for key in keys {
+            let Ok(state) = self.store.state(key.as_key()) else { return false };
+            copies.extend(state.map(|state| KeyState { key: key.clone(), state }));
+        }
+        copies.is_empty()
+            || self.still_holds_lease(placement::slot(call.key.as_key().name), term)
+                && self.ask_holders(Request::Witness(copies, term), deadline).await
     }
 
     /// Whether an allowed hit has taken room that a lost member may have used.
@@ -150,7 +174,6 @@ impl Router {
 
     /// Has all hosts close `key` for `ms` milliseconds and report their hits. Returns whether they did.
     async fn close(&self, key: KeyBuf, ms: u64, deadline: Instant) -> bool {
-        let holders = self.allowances.holders.lock().clone();
         let closed = self.allowances.closed.lock().entry(key.clone()).or_default().clone();
         let before = *closed.until.lock();
         let Ok(_recalling) = tokio::time::timeout_at(deadline, closed.recalling.lock()).await else { return false };
@@ -158,7 +181,7 @@ impl Router {
             return true;
         }
         let end = Instant::now() + Duration::from_millis(ms);
-        let is_closed = self.recall(&holders, Some((key, ms)), deadline).await;
+        let is_closed = self.ask_holders(Request::Recall(Some((key, ms))), deadline).await;
         *closed.until.lock() = before.max(is_closed.then_some(end));
         is_closed
     }
@@ -185,23 +208,32 @@ impl Router {
         };
         let is_recalled = self.store.await_deciding_threads().is_ok()
             && self.report_hits(None, deadline).await
-            && self.recall(&[Phase::Ready, Phase::Leaving].map(in_phase).concat(), None, deadline).await;
+            && self
+                .ask_all(&[Phase::Ready, Phase::Leaving].map(in_phase).concat(), Request::Recall(None), deadline)
+                .await;
         if is_recalled {
             // An owner of an earlier release could take slots over, and would recall nothing.
             let grants = self.peers.table().copies_all() && others().all(knows_allowances);
             let holders = if grants { in_phase(Phase::Ready) } else { Vec::new() };
             self.allowances.closed.lock().clear();
+            self.store.segment().annex().allowances.has_holders.store((!holders.is_empty()).into(), Ordering::SeqCst);
             self.reserve().set(version, holders.len() as u16 + 1);
             *self.allowances.holders.lock() = holders;
         }
         is_recalled
     }
 
-    async fn recall(&self, node_ids: &[String], close: Option<(KeyBuf, u64)>, deadline: Instant) -> bool {
+    async fn ask_holders(&self, request: Request, deadline: Instant) -> bool {
+        let holders = self.allowances.holders.lock().clone();
+        self.ask_all(&holders, request, deadline).await
+    }
+
+    /// Returns whether each member has done what `request` asks.
+    async fn ask_all(&self, node_ids: &[String], request: Request, deadline: Instant) -> bool {
         let (mut asked, timeout) = (JoinSet::new(), deadline.saturating_duration_since(Instant::now()));
         let blames = self.is_fair(timeout);
         for node_id in node_ids {
-            let (peers, node_id, request) = (self.peers.clone(), node_id.clone(), Request::Recall(close.clone()));
+            let (peers, node_id, request) = (self.peers.clone(), node_id.clone(), request.clone());
             asked.spawn(async move {
                 let Some(index) = peers.index_of(&node_id).filter(|_| peers.is_reachable(&node_id)) else {
                     return false;

@@ -42,6 +42,8 @@ impl HostCount {
 pub struct Allowances {
     /// For this host's own keys.
     pub reserve: HostCount,
+    /// 1 if other hosts may have a grant of this one. Unlike the reserve, that lasts until they have answered its recall.
+    pub has_holders: AtomicU32,
     /// For the keys of the member at each index of the table, as that member has granted it.
     pub grants: [HostCount; MEMBERS_MAX],
     /// 1 if a hit has found no grant since the node last looked.

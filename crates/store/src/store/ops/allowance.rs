@@ -3,7 +3,7 @@
 //!
 //! Both happen under the lock of the key's shard. So the node can wait for the threads that have not seen a recall.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::change::Change;
 use crate::error::Refusal;
@@ -19,7 +19,8 @@ use crate::store::{Fail, Op, Store, WriteRole};
 const CLOSE_MARGIN_MS: u64 = 20;
 
 impl Locked<'_> {
-    /// Errors: Reserved, if the answer to `hit` depends on hits that other hosts have not reported.
+    /// Errors: Reserved, if the answer to `hit` depends on hits that other hosts have not reported, or if they must
+    /// hear of this refund.
     pub(super) fn keep_reserve(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(), Fail> {
         let segment = self.area.segment();
         let is_authority = change.role != WriteRole::Degraded && segment.table().holds_lease(self.inner.clock.now_ms());
@@ -35,13 +36,23 @@ impl Locked<'_> {
             _ if hit.cost < 0 => cost > rule.limit - room,
             reserve => cost <= room && room - cost < reserve,
         };
-        if depends { Err(Refusal::Reserved.into()) } else { Ok(()) }
+        let must_spread = hit.cost < 0 && hosts > 1 && self.was_reached(change.hash, &look);
+        if depends || must_spread { Err(Refusal::Reserved.into()) } else { Ok(()) }
+    }
+
+    /// Whether this refund or an earlier one of the window has found no room left. Copies may still show that.
+    fn was_reached(&self, hash: u64, look: &Decision) -> bool {
+        let (closed_until, now_ms) = (self.area.closed_until(hash), self.inner.clock.now_ms());
+        if look.remaining == 0 {
+            closed_until.fetch_max(now_ms + look.reset_ms, Relaxed);
+        }
+        now_ms < closed_until.load(Relaxed)
     }
 }
 
 impl Store {
     /// Decides a hit on a key of the member at index `owner`, if this host can: it allows the hit from its allowance, or
-    /// refuses it because the copy has no room. `report_ms`: the time in which a hit reaches the owner.
+    /// refuses it because the copy has no room at all. `report_ms`: the time in which a hit reaches the owner.
     pub fn spend_allowance(&self, owner: u16, key: Key<'_>, rule: &Rule, hit: Hit, report_ms: u64) -> Option<Decision> {
         let (hash, table, allowances) =
             (self.inner.area.hash(key), self.segment().table(), &self.segment().annex().allowances);
@@ -58,14 +69,15 @@ impl Store {
                 return None;
             }
             let count = item.map_or(0, |item| item.total(self.inner.origin()));
-            let (decision, _) = rule.count(hit, count, left_ms);
-            if !decision.allowed {
-                return Some(decision);
-            }
             let Some(hosts) = allowances.grants[usize::from(owner)].get() else {
                 allowances.is_wanted.store(1, Relaxed);
                 return None;
             };
+            let (decision, _) = rule.count(hit, count, left_ms);
+            if !decision.allowed {
+                // Only then does a refund wait until this copy has it.
+                return (hosts > 1 && decision.remaining == 0).then_some(decision);
+            }
             let unreported = self.unreported_hits(key, rule)?;
             let is_open = now_ms >= self.inner.area.closed_until(hash).load(Relaxed)
                 && count < (rule.limit - rule.reserve(hosts)) as i64
@@ -77,11 +89,11 @@ impl Store {
         self.run(hash, |locked| Ok(decide(locked))).ok()?
     }
 
-    /// Whether `op` resets a limit of this owner on which other hosts may have unreported hits.
+    /// Whether `op` resets a limit of this owner that other hosts may decide by themselves.
     pub fn resets_allowances(&self, key: Key<'_>, op: &Op) -> bool {
         *op == Op::Del
             && key.is_limit()
-            && self.segment().annex().allowances.reserve.get() > Some(1)
+            && self.segment().annex().allowances.has_holders.load(SeqCst) != 0
             && self.segment().table().owns(placement::slot(key.name))
     }
 

@@ -98,8 +98,10 @@ impl Store {
             &hits,
             |index| calls[index].shares_key(calls),
             |index, hit| {
-                let Limited { key, rule, .. } = &calls[index];
-                self.limit(key.as_key(), rule, hit, role(rule))
+                let Limited { key, rule, hit: asked } = &calls[index];
+                // Taking a hit back cannot wait for other hosts.
+                let rule = if hit.cost < 0 && asked.cost > 0 { rule.plain() } else { *rule };
+                self.limit(key.as_key(), &rule, hit, role(&rule))
             },
         )
     }
