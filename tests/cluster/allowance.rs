@@ -119,7 +119,8 @@ fn a_hit_that_a_dead_host_may_have_taken_says_so() {
     cluster.hosts.remove(2).kill();
     await_takeover(&mut cluster);
     let reason = cluster.hosts[1].run(&hit(10));
-    assert!(reason.starts_with("allowance: this host shares"), "{reason}");
+    assert!(reason.starts_with("allowance: this host cannot tell"), "{reason}");
+    assert_eq!(cluster.hosts[1].run(&hit(-1)), "", "a refund takes no room");
 }
 
 #[test]
@@ -129,6 +130,20 @@ fn a_reset_ends_the_hits_that_other_hosts_have_not_reported() {
         let hit = |cost| format!("echo (int)ephpm_ratelimit('{key}', 90, 60, {cost}, 'allowance')['allowed'];");
         cluster.hosts.iter_mut().for_each(|host| assert_eq!(host.run(&hit(1)), "1"));
         assert_eq!(cluster.hosts[0].run(&format!("ephpm_ratelimit_reset('{key}'); {}", hit(90))), "1", "{key}");
+    }
+}
+
+#[test]
+fn a_client_over_its_limit_costs_no_call() {
+    let mut cluster = granted(3);
+    let keys = cluster.keys_owned_by("host0", "flood", 3);
+    for (key, (limit, cost)) in keys.iter().zip([(90, 1), (5, 2), (100, 7)]) {
+        let (host, hit) =
+            (&mut cluster.hosts[1], format!("ephpm_ratelimit('{key}', {limit}, 600, {cost}, 'allowance')"));
+        host.run(&format!("while ({hit}['allowed']);"));
+        let before = host.metric(REMOTE);
+        assert_eq!(host.run(&format!("for ($i = 0; $i < 50; $i++) {{ echo {hit}['allowed']; }}")), "");
+        assert_eq!(host.metric(REMOTE), before, "a cost of {cost} in {limit}");
     }
 }
 

@@ -146,6 +146,11 @@ impl Rule {
         Self { policy: if self.policy == Policy::Allowance { Policy::Fixed } else { self.policy }, ..self }
     }
 
+    /// Whether so little `room` lets a host with an allowance refuse by its copy. A refund must then reach all such hosts.
+    pub fn is_nearly_reached(&self, room: u64) -> bool {
+        room <= (self.limit / 2).min(16)
+    }
+
     /// The hits that each of so many `hosts` may have allowed and not reported. It is 0 if the reserve would be more than a
     /// quarter of the limit.
     pub fn allowance(&self, hosts: u16) -> u64 {

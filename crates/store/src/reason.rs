@@ -65,7 +65,7 @@ impl Reason {
             Self::NoNode => "has no node that answers",
             Self::Moving => "is waiting for the key's slot or value to move",
             Self::MemoryFull => "has evicted limits or refused a key, because its memory is full (ephpm_kv.memory)",
-            Self::Allowance => "shares this limit with a silent or dead host, whose last hits are unknown",
+            Self::Allowance => "cannot tell whether a silent or dead host has allowed hits of this limit",
         }
     }
 }

@@ -6,6 +6,7 @@ use kv_net::wire::message::Call;
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
+use kv_store::segment::allowances::Allowances;
 use kv_store::segment::table::Owner;
 use kv_store::store::Op;
 
@@ -58,8 +59,9 @@ impl Why {
         let (key, slot) = (call.key.as_key(), placement::slot(call.key.as_key().name));
         let why = Self::of(segment, Some(slot), timed_out, now_ms);
         let Owner::Member(owner) = segment.table().owner(slot) else { return why };
-        let is_granted = || segment.annex().allowances.grants[usize::from(owner)].get().is_some();
-        let needs_all_hosts = call.op.has_allowance() || call.op == Op::Del && key.is_limit() && is_granted();
+        let Allowances { has_holders, grants, .. } = &segment.annex().allowances;
+        let is_in_use = has_holders.load(Ordering::Relaxed) != 0 || grants[usize::from(owner)].get().is_some();
+        let needs_all_hosts = call.op.has_allowance() || call.op == Op::Del && key.is_limit() && is_in_use;
         // The owner is in place and well, so it has missed another host.
         if needs_all_hosts && why.reason == Reason::Moving {
             Self { reason: Reason::Allowance, member: None }

@@ -126,15 +126,15 @@ impl Router {
 
     /// Whether an allowed hit has taken room that a lost member may have used.
     fn needs_lost_hits(&self, call: &Call, outcome: &Outcome) -> bool {
-        let needs = |rule: &Rule, decision: &Decision| {
+        let needs = |rule: &Rule, hit: &Hit, decision: &Decision| {
             let lost =
                 self.store.segment().annex().allowances.lost_hits(rule, decision.reset_ms, self.store.clock().now_ms());
-            rule.policy == Policy::Allowance && decision.allowed && decision.remaining < lost
+            rule.policy == Policy::Allowance && hit.cost > 0 && decision.allowed && decision.remaining < lost
         };
         match (&call.op, outcome) {
-            (Op::Limit { rule, .. }, Outcome::Decided(decision)) => needs(rule, decision),
+            (Op::Limit { rule, hit }, Outcome::Decided(decision)) => needs(rule, hit, decision),
             (Op::LimitAll(calls), Outcome::DecidedAll(all)) => {
-                calls.iter().zip(all).any(|(it, decision)| needs(&it.rule, decision))
+                calls.iter().zip(all).any(|(it, decision)| needs(&it.rule, &it.hit, decision))
             }
             _ => false,
         }

@@ -36,14 +36,14 @@ impl Locked<'_> {
             _ if hit.cost < 0 => cost > rule.limit - room,
             reserve => cost <= room && room - cost < reserve,
         };
-        let must_spread = hit.cost < 0 && hosts > 1 && self.was_reached(change.hash, &look);
+        let must_spread = hit.cost < 0 && hosts > 1 && self.was_nearly_reached(change.hash, rule, &look);
         if depends || must_spread { Err(Refusal::Reserved.into()) } else { Ok(()) }
     }
 
-    /// Whether this refund or an earlier one of the window has found no room left. Copies may still show that.
-    fn was_reached(&self, hash: u64, look: &Decision) -> bool {
+    /// Whether this refund or an earlier one of the window has found little room. Copies may still show that.
+    fn was_nearly_reached(&self, hash: u64, rule: &Rule, look: &Decision) -> bool {
         let (closed_until, now_ms) = (self.area.closed_until(hash), self.inner.clock.now_ms());
-        if look.remaining == 0 {
+        if rule.is_nearly_reached(look.remaining) {
             closed_until.fetch_max(now_ms + look.reset_ms, Relaxed);
         }
         now_ms < closed_until.load(Relaxed)
@@ -52,7 +52,7 @@ impl Locked<'_> {
 
 impl Store {
     /// Decides a hit on a key of the member at index `owner`, if this host can: it allows the hit from its allowance, or
-    /// refuses it because the copy has no room at all. `report_ms`: the time in which a hit reaches the owner.
+    /// refuses it because the copy has no room. `report_ms`: the time in which a hit reaches the owner.
     pub fn spend_allowance(&self, owner: u16, key: Key<'_>, rule: &Rule, hit: Hit, report_ms: u64) -> Option<Decision> {
         let (hash, table, allowances) =
             (self.inner.area.hash(key), self.segment().table(), &self.segment().annex().allowances);
@@ -75,8 +75,7 @@ impl Store {
             };
             let (decision, _) = rule.count(hit, count, left_ms);
             if !decision.allowed {
-                // Only then does a refund wait until this copy has it.
-                return (hosts > 1 && decision.remaining == 0).then_some(decision);
+                return (hosts > 1 && rule.is_nearly_reached(decision.remaining)).then_some(decision);
             }
             let unreported = self.unreported_hits(key, rule)?;
             let is_open = now_ms >= self.inner.area.closed_until(hash).load(Relaxed)
