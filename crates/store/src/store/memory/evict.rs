@@ -78,9 +78,9 @@ impl Sample {
 
     /// Whether one of so many `owners` should leave the eviction to the others. An owner that went on with less than half
     /// of its share would come to evict its newest and most used keys, while the others keep their useless ones.
-    fn is_others_turn(&self, kind: Kind, owners: usize) -> bool {
-        let is_at_limit = kind == Kind::Limit && self.best.is_some_and(|best| best.rank.0 == Meta::USES_MAX);
-        self.beyond != 0 && (is_at_limit || 2 * owners * self.within < self.within + self.beyond)
+    fn is_others_turn(&self, owners: usize) -> bool {
+        let has_only_most_used = self.best.is_some_and(|best| best.rank.0 == Meta::USES_MAX);
+        self.beyond != 0 && (has_only_most_used || 2 * owners * self.within < self.within + self.beyond)
     }
 }
 
@@ -284,9 +284,8 @@ impl StoreCore {
         }
         hand.store(at, Relaxed);
         let owners = self.owners();
-        let best = sample
-            .best
-            .filter(|_| reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(kind, owners))?;
+        let best =
+            sample.best.filter(|_| reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(owners))?;
         let shard = area.shard_of_bucket(best.bucket);
         let held = held.filter(|held| held.index == shard);
         let mut locked = held.or_else(|| self.lock(shard).ok())?;
