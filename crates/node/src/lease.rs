@@ -3,6 +3,7 @@
 //!
 //! This module does no I/O and reads no clock. Times are milliseconds since boot, which also pass during a suspend.
 
+mod agreed;
 mod hidden;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ pub const FENCE_MS: u64 = 3_000;
 pub struct Lease {
     /// The owners that may hold the lease, although the table names another.
     pub hidden: hidden::HiddenOwners,
+    /// The claims whose announcement is still to come.
+    pub agreed: agreed::AgreedClaims,
     /// By node id: the send time of the latest request whose reply vouched for this node.
     vouched: BTreeMap<String, u64>,
     /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.

@@ -43,10 +43,18 @@ impl Ownership {
     }
 
     /// Announces a takeover before this node writes in its term. Returns whether a quorum has accepted the term. Then
-    /// every later owner hears of it, and takes a higher one.
-    pub(super) async fn announce_to_quorum(&self, view: &View, ranges: &[SlotRange], term: u64) -> bool {
+    /// every later owner hears of it, and takes a higher one. Only the nodes that have `agreed` to the claim can tell
+    /// whether a rival has come first.
+    pub(super) async fn announce_to_quorum(
+        &self,
+        view: &View,
+        agreed: &[String],
+        ranges: &[SlotRange],
+        term: u64,
+    ) -> bool {
         let mut asked = tokio::task::JoinSet::new();
-        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+        for member in view.members.iter().filter(|member| agreed.contains(&member.info.node_id) && !member.info.client)
+        {
             let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
             let request = Request::Announce { slots: ranges.to_vec(), term, provisional: false };
             asked.spawn(async move { (peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await, node_id) });
@@ -55,7 +63,11 @@ impl Ownership {
         while !view.voters.is_quorum(|node_id| view.is_me(node_id) || accepted.contains(node_id)) {
             match asked.join_next().await {
                 Some(Ok((Ok(Response::Announced { contested }), node_id))) if contested.is_empty() => {
-                    accepted.insert(node_id);
+                    // A node that has restarted has forgotten the claim.
+                    let generation = |view: &View| view.member(&node_id).map(|member| member.info.generation);
+                    if generation(view) == generation(&self.peers.view()) {
+                        accepted.insert(node_id);
+                    }
                 }
                 Some(_) => {}
                 None => return false,
@@ -177,6 +189,11 @@ impl Ownership {
             self.announce_throttled(&peer.node_id);
         }
         let table = self.peers.table();
+        let announced = ranges.iter().flat_map(slots_of).map(|slot| (slot, table.term(slot)));
+        if self.peers.lease().agreed.end(&peer.node_id, term, announced) {
+            // If the sender has its quorum all the same, it announces again.
+            return Response::Error("another node has announced a slot since the claim".to_string());
+        }
         let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
         let outranked = self.peers.outranked_slots();
         for slot in ranges.iter().flat_map(slots_of) {

@@ -320,7 +320,10 @@ impl Ownership {
         let is_takeover = orphans && sure;
         let unseen = if is_takeover && known != 0 { TERMS_UNSEEN << 32 } else { 0 };
         let term = self.next_term(known + unseen);
-        if is_takeover && !slots.is_empty() && !self.announce_to_quorum(&view, &ranges_of(&slots), term).await {
+        if is_takeover
+            && !slots.is_empty()
+            && !self.announce_to_quorum(&view, &claims.answered, &ranges_of(&slots), term).await
+        {
             return false;
         }
         slots.retain(may_take);
@@ -331,7 +334,7 @@ impl Ownership {
         // Include members that joined meanwhile: when they connected, these slots were not announced yet.
         let view = self.peers.view();
         // If this node was paused during the claim, another node may have taken the slots long ago.
-        sure &= self.peers.lease_left_ms() != 0;
+        sure &= self.peers.lease_left_ms() != 0 && (!orphans || self.peers.since_boot_ms() - asked_ms < FENCE_MS);
         self.note_taken(&slots, sure);
         for slot in &slots {
             self.peers.replace_owner(*slot, index, term);
@@ -612,6 +615,8 @@ impl Ownership {
         for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
             self.peers.lease().fence(node_id, cell.generation.load(Ordering::Acquire), &peer.node_id, now_ms);
         }
+        let terms = slots.iter().map(|slot| (*slot, table.term(*slot))).collect();
+        self.peers.lease().agreed.record(&peer.node_id, terms, now_ms);
         if mine.is_empty() {
             return Response::Claimed { term, released: Vec::new(), owners };
         }
