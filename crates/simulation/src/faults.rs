@@ -186,6 +186,46 @@ impl Plan {
         plan
     }
 
+    /// A host is cut off, and then two others lose each other. Both claim some of its slots at about the same time.
+    pub fn of_rival_claimants(random: &mut Random) -> Self {
+        let (hosts, begin) = (random.between(5, 6) as usize, FOUNDED_MS + random.between(0, 300));
+        let mut plan = Self::between(hosts, begin, begin + 4_500, random);
+        let gone = random.below(hosts);
+        let rivals = [1, 2 + random.below(hosts - 2)].map(|by| (gone + by) % hosts);
+        plan.cut_between(|a, b| a == gone || b == gone, (true, true), begin, plan.heal);
+        let at = begin + random.between(200, 1_200);
+        plan.cut_between(|a, b| rivals.contains(&a) && rivals.contains(&b), (true, true), at, plan.heal);
+        // Otherwise the others would pass its heartbeat on.
+        plan.cut_between(|a, b| a == rivals[0] || b == rivals[0], (false, true), at, plan.heal);
+        plan.faults.extend(rivals.map(|place| (at, Fault::Slow { place, delay_ms: (2, 12) })));
+        plan
+    }
+
+    /// Gossip splits the hosts in three, while single TCP links fail. So their views differ, and overlap.
+    pub fn of_differing_views(random: &mut Random) -> Self {
+        let (hosts, begin) = (random.between(3, 6) as usize, FOUNDED_MS + random.between(0, 300));
+        let mut plan = Self::between(hosts, begin, begin + 7_000, random);
+        let sides: Vec<usize> = (0..hosts).map(|_| random.below(3)).collect();
+        plan.cut_between(|a, b| sides[a] != sides[b], (false, true), begin, plan.heal);
+        for pair in (0..hosts).flat_map(|a| (0..a).map(move |b| [a, b])) {
+            if random.chance(45) {
+                let from = begin + random.between(0, 3_000);
+                plan.cut_between(
+                    |a, b| pair.contains(&a) && pair.contains(&b),
+                    (true, false),
+                    from,
+                    from + random.between(500, 4_000),
+                );
+            }
+        }
+        plan.faults.push((begin, Fault::Slow { place: random.below(hosts), delay_ms: (2, 12) }));
+        plan.places += 1;
+        plan.faults.push((random.between(begin, plan.heal), Fault::Start(hosts)));
+        plan.weather = *random.pick(&[Weather::Lines, Weather::Stops, Weather::All]);
+        (0..random.below(4)).for_each(|_| plan.add(random));
+        plan
+    }
+
     /// A thread of one host is paused inside shards' locks. Meanwhile a host joins, and another one may leave.
     pub fn of_a_paused_thread(random: &mut Random) -> Self {
         let (hosts, begin) = (random.between(3, 4) as usize, FOUNDED_MS + random.between(700, 1_200));

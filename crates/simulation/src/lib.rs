@@ -194,7 +194,8 @@ fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) {
     }
     let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS);
     let play = |seed| run_of(seed, false).go().1;
-    let (failed, sums) = run_all(1, seeds, play, |verdict| !verdict.violations.is_empty());
+    let (failed, sums) =
+        run_all(number("EPHPM_KV_SIM_FIRST").unwrap_or(1), seeds, play, |verdict| !verdict.violations.is_empty());
     println!("{sums:?}");
     assert!(failed.is_empty(), "{failed:#?}");
     sums.assert_most_heal_in_time();
@@ -231,10 +232,11 @@ fn buffered_increments_are_exact_while_nodes_die() {
 
 #[test]
 fn whatever_breaks_in_a_full_memory_the_sums_are_exact() {
-    // Only a cluster that has been founded can fill its memory.
+    // Only a cluster that has been founded can fill its memory, so a run with an early fault lasts longer.
     let plan = |random: &mut random::Random| {
-        let cuts_early = |(at, fault): &(u64, faults::Fault)| *at < 1_000 && matches!(fault, faults::Fault::Cut { .. });
-        std::iter::repeat_with(|| Plan::new(random)).find(|plan| !plan.faults.iter().any(cuts_early)).expect("a plan")
+        let is_early = |(at, fault): &(u64, faults::Fault)| *at < 1_000 && !matches!(fault, faults::Fault::Start(_));
+        let plan = Plan::new(random);
+        Plan { heal: plan.heal + if plan.faults.iter().any(is_early) { 12_000 } else { 0 }, ..plan }
     };
     all_runs_hold(|seed, traced| {
         let mut run = Run::with(seed, plan, Injection::Nothing, traced);
@@ -246,6 +248,16 @@ fn whatever_breaks_in_a_full_memory_the_sums_are_exact() {
 #[test]
 fn a_thread_that_is_paused_inside_a_lock_loses_no_key() {
     all_hold(Plan::of_a_paused_thread);
+}
+
+#[test]
+fn of_two_claimants_that_do_not_see_each_other_at_most_one_wins() {
+    all_hold(Plan::of_rival_claimants);
+}
+
+#[test]
+fn a_slot_has_one_authority_while_views_differ() {
+    all_hold(Plan::of_differing_views);
 }
 
 #[test]

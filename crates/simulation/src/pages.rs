@@ -4,7 +4,6 @@ use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::store::WriteRole;
 
-use super::history::KeyUse;
 use super::host::Machine;
 use super::random::Random;
 
@@ -25,15 +24,11 @@ impl Pages {
         Self { random, written: 0, written_when_full: 0 }
     }
 
-    /// Caches a page on `machine` if one is due. The checked `keys` are read meanwhile, so eviction must spare them.
-    pub fn step(&mut self, now: u64, machine: &Machine, keys: &[KeyUse]) {
+    /// Caches a page on `machine` if one is due.
+    pub fn step(&mut self, now: u64, machine: &Machine) {
         let stats = machine.store.stats();
         let is_full = stats.bytes_used > stats.bytes_total / 10 * 9;
-        if !now.is_multiple_of(if is_full { FULL_MS } else { FILLING_MS }) {
-            return;
-        }
-        keys.iter().for_each(|key| machine.store.count_read(key.key.as_key()));
-        if !machine.holds_lease_at(now) {
+        if !now.is_multiple_of(if is_full { FULL_MS } else { FILLING_MS }) || !machine.holds_lease_at(now) {
             return;
         }
         for _ in 0..16 {

@@ -3,6 +3,8 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
+use kv_net::cluster::Phase;
+use kv_node::internals::Node;
 use kv_store::config::{Config, HostPort};
 use kv_store::metrics::Lost;
 use kv_store::record::{Body, Key, KeyBuf, Share, State};
@@ -274,6 +276,12 @@ impl Run {
     fn delete_all(&mut self, mut verdict: Verdict) -> Verdict {
         let place = self.hosts.iter().position(|host| host.process.is_some()).unwrap_or(0);
         self.workload.until = 0;
+        // An ejected host is ready as a client, and may take its slots back at any moment.
+        let is_settled = |node: &Node| node.peers.view().me().phase != Phase::Joining && node.ownership.is_settled();
+        let deadline = self.now + AGREE_WITHIN_MS;
+        while self.now < deadline && !self.running().all(|(_, _, process)| is_settled(&process.node)) {
+            self.pass(STEADY_MS);
+        }
         let first = self.workload.records.len();
         (0..self.workload.keys.len()).for_each(|key| self.call(place, key, Op::Del));
         let until = self.now + 200;
@@ -361,9 +369,15 @@ impl Run {
             }
             visitor.step(now, &mut self.hosts, &self.stopped_hosts, &mut self.workload);
         }
-        if let Some(pages) = self.pages.as_mut().filter(|_| now < self.workload.until) {
+        if let Some(pages) = &mut self.pages {
             let running = self.hosts.iter().filter(|host| now >= self.stopped_hosts[host.place]);
-            running.filter_map(|host| host.machine.as_ref()).for_each(|it| pages.step(now, it, &self.workload.keys));
+            for machine in running.filter_map(|host| host.machine.as_ref()) {
+                // Eviction must spare the checked keys because they are read, also on a host that joins after the last page.
+                self.workload.keys.iter().for_each(|key| machine.store.count_read(key.key.as_key()));
+                if now < self.workload.until {
+                    pages.step(now, machine);
+                }
+            }
         }
         let awake: Vec<bool> = (0..self.hosts.len()).map(|place| self.is_awake(place)).collect();
         self.gossips.step(now, &awake);
