@@ -66,6 +66,8 @@ impl GossipHandle for SimulatedHandle {
 struct Heard {
     peer: GossipPeer,
     heartbeat: u64,
+    /// Orders the states of one heartbeat. chitchat never replaces a key with an older version either.
+    told_at: u64,
     advanced_at: u64,
 }
 
@@ -234,7 +236,7 @@ impl Gossips {
             vote: Some(said.vote.clone()),
             ..talker.me.clone()
         };
-        news.push((from, Heard { peer: me, heartbeat: talker.heartbeat, advanced_at: now }));
+        news.push((from, Heard { peer: me, heartbeat: talker.heartbeat, told_at: now, advanced_at: now }));
         drop(said);
         self.letters.push(Letter { due, from, to, news, is_answer });
     }
@@ -251,8 +253,8 @@ impl Gossips {
                 // What one that is dead has said travels, too, but revives nobody.
                 let advanced_at = if news.peer.live { now } else { known.advanced_at };
                 *known = Heard { advanced_at, ..news.clone() };
-            } else if known.heartbeat == news.heartbeat {
-                known.peer = news.peer.clone();
+            } else if known.heartbeat == news.heartbeat && known.told_at <= news.told_at {
+                (known.peer, known.told_at) = (news.peer.clone(), news.told_at);
             }
         }
         talker.heard.retain(|_, heard| now - heard.advanced_at < FORGET_AFTER_MS);
