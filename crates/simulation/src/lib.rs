@@ -175,11 +175,12 @@ fn whatever_breaks_the_sums_are_exact() {
 /// A refused append was the fallback of a lost value. All members died, and only a client knew their terms.
 /// A rival version of a session reached its owner during a request. The reply to a replay was a placeholder over an
 /// undone value. The checks missed the first owner after all hosts had died. Only copies had the owner's share.
+/// Simulated gossip took a phase back. A new session reached its owner just after that had denied it.
 /// With all slots, these seeds are other runs.
 #[cfg(feature = "few-slots")]
 #[test]
 fn seeds_that_have_found_a_fault_hold() {
-    for seed in [711_561, 713_052, 812_570, 853_608, 855_442, 866_633] {
+    for seed in [711_561, 713_052, 812_570, 853_608, 855_442, 866_633, 925_573, 928_402] {
         assert_eq!(run(seed, Injection::Nothing).violations, Vec::<String>::new(), "seed {seed}");
     }
 }

@@ -209,14 +209,19 @@ impl Session {
 
     async fn find(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Found, Refusal> {
         // The owner's reply refreshes this host's copy. The previous request may have run on another host.
-        let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
-        let (store, degraded) = (host.store(), host.degraded());
+        let mut is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+        let (store, mut degraded) = (host.store(), host.degraded());
         let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
         if reconciles {
             host.reconcile(&self.key).await;
         }
-        let has_newest =
-            self.awaits_replay(store)? || degraded || reconciles && is_there && store.segment().table().copies_all();
+        let awaits_replay = self.awaits_replay(store)?;
+        if reconciles && !(is_there || degraded || awaits_replay) {
+            // A session that was begun without its owner may have reached it only now.
+            is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+            degraded = host.degraded();
+        }
+        let has_newest = awaits_replay || degraded || reconciles && is_there && store.segment().table().copies_all();
         Ok(match has_newest.then(|| store.state(self.key.as_key())).transpose()?.flatten() {
             Some(state @ State { body: Body::Bytes(_), .. }) => Found::Local(Data::of(state)),
             Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
