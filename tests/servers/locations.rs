@@ -122,7 +122,12 @@ fn the_apache_lines_of_the_manual_hold() {
 
     fs::write(www.join(".htaccess"), front).expect(".htaccess");
     fs::write(server.path().join("site.conf"), lines).expect("site.conf");
+    let old = server.workers();
     server.restart_gracefully();
+    // An old worker lacks `site.conf`, and may still accept a request.
+    poll("the old workers end", Duration::from_secs(20), || {
+        server.workers().into_iter().find(|pid| old.contains(pid)).map_or(Ok(()), |pid| Err(pid.to_string()))
+    });
     assert_limits_hold(&server.client(), &www, "198.51.100");
     server.stop();
 }
