@@ -87,6 +87,21 @@ fn hosts_that_stop_together_start_in_each_order_and_one_an_hour_later() {
 }
 
 #[test]
+fn hosts_whose_stops_follow_each_other_closely_start_without_the_last_one() {
+    let hosts = cluster(|plan| plan);
+    delete(&hosts[0]);
+    for host in &hosts {
+        host.signal(libc::SIGTERM);
+        poll("the node knows of the stop", Duration::from_secs(10), || {
+            host.log().contains("no PHP process is left").then_some(()).ok_or_else(|| host.log())
+        });
+    }
+    let mut stopped: Vec<Stopped> = hosts.into_iter().map(Fpm::stopped).collect();
+    let hosts: Vec<Fpm> = stopped.drain(..2).map(start_and_count).collect();
+    have_everything(&hosts, 5);
+}
+
+#[test]
 fn hosts_that_stop_in_turn_wait_for_the_last_one() {
     let mut hosts = cluster(|plan| plan);
     let early = [hosts.remove(0).terminate(), hosts.remove(0).terminate()];

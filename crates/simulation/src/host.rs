@@ -17,7 +17,7 @@ use kv_node::internals::Node;
 use kv_node::internals::forget_predecessor;
 use kv_node::internals::start_timers;
 use kv_node::internals::{PeerHandler, deadline_of};
-use kv_node::internals::{find_owners, leave, voter_id};
+use kv_node::internals::{announce_stop, find_owners, leave, voter_id};
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::record::{KeyBuf, RequestId};
@@ -275,9 +275,9 @@ impl Host {
     }
 
     /// Begins to leave in order.
-    pub fn leave(&mut self, world: &World) {
+    pub fn leave(&mut self, world: &World, has_snapshots: bool) {
         if let Some(process) = &mut self.process {
-            process.leave(Duration::from_millis(world.config.leave_timeout_ms));
+            process.leave(Duration::from_millis(world.config.leave_timeout_ms), has_snapshots);
         }
     }
 
@@ -332,11 +332,14 @@ impl Process {
         });
     }
 
-    fn leave(&mut self, timeout: Duration) {
+    fn leave(&mut self, timeout: Duration, has_snapshots: bool) {
         let (node, handle, started) = (self.node.clone(), self.handle.clone(), self.time.started);
         self.leaving = Some(self.runtime.spawn(async move {
             let deadline = Instant::now() + timeout;
             find_owners(&node, started + timeout).await;
+            if has_snapshots {
+                announce_stop(&node, handle.as_ref(), timeout).await;
+            }
             leave(&node, handle.as_ref(), deadline).await;
             !node.ownership.holds_any() && node.handoff.all_delivered()
         }));

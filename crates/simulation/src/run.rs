@@ -569,7 +569,7 @@ impl Run {
             Fault::Start(place) => self.start(place),
             Fault::Leave(place) => {
                 let world = self.world.clone();
-                self.hosts[place].leave(&world);
+                self.hosts[place].leave(&world, self.snapshot_every_ms.is_some());
             }
         }
     }

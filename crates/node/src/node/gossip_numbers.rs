@@ -32,6 +32,9 @@ pub(super) const COMPLAINS_OF: &str = "health.complains";
 /// Gossip key: an ejected member has given up all slots whose term is below this number.
 const RELEASED: &str = "released";
 
+/// Gossip key: 1 from the moment at which the host stops. The node may be ready for a little longer.
+pub(super) const STOPS: &str = "stops";
+
 /// The number that the view's generation of `node_id` publishes under `name`.
 pub(super) fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
     peer_of(gossip_state, view, node_id)?.numbers.get(name).copied()

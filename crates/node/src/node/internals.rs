@@ -2,7 +2,7 @@
 
 pub use super::Node;
 pub use super::kept_vote::voter_id;
-pub use super::leave::{find_owners, leave};
+pub use super::leave::{announce_stop, find_owners, leave};
 pub use super::serve::{PeerHandler, deadline_of};
 pub use super::start::forget_predecessor;
 pub use super::timers::start as start_timers;

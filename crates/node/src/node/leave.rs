@@ -10,8 +10,10 @@ use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{NodeState, Owner, SLOTS};
 use tokio::time::Instant;
 
+use super::gossip_numbers::{STOPS, number_of};
 use super::joining::members;
 use super::position::Report;
+use super::status::ready_others;
 use super::{Node, kept_vote};
 
 /// How long a node that has handed everything over waits for the last answers.
@@ -22,6 +24,9 @@ const HANDOVER_MAX: Duration = Duration::from_secs(25);
 
 /// How long the last member waits for a pod that may have just started, if its keys would be lost otherwise.
 const NEW_POD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Hosts whose stops begin within this time stop together.
+const JOINT_STOP: Duration = Duration::from_millis(500);
 
 /// Waits until this host's shares reach their owners, at most until `until`. A script can count and exit before its
 /// node has found the cluster.
@@ -35,6 +40,29 @@ pub async fn find_owners(node: &Arc<Node>, until: Instant) {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// Tells the members that this host stops, and stays ready until all of them stop too: at most for half a second, and a
+/// quarter of the leave's `timeout`. A leave takes only milliseconds. Without this wait one host would always be the
+/// last, and the cluster could not start without its snapshot.
+pub async fn announce_stop(node: &Node, gossip: &dyn GossipHandle, timeout: Duration) {
+    let view = node.peers.view();
+    if node.config.snapshot == SnapshotPath::Off || view.me().info.client || view.me().phase != Phase::Ready {
+        return;
+    }
+    let until = Instant::now() + JOINT_STOP.min(timeout / 4);
+    node.end_rest();
+    gossip.set_number(STOPS, 1).await;
+    gossip.tell_all();
+    while any_stays(node, gossip) && Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Whether another member is ready and has announced no stop.
+fn any_stays(node: &Node, gossip: &dyn GossipHandle) -> bool {
+    let (view, gossip_state) = (node.peers.view(), gossip.watch().borrow().clone());
+    ready_others(&view).any(|member| number_of(&gossip_state, &view, &member.info.node_id, STOPS).is_none())
 }
 
 /// Does what a leave does for the host's writes and locks, but the node stays.
@@ -187,7 +215,9 @@ async fn hand_over(node: &Arc<Node>, gossip: &dyn GossipHandle, patience: &mut P
         let view = node.peers.view();
         let (has_looked, is_voter) = (view.me().phase.leaves(), view.voters.any(|voter| view.is_me(voter)));
         let is_last = has_looked && Instant::now() >= stays_until && no_successor_expected(node, lost_quorum);
-        if is_done && (has_looked || !is_voter) || is_last {
+        // Otherwise the snapshot would name hosts as staying that are about to leave.
+        let waits_for_others = was_member && has_successor(node) && !any_stays(node, gossip);
+        if is_done && (has_looked || !is_voter) && !waits_for_others || is_last {
             return lost_quorum;
         }
         if !patience.wait(node).await {

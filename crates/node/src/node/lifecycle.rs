@@ -27,9 +27,9 @@ use super::Node;
 use super::diagnosis::probe_seeds;
 use super::host_socket::{HostSockets, after_predecessor, calls_address, host_address};
 use super::idle::Idle;
-use super::leave::{deliver, find_owners, leave};
+use super::leave::{announce_stop, deliver, find_owners, leave};
 use super::serve::{HostHandler, PeerHandler};
-use super::shutdown::Shutdown;
+use super::shutdown::{Exit, Shutdown};
 use super::snapshots::Requests;
 use super::{Job, NodeRole, Start, kept_vote, rest, timers};
 
@@ -171,7 +171,7 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
         shutdown.stay(Idle { timeout: start.idle_timeout, attached: host_sockets.attached.clone(), secure });
     }
     let take = &mut |job| take_job(&node, job);
-    let timeout = shutdown.take_jobs(take).await;
+    let (exit, timeout) = shutdown.take_jobs(take).await;
     // A process that starts now must not attach to a segment that leaves.
     host_sockets.close();
     // The host's next node starts when the host socket is free. If the port were still in use then, that node would
@@ -180,6 +180,9 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
     let deadline = Instant::now() + timeout;
     let leaving = async {
         find_owners(&node, begun + timeout).await;
+        if exit == Exit::Stop {
+            announce_stop(&node, gossip.as_ref(), timeout).await;
+        }
         leave(&node, gossip.as_ref(), deadline).await;
         for task in tasks {
             task.abort();

@@ -39,6 +39,15 @@ pub(super) struct Shutdown {
     host: Option<(UnixAddr, tokio::time::Interval)>,
 }
 
+/// Why a node exits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Exit {
+    /// Its host stops.
+    Stop,
+    /// The host's next node waits for it.
+    Replacement,
+}
+
 enum ShutdownSource {
     /// Of a node that is a thread.
     Thread { jobs: Receiver<Job>, wake_fd: AsyncFd<OwnedFd> },
@@ -112,25 +121,22 @@ impl Shutdown {
         }
     }
 
-    /// Gives every job to `take` until the shutdown, and returns the timeout of the leave. May be dropped and called
-    /// again.
-    pub(super) async fn take_jobs(&mut self, take: &mut dyn FnMut(Job)) -> Duration {
+    /// Gives every job to `take` until the shutdown, and returns its reason and the timeout of the leave. May be
+    /// dropped and called again.
+    pub(super) async fn take_jobs(&mut self, take: &mut dyn FnMut(Job)) -> (Exit, Duration) {
         let Self { of, segment, leave_timeout, host } = self;
         let told = async {
             match of {
-                ShutdownSource::Thread { jobs, wake_fd } => work(jobs, wake_fd, take).await,
-                ShutdownSource::Process(process) => {
-                    process.wait().await;
-                    *leave_timeout
-                }
+                ShutdownSource::Thread { jobs, wake_fd } => (Exit::Stop, work(jobs, wake_fd, take).await),
+                ShutdownSource::Process(process) => (process.wait().await, *leave_timeout),
             }
         };
         tokio::select! {
-            timeout = told => timeout,
-            () = server_waits(segment) => *leave_timeout,
+            told = told => told,
+            () = server_waits(segment) => (Exit::Replacement, *leave_timeout),
             () = is_free(host) => {
                 tracing::info!("the host's node has exited: exiting so that this segment's next node can replace it");
-                *leave_timeout
+                (Exit::Replacement, *leave_timeout)
             }
         }
     }
@@ -182,15 +188,15 @@ async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: &mut dyn F
 
 impl ProcessWatch {
     /// Waits for a reason to exit.
-    async fn wait(&self) {
+    async fn wait(&self) -> Exit {
         // A process may attach between a hang-up and the read that would report it.
         let _ = rustix::io::ioctl_fionbio(&self.segment.descriptors().hangup, true);
         tokio::select! {
-            () = self.watch_lifeline() => {}
-            () = self.watch_signals() => {}
+            exit = self.watch_lifeline() => exit,
+            () = self.watch_signals() => Exit::Stop,
             // A master of an earlier release sends no notice.
-            () = self.poll_settings(), if self.in_cluster => {}
-            () = self.watch_log_owner() => {}
+            () = self.poll_settings(), if self.in_cluster => Exit::Replacement,
+            () = self.watch_log_owner() => Exit::Stop,
         }
     }
 
@@ -208,12 +214,15 @@ impl ProcessWatch {
         }
     }
 
-    async fn watch_lifeline(&self) {
+    async fn watch_lifeline(&self) -> Exit {
         while !self.is_outdated() {
             // tokio never forgets a hang-up, so each round registers the descriptor again.
             let notice = match watch(self.segment.descriptors().hangup.as_raw_fd()) {
                 Ok(hangup) => next_notice(&hangup).await,
-                Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot set up shutdown notifications");
+                    break;
+                }
             };
             if notice == Some(Notice::Reloaded) || notice.is_none() && self.next_process_comes().await {
                 continue;
@@ -223,8 +232,9 @@ impl ProcessWatch {
             if !self.in_cluster {
                 self.segment.annex().advance_to(Usage::Closing);
             }
-            return;
+            return if notice.is_none() { Exit::Stop } else { Exit::Replacement };
         }
+        Exit::Replacement
     }
 
     async fn next_process_comes(&self) -> bool {

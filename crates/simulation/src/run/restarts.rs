@@ -205,7 +205,7 @@ impl Restarts {
             }
             let (how, stopped) =
                 (*self.run.random.pick(&[Stop::Together, Stop::InTurn, Stop::PowerCut]), self.shuffled());
-            let apart_ms = *self.run.random.pick(&[0, 0, 40, 200, 500]);
+            let apart_ms = *self.run.random.pick(&[0, 40, 80, 200, 500]);
             self.stop(how, &stopped, apart_ms)?;
             let asleep_ms = *self.run.random.pick(&[0, 3_600_000, 86_400_000]);
             self.run.hosts.iter_mut().flat_map(|host| &mut host.disk).for_each(|disk| disk.base_ms += asleep_ms);
@@ -216,7 +216,7 @@ impl Restarts {
                 let (back, all) = (self.run.running().count(), stopped.len());
                 let is_enough = match how {
                     Stop::InTurn => stopped.last() == Some(&place),
-                    Stop::Together if apart_ms != 0 => false,
+                    Stop::Together if apart_ms * (all as u64 - 1) > 400 => false,
                     _ => 2 * back > all && all - back <= self.run.world.config.replicas as usize,
                 };
                 if is_enough && pause_ms >= 1_000 {
