@@ -425,6 +425,24 @@ fn an_owner_that_is_asked_for_too_much_keeps_a_share_of_its_keys() {
 }
 
 #[test]
+fn an_owner_keeps_its_most_read_values_while_another_has_unread_ones() {
+    let even: fn(u16) -> bool = |slot| slot % 2 == 0;
+    let (owner, other) = (Host::with(1, 2 << 20, Some(even)), Host::with(2, 2 << 20, Some(|slot| slot % 2 == 1)));
+    let (own, foreign): (Vec<String>, Vec<String>) = (0..1_000)
+        .map(|number| format!("page {number}"))
+        .partition(|name| even(kv_store::placement::slot(name.as_bytes())));
+    foreign.iter().for_each(|name| other.write(Kind::Cache, name).unwrap());
+    other.drain().iter().for_each(|copy| assert_eq!(owner.store.apply_copy(copy, true), Applied::Stored));
+    own.iter().for_each(|name| owner.write(Kind::Cache, name).unwrap());
+    for _ in 0..20 {
+        for name in own.iter().cycle().take(10 * own.len()) {
+            assert_eq!(owner.store.read(key(name), |_| ()), Ok(Some(())), "{name}");
+        }
+        owner.store.relieve(kv_store::store::Shortage { kind: Kind::Cache, bytes: 1_000 });
+    }
+}
+
+#[test]
 fn tombstones_of_short_lived_keys_go_first() {
     let host = Host::owner();
     host.write(Kind::Session, "anne").unwrap();
