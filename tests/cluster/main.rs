@@ -28,6 +28,7 @@ mod join_and_handover;
 mod locks;
 mod many_nodes;
 mod node_faults;
+mod old_keys;
 mod one_count;
 mod own_locks;
 mod processes;

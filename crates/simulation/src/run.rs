@@ -272,7 +272,7 @@ impl Run {
         }
     }
 
-    /// Deletes every key on the healed cluster: none may come back.
+    /// Reads and deletes every key on the healed cluster. Its owner must answer, and no key may come back.
     fn delete_all(&mut self, mut verdict: Verdict) -> Verdict {
         let place = self.hosts.iter().position(|host| host.process.is_some()).unwrap_or(0);
         self.workload.until = 0;
@@ -283,15 +283,17 @@ impl Run {
             self.pass(STEADY_MS);
         }
         let first = self.workload.records.len();
-        (0..self.workload.keys.len()).for_each(|key| self.call(place, key, Op::Del));
-        let until = self.now + 200;
-        while self.now < until || self.threads.iter().any(Thread::is_busy) {
-            self.step();
+        for op in [Op::Get { bytes: true }, Op::Del] {
+            (0..self.workload.keys.len()).for_each(|key| self.call(place, key, op.clone()));
+            let until = self.now + if op == Op::Del { 200 } else { 0 };
+            while self.now < until || self.threads.iter().any(Thread::is_busy) {
+                self.step();
+            }
         }
         let answered = |how: How| matches!(how, How::Inline | How::Asked);
         for record in &self.workload.records[first..] {
             if !answered(record.how) || record.degraded {
-                verdict.violations.push(format!("a delete on a healthy cluster was not the owner's: {record:?}"));
+                verdict.violations.push(format!("a call on a healthy cluster was not the owner's: {record:?}"));
             }
         }
         // A line that was cut may still be waiting to send again what was lost.

@@ -104,9 +104,10 @@ impl Store {
     pub fn lacks_bytes(&self, key: Key<'_>) -> Result<bool, Refusal> {
         let hash = self.inner.area.hash(key);
         let locked = self.inner.lock(shard_of(hash))?;
-        Ok(locked.find(key, hash).map(|reference| self.inner.area.checked_entry(reference)).is_some_and(|entry| {
-            entry.meta().has(Meta::LIVE | Meta::PLACEHOLDER) && !entry.shape().expired(|| self.inner.clock.now_ms())
-        }))
+        Ok(locked
+            .find(key, hash)
+            .map(|reference| self.inner.area.checked_entry(reference))
+            .is_some_and(|entry| entry.meta().is_placeholder() && !entry.shape().expired(|| self.inner.clock.now_ms())))
     }
 
     /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of

@@ -19,7 +19,8 @@ impl Meta {
     pub const PINNED: u64 = 1 << 2;
     /// The counter has further shares, so the value alone is not its total.
     pub const SHARES: u64 = 1 << 3;
-    /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts.
+    /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts. Test for one with
+    /// [`Self::is_placeholder`].
     pub const PLACEHOLDER: u64 = Self::SHARES;
     /// Changed since it was last drained.
     pub const DIRTY: u64 = 1 << 4;

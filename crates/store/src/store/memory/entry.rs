@@ -117,7 +117,7 @@ impl Locked<'_> {
         } else if meta.has(Meta::COUNTER) {
             (Form::Counter, SHARES_MAX)
         } else {
-            let form = if meta.has(Meta::PLACEHOLDER) { Form::Placeholder } else { Form::Bytes };
+            let form = if meta.is_placeholder() { Form::Placeholder } else { Form::Bytes };
             (form(value as u32), shares_before(value))
         };
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
