@@ -41,6 +41,32 @@ fn counters_and_the_node_survive_reloads() {
 }
 
 #[test]
+fn the_last_running_host_is_ready_again_after_a_reload_and_a_kill_of_its_node() {
+    let mut hosts = start_all(&plans(3));
+    let mut last = hosts.remove(2);
+    hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));
+    let clients = [last.client(0)];
+    ready(&clients, 1);
+    assert_eq!(clients[0].incr("views"), (1, false));
+    for count in [2, 3] {
+        let node = clients[0].node_pid();
+        if count == 2 {
+            last.plan.ini.insert("timeout_ms".into(), "600".into());
+            last.reload();
+        } else {
+            proc::signal(node, libc::SIGKILL);
+        }
+        poll("a new node", Duration::from_secs(10), || match clients[0].info().node_pid {
+            pid if pid == node || pid == 0 => Err(pid.to_string()),
+            _ => Ok(()),
+        });
+        ready(&clients, 1);
+        assert_eq!(clients[0].incr("views"), (count, false));
+    }
+    last.stop(libc::SIGQUIT);
+}
+
+#[test]
 fn a_changed_setting_replaces_the_node_and_keeps_the_counters() {
     let mut hosts = start_all(&plans(2));
     let clients: Vec<_> = hosts.iter().map(|host| host.client(0)).collect();

@@ -333,7 +333,8 @@ impl Follower {
             self.expected_keys =
                 Some(keys).filter(|_| lacks_keys && wake == WakeState::Awake && !view.me().info.client);
         }
-        let knows_the_others = has_set || wake == WakeState::Kept || node.config.two_host_failover;
+        let knows_the_others =
+            has_set || wake == WakeState::Kept || wake::was_last(node, view) || node.config.two_host_failover;
         let founder = Founder { knows_the_others, has_name: has_name(&node.config.join) };
         let is_barred = view.refused.is_some() || self.isolation.is_quarantined() || self.ejection.is_ejected();
         let is_settled = view.joined && self.is_settled(view, founder);

@@ -104,9 +104,18 @@ pub(super) async fn decide(
             table.set_isolated(false);
             return true;
         }
+        WakeState::Awake if was_last(node, view) => node.membership.lock().start_alone(),
         WakeState::Awake | WakeState::Kept | WakeState::Dropped | WakeState::Merging => {}
     }
     false
+}
+
+/// Whether this node is joining, and all other voters had left before the previous node of its segment ended. Then no
+/// other host has gone on, and this one need not wait for a seed.
+pub(super) fn was_last(node: &Node, view: &View) -> bool {
+    let (position, me) = (node.position(), view.me());
+    let is_restarting = me.phase == Phase::Joining && !me.info.client && position.wake() == WakeState::Awake;
+    is_restarting && position.voters().iter().eq([&me.info.node_id])
 }
 
 /// Ends the waking of a node that has caught up with the ready members. `false`: it must not become ready yet.
