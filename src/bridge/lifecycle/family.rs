@@ -150,7 +150,7 @@ fn shared_word() -> std::io::Result<&'static AtomicU32> {
 /// has only started the server, as `artisan octane:start` does.
 fn end_host(access: &SegmentAccess) {
     if let AttachResult::Attached(segment) = attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
-        end_node(&segment, &access.config);
+        end_node(&segment, &access.config, Notice::Stopped);
     }
 }
 

@@ -198,7 +198,7 @@ fn replace_if_idle(segment: &Segment, config: &Config, sapi: &Sapi) -> bool {
         && annex.settings_hash.load(Ordering::Acquire) != settings_hash(config)
         && (!sapi.is_script() || annex.maker() == Maker::Script);
     if is_replaced {
-        end_node(segment, config);
+        end_node(segment, config, Notice::Abandoned);
     }
     is_replaced
 }

@@ -129,8 +129,8 @@ impl SegmentAccess {
 }
 
 /// Has the node process of `segment` leave, and waits for that and for its snapshot.
-pub(crate) fn end_node(segment: &Segment, config: &Config) {
-    segment.descriptors().notify(Notice::Abandoned);
+pub(crate) fn end_node(segment: &Segment, config: &Config, why: Notice) {
+    segment.descriptors().notify(why);
     wait_for_node(segment, Duration::from_millis(config.leave_timeout_ms), || true);
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn move_entries(
 ) -> Result<(u64, File), Box<dyn std::error::Error>> {
     old.annex().advance_to(Usage::Closing);
     old.table().retire();
-    end_node(old, config);
+    end_node(old, config, Notice::Abandoned);
     let node_mutex = old.node_mutex().lock_timeout(100);
     std::thread::sleep(LAST_CALLS);
 

@@ -232,7 +232,7 @@ impl ProcessWatch {
             if !self.in_cluster {
                 self.segment.annex().advance_to(Usage::Closing);
             }
-            return if notice.is_none() { Exit::Stop } else { Exit::Replacement };
+            return if notice == Some(Notice::Abandoned) { Exit::Replacement } else { Exit::Stop };
         }
         Exit::Replacement
     }
@@ -306,6 +306,7 @@ async fn next_notice(hangup: &AsyncFd<OwnedFd>) -> Option<Notice> {
     while let Ok(mut ready) = hangup.readable().await {
         match rustix::io::read(hangup.get_ref(), &mut byte) {
             Ok(1) if byte == [Notice::Abandoned as u8] => return Some(Notice::Abandoned),
+            Ok(1) if byte == [Notice::Stopped as u8] => return Some(Notice::Stopped),
             Ok(1) => return Some(Notice::Reloaded),
             Ok(_) => break,
             // A process has attached since the hang-up.

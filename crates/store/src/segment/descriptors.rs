@@ -31,6 +31,8 @@ pub enum Notice {
     Reloaded = 1,
     /// The server has given up the segment. The node writes its snapshot and exits.
     Abandoned = 2,
+    /// The same, but the whole host stops, and no next node waits.
+    Stopped = 3,
 }
 
 impl Descriptors {
