@@ -23,13 +23,16 @@ echo run(host(free_port(), ["runtime" => "thread"]), <<<'CODE'
             echo $mask[1], "\n";
         }
     }
-    $sender = proc_open(["sh", "-c", 'for i in $(seq 200); do kill -USR1 ' . getmypid() . '; sleep 0.002; done'], [], $pipes);
-    for ($n = 0; proc_get_status($sender)["running"];) {
+    // The kernel merges signals while this process waits for a processor, so no fixed number of them is enough.
+    $sender = proc_open(["sh", "-c", 'while kill -USR1 ' . getmypid() . '; do sleep 0.002; done'], [], $pipes);
+    for ($n = 0, $deadline = time() + 20; $handled < 200 && time() < $deadline;) {
         if (ephpm_kv_incr("k") !== ++$n) {
             echo "call $n went wrong\n";
         }
     }
-    var_dump($n > 100, $handled > 100, (int) ephpm_kv_get("handled") === $handled, ephpm_kv_degraded());
+    proc_terminate($sender);
+    proc_close($sender);
+    var_dump($n > 100, $handled >= 200, (int) ephpm_kv_get("handled") === $handled, ephpm_kv_degraded());
     CODE);
 ?>
 --EXPECT--
