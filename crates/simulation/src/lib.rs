@@ -202,17 +202,26 @@ fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) {
     sums.assert_most_heal_in_time();
 }
 
-#[test]
-fn hosts_that_restart_from_snapshots_under_faults_count_nothing_twice() {
+/// A run in which a host is killed, and starts from its snapshot.
+fn run_with_snapshots(seed: u64, traced: bool) -> Run {
     let plan = |random: &mut random::Random| {
         let is_kill = |(_, fault): &(u64, faults::Fault)| matches!(fault, faults::Fault::KillHost(_));
         std::iter::repeat_with(|| Plan::new(random)).find(|plan| plan.faults.iter().any(is_kill)).expect("a plan")
     };
-    all_runs_hold(|seed, traced| {
-        let mut run = Run::with(seed, plan, Injection::Nothing, traced);
-        run.snapshot_every_ms = Some(1_000);
-        run
-    });
+    let mut run = Run::with(seed, plan, Injection::Nothing, traced);
+    run.snapshot_every_ms = Some(1_000);
+    run
+}
+
+#[test]
+fn hosts_that_restart_from_snapshots_under_faults_count_nothing_twice() {
+    all_runs_hold(run_with_snapshots);
+}
+
+#[cfg(feature = "few-slots")]
+#[test]
+fn a_host_that_wakes_beside_a_minority_does_not_go_on_alone() {
+    assert_eq!(run_with_snapshots(5_124, false).go().1.violations, Vec::<String>::new());
 }
 
 /// A machine's death would excuse too much: the check cannot tell when an amount has left its host.

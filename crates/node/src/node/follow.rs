@@ -117,7 +117,7 @@ impl Follower {
             self.node.ownership.keep_lease();
             return false;
         }
-        self.go_on_from_snapshots(&view);
+        self.go_on_from_snapshots(&view, &others);
         self.fail_over(&view);
         let position = self.node.position();
         let was_member = position.wake() == WakeState::Awake && position.leased_at.load(Ordering::Relaxed) != 0;
@@ -259,9 +259,11 @@ impl Follower {
     }
 
     /// Gives up a voter set that a stopping host has passed on, if no voter is left and enough snapshots are back.
-    fn go_on_from_snapshots(&self, view: &View) {
+    fn go_on_from_snapshots(&self, view: &View, others: &[Report<'_>]) {
         let is_kept = self.node.position().wake() == WakeState::Kept && self.node.waits_for.lock().is_none();
-        if is_kept && ready_others(view).next().is_none() && !view.voters.any(|voter| view.member(voter).is_some()) {
+        let is_deserted = ready_others(view).next().is_none() && !view.voters.any(|voter| view.member(voter).is_some());
+        // This host may have kept its copies beside members that it has lost since. They may be alive.
+        if is_kept && is_deserted && wake::missing_voters(&self.node, view, others).is_none() {
             let mut membership = self.node.membership.lock();
             let missing = membership.missing();
             // Without an agreed set there is nothing to give up.

@@ -187,7 +187,7 @@ fn rename_voters(node: &Node, view: &View) {
 }
 
 /// The voters that this host must wait for.
-fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<WaitsFor> {
+pub(super) fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) -> Option<WaitsFor> {
     let voters = node.position().voters();
     let report = |voter: &str| others.iter().find(|other| other.node_id == voter && node.peers.is_reachable(voter));
     let missing: Vec<String> =
