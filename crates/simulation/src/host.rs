@@ -336,10 +336,10 @@ impl Process {
         let (node, handle, started) = (self.node.clone(), self.handle.clone(), self.time.started);
         self.leaving = Some(self.runtime.spawn(async move {
             let deadline = Instant::now() + timeout;
-            find_owners(&node, started + timeout).await;
             if has_snapshots {
                 announce_stop(&node, handle.as_ref(), timeout).await;
             }
+            find_owners(&node, started + timeout).await;
             leave(&node, handle.as_ref(), deadline).await;
             !node.ownership.holds_any() && node.handoff.all_delivered()
         }));

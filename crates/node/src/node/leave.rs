@@ -123,6 +123,9 @@ impl Node {
         let view = self.peers.view();
         let has_keys = self.ownership.holds_any() || view.voters.any(|voter| view.is_me(voter));
         self.expects_joiner.store(has_keys && joiners.any(|peer| needs_keys(&peer.info.node_id)), Ordering::Relaxed);
+        let waits = |it: &Report<'_>| it.wake == WakeState::Waiting && !it.is_leaving && self.peers.is_up(it.node_id);
+        let is_stopped = self.config.snapshot != SnapshotPath::Off && !others.iter().any(|other| other.is_running);
+        self.is_awaited.store(is_stopped && others.iter().any(waits), Ordering::Relaxed);
     }
 }
 
@@ -147,7 +150,11 @@ impl Patience {
             is_expected && !member.phase.leaves() && node.peers.is_up(&member.info.node_id)
         };
         let has_keys_for_joiner = || node.expects_joiner.load(Ordering::Relaxed) && node.ownership.holds_any();
-        if (view.quorum || has_keys_for_joiner()) && !view.me().info.client && members(&view).any(is_successor) {
+        // A closing node hands no slot over, and a member that waits with its snapshot lets no takeover finish.
+        let blocks_others = node.closing.load(Ordering::Relaxed) && node.ownership.holds_any()
+            || node.is_awaited.load(Ordering::Relaxed);
+        let is_needed = (view.quorum || has_keys_for_joiner()) && !view.me().info.client && !blocks_others;
+        if is_needed && members(&view).any(is_successor) {
             node.segment.annex().is_handing_over.store(1, Ordering::Release);
             self.deadline = self.deadline.max(self.latest.min(Instant::now() + self.timeout));
         }

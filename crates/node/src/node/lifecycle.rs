@@ -179,10 +179,10 @@ pub(super) async fn live(start: Start, saves: Option<Requests>) {
     let _kept_with_port = Some(host_sockets).filter(|_| node_role == NodeRole::Host);
     let deadline = Instant::now() + timeout;
     let leaving = async {
-        find_owners(&node, begun + timeout).await;
         if exit == Exit::Stop {
             announce_stop(&node, gossip.as_ref(), timeout).await;
         }
+        find_owners(&node, begun + timeout).await;
         leave(&node, gossip.as_ref(), deadline).await;
         for task in tasks {
             task.abort();

@@ -109,6 +109,8 @@ pub struct Node {
     keeps_vote: AtomicBool,
     /// While this node leaves: whether a new member is about to take its keys.
     expects_joiner: AtomicBool,
+    /// While this node leaves: whether a restarted member waits for this host's next snapshot.
+    is_awaited: AtomicBool,
     /// Why the node does not join yet, after a stop of the whole cluster.
     waits_for: Mutex<Option<WaitsFor>>,
     /// What is wrong with each seed, while the node has not joined.
@@ -164,6 +166,7 @@ impl Node {
             was_ejected: AtomicBool::new(false),
             keeps_vote: AtomicBool::new(true),
             expects_joiner: AtomicBool::new(false),
+            is_awaited: AtomicBool::new(false),
             waits_for: Mutex::default(),
             seed_faults: Mutex::default(),
             snapshots: OnceLock::new(),

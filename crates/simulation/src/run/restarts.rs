@@ -228,6 +228,15 @@ impl Restarts {
     }
 }
 
+/// All hosts restart at about the same time. One leaves with its slots, or restarted hosts wait for leaving ones.
+#[cfg(feature = "few-slots")]
+#[test]
+fn leaving_and_restarted_hosts_do_not_wait_for_each_other() {
+    for seed in [69, 131, 242, 281] {
+        assert_eq!(Restarts::new(seed, false).play(), Ok(()), "seed {seed}");
+    }
+}
+
 #[test]
 fn a_cluster_that_stops_and_starts_in_any_order_has_everything() {
     if let Some(seed) = number("EPHPM_KV_SEED") {
@@ -237,7 +246,10 @@ fn a_cluster_that_stops_and_starts_in_any_order_has_everything() {
         return assert_eq!(result, Ok(()));
     }
     let play = |seed| Restarts::new(seed, false).play().map_or_else(Verdict::failed, |()| Verdict::default());
-    let (failed, _) = run_all(1, number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS), play, |it| !it.violations.is_empty());
+    let (failed, _) =
+        run_all(number("EPHPM_KV_SIM_FIRST").unwrap_or(1), number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS), play, |it| {
+            !it.violations.is_empty()
+        });
     failed.iter().for_each(|(seed, verdict)| println!("EPHPM_KV_SEED={seed}: {}", verdict.violations[0]));
     assert!(failed.is_empty());
 }
