@@ -52,6 +52,10 @@ pub async fn announce_stop(node: &Node, gossip: &dyn GossipHandle, timeout: Dura
     }
     let until = Instant::now() + JOINT_STOP.min(timeout / 4);
     node.end_rest();
+    // After an earlier leave, large values get their new replicas only while those are ready.
+    while (!node.ownership.is_settled() || node.ownership.is_resending()) && Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     gossip.set_number(STOPS, 1).await;
     gossip.tell_all();
     while any_stays(node, gossip) && Instant::now() < until {
