@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote, has_name};
-use kv_store::segment::position::WakeState;
+use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use parking_lot::Mutex;
 
 use super::diagnosis::{Diagnosis, Fault};
@@ -335,8 +335,9 @@ impl Follower {
             self.expected_keys =
                 Some(keys).filter(|_| lacks_keys && wake == WakeState::Awake && !view.me().info.client);
         }
-        let knows_the_others =
-            has_set || wake == WakeState::Kept || wake::was_last(node, view) || node.config.two_host_failover;
+        // A snapshot from before the founding names no voter.
+        let resumes = wake == WakeState::Kept && node.position().cluster_time.load(Ordering::Relaxed) > NEVER_JOINED;
+        let knows_the_others = has_set || resumes || wake::was_last(node, view) || node.config.two_host_failover;
         let founder = Founder { knows_the_others, has_name: has_name(&node.config.join) };
         let is_barred = view.refused.is_some() || self.isolation.is_quarantined() || self.ejection.is_ejected();
         let is_settled = view.joined && self.is_settled(view, founder);
