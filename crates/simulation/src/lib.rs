@@ -218,10 +218,13 @@ fn hosts_that_restart_from_snapshots_under_faults_count_nothing_twice() {
     all_runs_hold(run_with_snapshots);
 }
 
+/// It removed all voters; it founded a cluster early; it left its share to an owner that died.
 #[cfg(feature = "few-slots")]
 #[test]
-fn a_host_that_wakes_beside_a_minority_does_not_go_on_alone() {
-    assert_eq!(run_with_snapshots(5_124, false).go().1.violations, Vec::<String>::new());
+fn a_host_that_starts_beside_a_minority_breaks_no_promise() {
+    for seed in [5_124, 10_539, 11_223] {
+        assert_eq!(run_with_snapshots(seed, false).go().1.violations, Vec::<String>::new(), "seed {seed}");
+    }
 }
 
 /// A machine's death would excuse too much: the check cannot tell when an amount has left its host.

@@ -409,6 +409,15 @@ impl Locked<'_> {
             if local.has(Meta::OWN) && !item.shares.iter().any(known) {
                 item.flags |= Meta::PENDING | Meta::DIRTY;
             }
+            // An owner may have acknowledged the own share of a former incarnation, and died before another host had it.
+            let is_unknown = |share: &&Share| {
+                let is_it = |their: &Share| their.origin == origin && their.incarnation == share.incarnation;
+                item.term > local.term
+                    && share.origin == origin
+                    && !is_end_marker(share)
+                    && !item.shares.iter().any(is_it)
+            };
+            let unknown: Vec<Share> = local.shares.iter().filter(is_unknown).copied().collect();
             // The owner decides which incarnations have ended. Drop local end markers that its state lacks.
             local.shares.iter().filter(|share| !is_end_marker(share)).for_each(|share| {
                 join(&mut item.shares, *share);
@@ -417,6 +426,9 @@ impl Locked<'_> {
             adopt_own(&mut item, origin);
             drop_ended(&mut item);
             self.tidy(&mut item);
+            if unknown.iter().any(|share| item.shares.contains(share)) {
+                item.flags |= Meta::PENDING | Meta::DIRTY;
+            }
             return Verdict::Write(item, content, 0);
         }
         let mut dropped = lost;
