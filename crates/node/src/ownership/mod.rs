@@ -20,6 +20,7 @@ use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
 use kv_store::record::{Key, KeyState, TERM_MAX, WriteId, term_after};
 use kv_store::segment::annex::SlotBits;
+use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::Store;
 use parking_lot::Mutex;
@@ -592,7 +593,12 @@ impl Ownership {
         let knows_all = self.peers.lease().knows_all_holders(now_ms);
         let is_untraced =
             |slot: u16| table.owner(slot) == Owner::Nobody || self.peers.lease().hidden.is_unsettled(slot);
-        if slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen || !knows_all && is_untraced(*slot)) {
+        // A client with a snapshot refuses pulls until the cluster runs, so the takeover must not wait for its copies.
+        let is_waiting_client =
+            self.peers.view().me().info.client && self.store.segment().annex().position.wake() == WakeState::Waiting;
+        if is_waiting_client
+            || slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen || !knows_all && is_untraced(*slot))
+        {
             return Response::NotOwner { owner: None, term };
         }
         let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
