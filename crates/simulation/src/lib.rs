@@ -218,11 +218,12 @@ fn hosts_that_restart_from_snapshots_under_faults_count_nothing_twice() {
     all_runs_hold(run_with_snapshots);
 }
 
-/// It removed all voters; it founded a cluster early; it left its share to an owner that died.
+/// It removed all voters, twice; it founded a cluster early; it left its share to an owner that died; as a client, it held
+/// up all takeovers.
 #[cfg(feature = "few-slots")]
 #[test]
 fn a_host_that_starts_beside_a_minority_breaks_no_promise() {
-    for seed in [5_124, 10_539, 11_223] {
+    for seed in [5_124, 21_008, 10_539, 11_223, 21_149] {
         assert_eq!(run_with_snapshots(seed, false).go().1.violations, Vec::<String>::new(), "seed {seed}");
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote, has_name};
-use kv_store::segment::position::{NEVER_JOINED, WakeState};
+use kv_store::segment::position::WakeState;
 use parking_lot::Mutex;
 
 use super::diagnosis::{Diagnosis, Fault};
@@ -260,7 +260,7 @@ impl Follower {
 
     /// Gives up a voter set that a stopping host has passed on, if no voter is left and enough snapshots are back.
     fn go_on_from_snapshots(&self, view: &View, others: &[Report<'_>]) {
-        let is_kept = self.node.position().wake() == WakeState::Kept && self.node.waits_for.lock().is_none();
+        let is_kept = wake::resumes(&self.node) && self.node.waits_for.lock().is_none();
         let is_deserted = ready_others(view).next().is_none() && !view.voters.any(|voter| view.member(voter).is_some());
         // This host may have kept its copies beside members that it has lost since. They may be alive.
         if is_kept && is_deserted && wake::missing_voters(&self.node, view, others).is_none() {
@@ -335,9 +335,8 @@ impl Follower {
             self.expected_keys =
                 Some(keys).filter(|_| lacks_keys && wake == WakeState::Awake && !view.me().info.client);
         }
-        // A snapshot from before the founding names no voter.
-        let resumes = wake == WakeState::Kept && node.position().cluster_time.load(Ordering::Relaxed) > NEVER_JOINED;
-        let knows_the_others = has_set || resumes || wake::was_last(node, view) || node.config.two_host_failover;
+        let knows_the_others =
+            has_set || wake::resumes(node) || wake::was_last(node, view) || node.config.two_host_failover;
         let founder = Founder { knows_the_others, has_name: has_name(&node.config.join) };
         let is_barred = view.refused.is_some() || self.isolation.is_quarantined() || self.ejection.is_ejected();
         let is_settled = view.joined && self.is_settled(view, founder);

@@ -110,6 +110,11 @@ pub(super) async fn decide(
     false
 }
 
+/// Whether this host keeps the snapshot of a cluster. One from before the founding says nothing about the other hosts.
+pub(super) fn resumes(node: &Node) -> bool {
+    node.position().wake() == WakeState::Kept && node.position().cluster_time.load(Relaxed) > NEVER_JOINED
+}
+
 /// Whether this node is joining, and all other voters had left before the previous node of its segment ended. Then no
 /// other host has gone on, and this one need not wait for a seed.
 pub(super) fn was_last(node: &Node, view: &View) -> bool {
