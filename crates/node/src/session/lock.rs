@@ -67,7 +67,9 @@ impl Lock {
         if self.is_held() || ttl_ms(host) == 0 {
             return Ok(());
         }
-        let give_up_ms = host.now_ms() + host.config().session_lock_wait_s * 1_000;
+        // The coarse clock lags by up to 10 ms, which must not shorten the wait.
+        let wait_ms = host.config().session_lock_wait_s * 1_000;
+        let give_up_ms = host.now_ms() + if wait_ms == 0 { 0 } else { wait_ms + 10 };
         let mut pause_ms = PAUSE_MS.0;
         loop {
             match self.attempt(host).await {
