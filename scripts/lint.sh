@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks formatting, clippy's lints and the syntax of every script.
+# Checks formatting, clippy's lints and the syntax of every script. Then lints the PHP and shell files.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo fmt --all --check
@@ -15,4 +15,6 @@ for file in scripts/*.sh .ci/run; do
 done
 # ext/ calls this one, also where there is no bash.
 sh -n scripts/build.sh
+scripts/lint-scripts.sh
+tests/lint.sh
 echo 'lint: clean'

@@ -5,8 +5,8 @@ set -euo pipefail
 cd -P "$(dirname "$0")/.."
 work=$PWD/target/released/work
 
-build() { # build VERSION COMMIT
-    local dir=target/released/$1 built today=${CARGO_TARGET_DIR:-target}/release
+build() { # build VERSION COMMIT CRATE...: the crates are those of its workspace
+    local dir=target/released/$1 built crate unoptimised=() today=${CARGO_TARGET_DIR:-target}/release
     built="$2 for PHP $("${PHP_CONFIG:-php-config}" --version)"
     if [[ -f $dir/ephpm_kv.so && -f $dir/built && $(<"$dir/built") == "$built" ]]; then
         return
@@ -24,13 +24,17 @@ build() { # build VERSION COMMIT
     mkdir -p "$work/$1" "$dir"
     git archive "$2" | tar -x -C "$work/$1"
     # The current flags and profile let cargo reuse the dependencies. The tests need no optimised module.
+    for crate in "${@:3}"; do
+        unoptimised+=(--config "profile.release.package.$crate.opt-level=0")
+    done
     CARGO_TARGET_DIR=$work/target cargo rustc --manifest-path "$work/$1/Cargo.toml" --release --lib --crate-type cdylib --locked \
-        --config 'profile.release.lto="off"' --config profile.release.package.ephpm_kv.opt-level=0
+        --config 'profile.release.lto="off"' "${unoptimised[@]}"
     cp "$work/target/release/libephpm_kv.so" "$dir/ephpm_kv.so"
     echo "$built" >"$dir/built"
 }
 
 rm -rf "$work"
-build 0.1.0 4a695ef
-build 0.2.0 4ec9af8
+build 0.1.0 4a695ef ephpm_kv
+build 0.2.0 4ec9af8 ephpm_kv
+build 0.3.0 6119ed6 ephpm_kv kv_net kv_node kv_request_limits kv_store
 rm -rf "$work"

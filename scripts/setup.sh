@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
-# Usage: setup.sh build|conda|test|bench|zts|arm64|musl|deb|packages
+# Usage: setup.sh build|conda|test|lint|bench|zts|arm64|musl|deb|packages
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -67,6 +67,15 @@ conda() {
     build
     want python3-venv python3 -c 'import ensurepip'
 }
+frameworks() {
+    want php-psr-simple-cache has_file /usr/share/php/Psr/SimpleCache/autoload.php
+    want php-symfony-rate-limiter has_file /usr/share/php/Symfony/Component/RateLimiter/autoload.php
+    want php-symfony-cache has_file /usr/share/php/Symfony/Component/Cache/autoload.php
+    want php-symfony-lock has_file /usr/share/php/Symfony/Component/Lock/autoload.php
+    want php-symfony-semaphore has_file /usr/share/php/Symfony/Component/Semaphore/autoload.php
+    want php-nyholm-psr7 has_file /usr/share/php/Nyholm/Psr7/autoload.php
+    want php-laravel-framework has_file /usr/share/php/Illuminate/Foundation/Application.php
+}
 
 case "${1:-build}" in
 build) build ;;
@@ -89,13 +98,7 @@ test)
     # php/ is tested against the frameworks' own code.
     want phpunit has phpunit
     want php-cache-integration-tests has_file /usr/share/php/Cache/IntegrationTests/autoload.php
-    want php-psr-simple-cache has_file /usr/share/php/Psr/SimpleCache/autoload.php
-    want php-symfony-rate-limiter has_file /usr/share/php/Symfony/Component/RateLimiter/autoload.php
-    want php-symfony-cache has_file /usr/share/php/Symfony/Component/Cache/autoload.php
-    want php-symfony-lock has_file /usr/share/php/Symfony/Component/Lock/autoload.php
-    want php-symfony-semaphore has_file /usr/share/php/Symfony/Component/Semaphore/autoload.php
-    want php-nyholm-psr7 has_file /usr/share/php/Nyholm/Psr7/autoload.php
-    want php-laravel-framework has_file /usr/share/php/Illuminate/Foundation/Application.php
+    frameworks
     want wordpress has_file /usr/share/wordpress/wp-settings.php
     want mariadb-server-core has_file /usr/sbin/mariadbd
     want "php$version-mysql" extension_file mysqli
@@ -103,6 +106,13 @@ test)
     # The tests parse the stub file with PHPStan's parsers.
     want php-phpstan-phpdoc-parser has_file /usr/share/php/PHPStan/PhpDocParser/autoload.php
     want php-parser has_file /usr/share/php/PhpParser/autoload.php
+    ;;
+lint)
+    build
+    want shellcheck has shellcheck
+    want php-codesniffer has phpcs
+    # The type checker reads the classes that php/ extends.
+    frameworks
     ;;
 bench)
     build
@@ -142,7 +152,7 @@ packages)
     # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
-*) refuse "usage: $0 build|conda|test|bench|zts|arm64|musl|deb|packages" ;;
+*) refuse "usage: $0 build|conda|test|lint|bench|zts|arm64|musl|deb|packages" ;;
 esac
 
 if ((${#need[@]})); then

@@ -1,4 +1,4 @@
-//! The released module and the current one form one cluster. `scripts/released.sh` builds the released module.
+//! A released module and the current one form one cluster. `scripts/released.sh` builds the released modules.
 
 use std::time::Duration;
 
@@ -135,8 +135,17 @@ fn a_host_of_the_first_release_and_one_of_today_refuse_to_be_a_cluster() {
 }
 
 #[test]
-fn sessions_locks_and_counts_work_with_a_released_host() {
-    let module = released_module("0.2.0");
+fn sessions_locks_and_counts_work_with_a_host_of_0_2() {
+    assert_sessions_locks_and_counts_work("0.2.0");
+}
+
+#[test]
+fn sessions_locks_and_counts_work_with_a_host_of_0_3() {
+    assert_sessions_locks_and_counts_work("0.3.0");
+}
+
+fn assert_sessions_locks_and_counts_work(release: &str) {
+    let module = released_module(release);
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
             spec.env.insert(MODULE_VARIABLE.into(), module.display().to_string());
@@ -172,10 +181,19 @@ fn sessions_locks_and_counts_work_with_a_released_host() {
 }
 
 #[test]
-fn a_released_host_has_the_keys_of_every_kind_and_follows_evictions() {
+fn a_host_of_0_2_has_the_keys_of_every_kind_and_follows_evictions() {
+    assert_same_keys("0.2.0");
+}
+
+#[test]
+fn a_host_of_0_3_has_the_keys_of_every_kind_and_follows_evictions() {
+    assert_same_keys("0.3.0");
+}
+
+fn assert_same_keys(release: &str) {
     let mut cluster = Cluster::with(2, |spec| {
         if spec.name == "host0" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.2.0").display().to_string());
+            spec.env.insert(MODULE_VARIABLE.into(), released_module(release).display().to_string());
         } else {
             spec.ini.insert("memory".into(), "4M".into());
         }

@@ -62,11 +62,15 @@ fn a_cluster_of_one_keeps_everything_over_a_restart_another_layout_and_another_s
 
 #[test]
 fn a_reload_from_the_released_module_keeps_everything() {
-    for (release, memory, restarts_at_once) in
-        [("0.1.0", "64M", false), ("0.1.0", "128M", true), ("0.2.0", "64M", true)]
-    {
+    for (release, layout, memory, restarts_at_once) in [
+        ("0.1.0", "7", "64M", false),
+        ("0.1.0", "7", "128M", true),
+        ("0.2.0", "7", "64M", true),
+        ("0.3.0", "8", "64M", false),
+        ("0.3.0", "8", "128M", true),
+    ] {
         let (mut host, has_all) = filled(Plan { module: released_module(release), ..standalone() }, 30_000);
-        assert_eq!(host.client(0).eval("ephpm_kv_info()['layout']"), "7");
+        assert_eq!(host.client(0).eval("ephpm_kv_info()['layout']"), layout);
         host.plan.module = module();
         resize(&mut host, memory);
         if !restarts_at_once {
@@ -78,9 +82,10 @@ fn a_reload_from_the_released_module_keeps_everything() {
 
 #[test]
 fn a_reload_from_the_released_module_needs_no_snapshot() {
-    for plan in [standalone(), plans(1).remove(0)] {
+    let both_plans = |release| [(release, standalone()), (release, plans(1).remove(0))];
+    for (release, plan) in ["0.2.0", "0.3.0"].into_iter().flat_map(both_plans) {
         let (mut host, has_all) =
-            filled(Plan { module: released_module("0.2.0"), ..plan.set("snapshot", "off") }, 1_000);
+            filled(Plan { module: released_module(release), ..plan.set("snapshot", "off") }, 1_000);
         host.client(0).eval("ephpm_kv_set('large', implode(',', range(1, 100000)))");
         host.plan.module = module();
         host.reload();
@@ -91,15 +96,17 @@ fn a_reload_from_the_released_module_needs_no_snapshot() {
 
 #[test]
 fn a_reload_back_to_the_released_module_keeps_everything() {
-    let (mut host, has_all) = filled(standalone(), 1_000);
-    let entries = host.client(0).eval("ephpm_kv_info()['entries']");
-    host.plan.module = released_module("0.2.0");
-    host.reload();
-    assert_eq!(
-        host.client(0).eval("[ephpm_kv_info()['layout'], ephpm_kv_info()['entries']]"),
-        format!("[7,{entries}]")
-    );
-    has_all(&host);
+    for (release, layout) in [("0.2.0", 7), ("0.3.0", 8)] {
+        let (mut host, has_all) = filled(standalone(), 1_000);
+        let entries = host.client(0).eval("ephpm_kv_info()['entries']");
+        host.plan.module = released_module(release);
+        host.reload();
+        assert_eq!(
+            host.client(0).eval("[ephpm_kv_info()['layout'], ephpm_kv_info()['entries']]"),
+            format!("[{layout},{entries}]")
+        );
+        has_all(&host);
+    }
 }
 
 #[test]

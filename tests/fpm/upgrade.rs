@@ -48,10 +48,9 @@ fn with_sessions(plan: Plan) -> Plan {
 }
 
 /// Each host is out of the load balancer for its turn, as docs/INSTALL.md says.
-fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
-    let release = "0.2.0";
+fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
     let released = |plan: Plan| {
-        // A released owner can leave a session locked when it hands a slot over. That lock must end before a request does.
+        // An owner of 0.2.0 can leave a session locked when it hands a slot over. That lock must end before a request does.
         let plan = with_sessions(plan).set("session_lock_ttl", "4");
         Plan { module: released_module(release), ..plan }
     };
@@ -95,25 +94,44 @@ fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
 }
 
 #[test]
-fn restarts_from_the_released_module_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade(|host| host.terminate().start());
+fn restarts_from_the_released_module_0_2_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade("0.2.0", |host| host.terminate().start());
 }
 
 #[test]
-fn reloads_from_the_released_module_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade(reloaded);
+fn restarts_from_the_released_module_0_3_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade("0.3.0", |host| host.terminate().start());
+}
+
+#[test]
+fn reloads_from_the_released_module_0_2_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade("0.2.0", reloaded);
+}
+
+#[test]
+fn reloads_from_the_released_module_0_3_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade("0.3.0", reloaded);
+}
+
+#[test]
+fn reloads_under_traffic_to_and_from_the_released_module_0_2_keep_every_session() {
+    assert_reloads_under_traffic("0.2.0");
+}
+
+#[test]
+fn reloads_under_traffic_to_and_from_the_released_module_0_3_keep_every_session() {
+    assert_reloads_under_traffic("0.3.0");
 }
 
 /// The package reloads php-fpm while the host serves.
-#[test]
-fn reloads_under_traffic_to_and_from_the_released_module_keep_every_session() {
+fn assert_reloads_under_traffic(release: &str) {
     let plan = |plan| with_sessions(plan).set("snapshot", "off").set("join_wait_ms", "10000");
     let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
     let mut visitors = Visitors::default();
     clients.iter().cycle().take(11).for_each(|client| visitors.log_in(client));
     // The last step keeps the segment, and replaces only the node.
-    for (module, timeout_ms) in [(released_module("0.2.0"), "2000"), (module(), "2000"), (module(), "3000")] {
+    for (module, timeout_ms) in [(released_module(release), "2000"), (module(), "2000"), (module(), "3000")] {
         let host = &mut hosts[0];
         host.plan.module = module;
         host.plan.ini.insert("timeout_ms".into(), timeout_ms.into());
@@ -140,7 +158,8 @@ fn a_cluster_of_the_first_release_takes_all_its_data_through_each_release() {
     assert_eq!(clients[0].eval(&format!("fill(300, {end})")), "true");
     assert_eq!(clients[1].eval(&format!("fill_values(30, {end})")), "true");
     let mut steps = 0;
-    for (module, version) in [(released_module("0.2.0"), "0.2.0"), (module(), env!("CARGO_PKG_VERSION"))] {
+    let releases = ["0.2.0", "0.3.0"].map(|version| (released_module(version), version));
+    for (module, version) in releases.into_iter().chain([(module(), env!("CARGO_PKG_VERSION"))]) {
         for (turn, host) in hosts.iter_mut().enumerate() {
             for client in &clients {
                 becomes(client, "[ephpm_kv_cas('probe', 'never', 'x'), ephpm_kv_degraded()]", "[false,false]");
