@@ -38,12 +38,12 @@ counters
 cache
 cache
 limits
+markers
+markers
 locks
-cache
 locks
 locks
-locks
-ValueError: ephpm_kv_set(): Argument #4 ($kind) must be "cache", "limit", "lock" or null
+ValueError: ephpm_kv_set(): Argument #4 ($kind) must be "cache", "keep", "limit", "lock", "marker" or null
 ValueError: ephpm_kv_set(): Argument #3 ($ttl) must be greater than or equal to 0
 TypeError: ephpm_kv_cas(): Argument #5 ($kind) must be of type ?string, array given
 ArgumentCountError: ephpm_kv_setnx() expects at most 4 arguments, 5 given

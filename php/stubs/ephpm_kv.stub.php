@@ -21,9 +21,9 @@
  * - A call waits up to `ephpm_kv.timeout_ms` for an owner; a setnx, cas or append up to `ephpm_kv.conditional_timeout_ms`.
  *   The first calls of a host also wait for its snapshot, and up to
  *   `ephpm_kv.join_wait_ms` (2 s) for its cluster. Calls that ask several hosts can take longer.
- * - Full memory is normal, and the kind of a key decides what gives way. `$kind` names it: "cache" is evicted, integers too, also
- *   after increments. "limit" is evicted only by a flood of limits, the least used first. "lock" is never evicted; without
- *   room it is refused. Any other string throws `ValueError`. Keys `session:{...}` are sessions, whatever `$kind` says.
+ * - Full memory is normal, and the kind of a key decides what gives way. `$kind` names it: "cache" and "limit" are evicted.
+ *   "keep" and "lock" never are, and without room they are refused. A "marker" gives way only in a flood of its own prefix.
+ *   Any other string throws `ValueError`. Keys `session:{...}` are sessions, whatever `$kind` says.
  * - With `ephpm_kv.enabled=0`, or when the set-up failed (a warning at start-up says why), every function returns what
  *   it returns on a refusal, without a warning.
  */
@@ -33,7 +33,7 @@
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
- * @param string|null $kind "cache", "limit" or "lock", only for a key that this call creates; null: a counter, which is never evicted
+ * @param string|null $kind only for a key that this call creates; null: a counter, which is never evicted
  * @return int|false the new value, which is the cluster's; false on a refusal (a value that is not an integer, a
  *     result beyond 64 bits, memory full)
  * @throws ValueError if the key is empty or too long, or the kind is unknown
@@ -47,7 +47,8 @@ function ephpm_kv_incr(string $key, int $by = 1, ?string $kind = null): int|fals
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
  * @param int|float $ttl seconds from creation to expiry, greater than 0
- * @param string|null $kind as with {@see ephpm_kv_incr()}
+ * @param string|null $kind only for a key that this call creates; null: a counter. If counters have filled the memory it is a
+ *     limit, and the call is degraded
  * @return int|false the new value, which is the cluster's; `$by` when the call created the counter; false on a refusal
  * @throws ValueError if the key is empty or too long, the TTL is not in range, or the kind is unknown
  */
@@ -77,20 +78,22 @@ function ephpm_kv_expire(string $key, int|float $ttl): bool {}
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to subtract, may be negative or 0; PHP_INT_MIN, which has no opposite, is refused
+ * @param string|null $kind as with {@see ephpm_kv_incr()}
  * @return int|false the new value, which is the cluster's; false on a refusal
  * @throws ValueError if the key is empty or too long
  */
-function ephpm_kv_decr(string $key, int $by = 1): int|false {}
+function ephpm_kv_decr(string $key, int $by = 1, ?string $kind = null): int|false {}
 
 /**
  * Adds to a counter: {@see ephpm_kv_incr()} with `$by` required.
  *
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
+ * @param string|null $kind as with {@see ephpm_kv_incr()}
  * @return int|false the new value, which is the cluster's; false on a refusal
  * @throws ValueError if the key is empty or too long
  */
-function ephpm_kv_incr_by(string $key, int $by): int|false {}
+function ephpm_kv_incr_by(string $key, int $by, ?string $kind = null): int|false {}
 
 /**
  * Adds to a counter without waiting for its owner. For statistics, whose new value the script does not need.
@@ -109,10 +112,11 @@ function ephpm_kv_incr_by(string $key, int $by): int|false {}
  * @param string $key 1 to 1,024 bytes
  * @param int $by what to add, may be negative or 0
  * @param int|float $ttl seconds for a counter that this call creates; 0: no expiry
+ * @param string|null $kind as with {@see ephpm_kv_incr()}
  * @return void a refusal on this host is a warning
  * @throws ValueError if the key is empty or too long, or the TTL is not in range
  */
-function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void {}
+function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0, ?string $kind = null): void {}
 
 /**
  * Adds to several counters. All keys and deltas are checked before anything changes; then each counter is counted by
@@ -121,11 +125,12 @@ function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void
  * @param array<int> $deltas key => what to add; PHP has made ints of keys that look like one
  * @param int|float|null $ttl null: none; otherwise seconds, greater than 0, for the counters that this call creates,
  *     as with {@see ephpm_kv_incr_ttl()}
+ * @param string|null $kind as with {@see ephpm_kv_incr()}
  * @return array<int|false> the same keys in the same order => the new value, or false where it was refused
  * @throws TypeError if a delta is not an int
  * @throws ValueError if a key is empty or too long, or the TTL is not in range
  */
-function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array {}
+function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string $kind = null): array {}
 
 /**
  * Reads a value from this host's copy, or at its owner while this process holds a lock.
@@ -168,8 +173,7 @@ function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|f
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB)
  * @param int|float $ttl seconds; 0: no expiry
- * @param string|null $kind "cache", "limit" or "lock"; null: cache. An integer without a kind is evicted after the cache,
- *     until its first increment makes it a counter
+ * @param string|null $kind null: the key keeps its kind; a new one is a cached value or an integer
  * @return bool true if it was stored; false on a refusal (memory full)
  * @throws ValueError if the key is empty or too long, the value is too long, the TTL is not in range, or the kind is unknown
  */
@@ -177,14 +181,13 @@ function ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $k
 
 /**
  * Stores a value unless the key exists: of any number of callers on any hosts one wins. Decided by the key's owner, and
- * answered when a quorum of the hosts knows of it, which takes a round trip; there is no degraded answer. Full memory
- * can evict a value that is no lock, and then a second caller wins.
+ * answered when a quorum of the hosts knows of it, which takes a round trip; there is no degraded answer. A flood of
+ * markers with one prefix evicts its oldest ones, and then a second caller wins.
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes, at most `ephpm_kv.value_max` (1 MiB); an integer as with {@see ephpm_kv_set()}
  * @param int|float $ttl seconds; 0: no expiry
- * @param string|null $kind "cache", "limit" or "lock"; null: a lock if the value is from {@see ephpm_kv_lock_token()},
- *     or has a TTL and at most 256 bytes and is not "0"; otherwise a counter if it is an integer, or else cache
+ * @param string|null $kind null: a marker, or a lock if the value is from {@see ephpm_kv_lock_token()}
  * @return bool true if it was stored; false if the key exists, on a refusal (memory full), and, without a warning, when no
  *     owner answered in time: {@see ephpm_kv_degraded()} tells the last case. What such a call has stored all the same is undone
  *     within a second of an owner being reachable, unless a later write has built on it or the calling host dies first.
@@ -199,11 +202,12 @@ function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string 
  *
  * @param string $key 1 to 1,024 bytes
  * @param string $value any bytes
+ * @param string|null $kind null: the key keeps its kind; a new one is a cached value
  * @return int|false the new length in bytes; false on a refusal (the result is longer than `ephpm_kv.value_max`, memory
  *     full, no owner answered in time). After a timeout it is undone, as with {@see ephpm_kv_setnx()}.
  * @throws ValueError if the key is empty or too long, or the value is too long
  */
-function ephpm_kv_append(string $key, string $value): int|false {}
+function ephpm_kv_append(string $key, string $value, ?string $kind = null): int|false {}
 
 /**
  * Replaces a value if it is the expected one, in one step (compare and set). Decided as {@see ephpm_kv_setnx()} is.
@@ -212,8 +216,7 @@ function ephpm_kv_append(string $key, string $value): int|false {}
  * @param string|null $expected what {@see ephpm_kv_get()} must give now, byte for byte; null: no such key
  * @param string|null $new the new value, as with {@see ephpm_kv_set()}; null: delete the key
  * @param int|float $ttl seconds, of the new value; 0: no expiry (the old one is not kept)
- * @param string|null $kind "cache", "limit" or "lock"; null: a cached value, a limit and a lock of at most 256 bytes keep their
- *     kind, and a new key gets that of {@see ephpm_kv_setnx()}
+ * @param string|null $kind null: the key keeps its kind; a new one gets that of {@see ephpm_kv_setnx()}
  * @return bool true if it was replaced; false if the value is another, on a refusal, and, without a warning, when no owner
  *     answered in time, as with {@see ephpm_kv_setnx()}
  * @throws ValueError if the key is empty or too long, a value is too long, the TTL is not in range, or the kind is unknown
@@ -312,7 +315,7 @@ function ephpm_kv_owner(string $key): string {}
  *     `version` is "polyfill", and nothing is shared: each PHP process counts alone. `snapshot` is the path of the snapshot
  *     file, `snapshot_time` the Unix time at which it was last current, and `snapshot_error` why its last write failed.
  *     `memory` has this host's kinds, in this order: cache, integers, counters, locks, limits, new_sessions (opened once),
- *     sessions (in use) and tombstones. `cluster` is the identity of the cluster, the same on all its hosts; empty without one.
+ *     sessions (in use), tombstones, keep and markers. `cluster` is the identity of the cluster, the same on all its hosts; empty without one.
  */
 function ephpm_kv_info(): array {}
 
@@ -573,11 +576,12 @@ function ephpm_kv_usage(): array {}
  * @param int $min the least result
  * @param int $max the greatest result
  * @param int|float $ttl seconds; 0: no expiry
+ * @param string|null $kind as with {@see ephpm_kv_incr()}
  * @return int|false the new value, or false if that would be out of bounds. Errors: false on a refusal. ephpm_kv_degraded() is
  *     true if it could not decide: without an owner, with an owner of release 0.2.0, or in full memory.
  * @throws ValueError if an argument is out of range
  */
-function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0): int|false {}
+function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0, ?string $kind = null): int|false {}
 
 /**
  * Hands out what the counters with $prefix have gained, as a numbered batch. The counters keep their values. Store the amounts
@@ -607,10 +611,11 @@ function ephpm_kv_mget(array $keys): array|false {}
  *
  * @param array<scalar|Stringable|null> $values converted to strings
  * @param int|float $ttl seconds; 0: no expiry
+ * @param string|null $kind as with {@see ephpm_kv_set()}
  * @return bool true. Errors: false on a refusal. Any of the other values may be stored then.
  * @throws ValueError if an argument is out of range
  */
-function ephpm_kv_mset(array $values, int|float $ttl = 0): bool {}
+function ephpm_kv_mset(array $values, int|float $ttl = 0, ?string $kind = null): bool {}
 
 /**
  * Measures a value without fetching it.
@@ -676,10 +681,11 @@ function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool 
  * @param string $expected compared byte for byte
  * @param string $value the new value
  * @param int|float $ttl seconds; 0: no expiry
+ * @param string|null $kind null: the key keeps its kind
  * @return bool whether it replaced the value. Errors: as for ephpm_kv_setnx().
  * @throws ValueError if an argument is out of range
  */
-function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0): bool {}
+function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0, ?string $kind = null): bool {}
 
 /**
  * Deletes a key if its value is $expected.

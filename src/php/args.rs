@@ -150,13 +150,13 @@ impl<'a> Args<'a> {
         let name = match self.bytes(index) {
             Some(name) if self.count == index + 1 => name,
             _ => {
-                let spec = [c"zz|S!", c"zzz|S!", c"zzzz|S!"][index - 2];
+                let spec = [c"zz|S!", c"zzz|S!", c"zzzz|S!", c"zzzzz|S!"][index - 2];
                 let (mut skipped, mut name) = (ptr::null_mut::<Zval>(), ptr::null_mut::<zend_string>());
-                let mut targets = [(&raw mut skipped).cast::<std::ffi::c_void>(); 5];
+                let mut targets = [(&raw mut skipped).cast::<std::ffi::c_void>(); 6];
                 targets[index] = (&raw mut name).cast();
-                let [a, b, c, d, e] = targets;
+                let [a, b, c, d, e, f] = targets;
                 // SAFETY: "z" takes the address of a zval pointer, "S!" that of a string pointer (NULL for null).
-                self.done(unsafe { ffi::zend_parse_parameters(self.given(), spec.as_ptr(), a, b, c, d, e) })?;
+                self.done(unsafe { ffi::zend_parse_parameters(self.given(), spec.as_ptr(), a, b, c, d, e, f) })?;
                 if name.is_null() {
                     return Ok(None);
                 }
@@ -164,7 +164,7 @@ impl<'a> Args<'a> {
                 unsafe { bytes_of(name) }
             }
         };
-        let wrong = ArgError(c"must be \"cache\", \"limit\", \"lock\" or null");
+        let wrong = ArgError(c"must be \"cache\", \"keep\", \"limit\", \"lock\", \"marker\" or null");
         Kind::asked_as(name).map(Some).ok_or_else(|| value_error(index as u32 + 1, wrong))
     }
 

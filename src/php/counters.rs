@@ -14,15 +14,15 @@ use super::value::PhpValue;
 use crate::bridge::{DrainError, Drained};
 
 functions! {
-    /// `ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0): int|false`
+    /// `ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0, ?string $kind = null): int|false`
     fn incr_within(args, result) {
-        let given = args.by_spec(c"Slll|n")?;
+        let (given, kind) = args.with_kind(5, |args| args.by_spec(c"Slll|n"))?;
         let (key, ttl_ms) = (given.key()?, given.milliseconds(4)?);
         let [by, min, max] = [1, 2, 3].map(|index| given.int(index).unwrap_or(0));
         if min > max {
             return Err(value_error(4, ArgError(c"must be greater than or equal to argument #3 ($min)")));
         }
-        match host().incr_within(in_namespace(key), by, min..=max, ttl_ms) {
+        match host().incr_within(kind, in_namespace(key), by, min..=max, ttl_ms) {
             Ok(Some(value)) => result.set_long(value),
             other => decide(result, key, other.map(|_| false)),
         }

@@ -78,16 +78,16 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_incr_ttl", incr_ttl, [KEY, BY, TTL, KIND], INT | FALSE;
     c"ephpm_kv_del", del, [KEY], INT;
     c"ephpm_kv_expire", expire, [KEY, TTL], BOOL;
-    c"ephpm_kv_decr", decr, [KEY, BY_ONE], INT | FALSE;
-    c"ephpm_kv_incr_by", incr_by, [KEY, BY], INT | FALSE;
-    c"ephpm_kv_incr_async", incr_async, [KEY, BY_ONE, TTL_NONE], VOID;
-    c"ephpm_kv_incr_multi", multi::incr_multi, [DELTAS, TTL_OR_NULL], ARRAY;
+    c"ephpm_kv_decr", decr, [KEY, BY_ONE, KIND], INT | FALSE;
+    c"ephpm_kv_incr_by", incr_by, [KEY, BY, KIND], INT | FALSE;
+    c"ephpm_kv_incr_async", incr_async, [KEY, BY_ONE, TTL_NONE, KIND], VOID;
+    c"ephpm_kv_incr_multi", multi::incr_multi, [DELTAS, TTL_OR_NULL, KIND], ARRAY;
     c"ephpm_kv_get", get, [KEY], STRING | NULL;
     c"ephpm_kv_get_fresh", get_fresh, [KEY], STRING | NULL;
     c"ephpm_kv_wait", wait, [KEY, LAST_VERSION, TIMEOUT_MS], ARRAY | FALSE;
     c"ephpm_kv_set", set, [KEY, VALUE, TTL_NONE, KIND], BOOL;
     c"ephpm_kv_setnx", setnx, [KEY, VALUE, TTL_NONE, KIND], BOOL;
-    c"ephpm_kv_append", append, [KEY, VALUE], INT | FALSE;
+    c"ephpm_kv_append", append, [KEY, VALUE, KIND], INT | FALSE;
     c"ephpm_kv_cas", cas, [KEY, EXPECTED, NEW, TTL_NONE, KIND], BOOL;
     c"ephpm_kv_lock_token", lock_token, [], STRING;
     c"ephpm_kv_exists", exists, [KEY], BOOL;
@@ -122,16 +122,16 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_lock", locks::lock, [KEY, TTL, WAIT, HOLDERS, HOLDER], STRING | FALSE;
     c"ephpm_kv_unlock", locks::unlock, [KEY, TOKEN], BOOL;
     c"ephpm_kv_extend_lock", locks::extend, [KEY, TOKEN, TTL], BOOL;
-    c"ephpm_kv_incr_within", counters::incr_within, [KEY, BY, MIN, MAX, TTL_NONE], INT | FALSE;
+    c"ephpm_kv_incr_within", counters::incr_within, [KEY, BY, MIN, MAX, TTL_NONE, KIND], INT | FALSE;
     c"ephpm_kv_drain", counters::drain, [PREFIX, COMMITTED], ARRAY | FALSE;
     c"ephpm_kv_mget", strings::mget, [KEYS], ARRAY | FALSE;
-    c"ephpm_kv_mset", strings::mset, [VALUES, TTL_NONE], BOOL;
+    c"ephpm_kv_mset", strings::mset, [VALUES, TTL_NONE, KIND], BOOL;
     c"ephpm_kv_getdel", strings::getdel, [KEY], STRING | NULL;
     c"ephpm_kv_getex", strings::getex, [KEY, TTL], STRING | NULL;
     c"ephpm_kv_persist", strings::persist, [KEY], BOOL;
     c"ephpm_kv_strlen", strings::strlen, [KEY], INT;
     c"ephpm_kv_type", strings::type_of, [KEY], STRING;
-    c"ephpm_kv_set_if_eq", strings::set_if_eq, [KEY, EXPECTED_VALUE, VALUE, TTL_NONE], BOOL;
+    c"ephpm_kv_set_if_eq", strings::set_if_eq, [KEY, EXPECTED_VALUE, VALUE, TTL_NONE, KIND], BOOL;
     c"ephpm_kv_del_if_eq", strings::del_if_eq, [KEY, EXPECTED_VALUE], BOOL;
 };
 
@@ -166,19 +166,19 @@ functions! {
         count_as(kind, result, key, by, None);
     }
 
-    /// `ephpm_kv_decr(string $key, int $by = 1): int|false`
+    /// `ephpm_kv_decr(string $key, int $by = 1, ?string $kind = null): int|false`
     fn decr(args, result) {
-        let (key, by) = args.key_and_optional_int()?;
+        let ((key, by), kind) = args.with_kind(2, Args::key_and_optional_int)?;
         match by.checked_neg() {
-            Some(by) => count(result, key, by, None),
+            Some(by) => count_as(kind, result, key, by, None),
             None => refuse(result, key, if host().info().state == "disabled" { Refusal::Disabled } else { Refusal::Overflow }),
         }
     }
 
-    /// `ephpm_kv_incr_by(string $key, int $by): int|false`
+    /// `ephpm_kv_incr_by(string $key, int $by, ?string $kind = null): int|false`
     fn incr_by(args, result) {
-        let (key, by) = args.key_and_int()?;
-        count(result, key, by, None);
+        let ((key, by), kind) = args.with_kind(2, Args::key_and_int)?;
+        count_as(kind, result, key, by, None);
     }
 
     /// `ephpm_kv_incr_ttl(string $key, int $by, int|float $ttl, ?string $kind = null): int|false`
@@ -187,10 +187,14 @@ functions! {
         count_as(kind, result, key, by, Some(ttl_ms));
     }
 
-    /// `ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void`
+    /// `ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0, ?string $kind = null): void`
     fn incr_async(args, _result) {
-        let (key, by, ttl_ms) = args.key_optional_int_and_ttl()?;
-        if let Err(refusal) = host().incr_async(in_namespace(key), by, ttl_ms) {
+        let ((key, by, ttl_ms), kind) = args.with_kind(3, Args::key_optional_int_and_ttl)?;
+        let counted = match kind {
+            Some(kind) => host().incr_async_as(kind, in_namespace(key), by, ttl_ms),
+            None => host().incr_async(in_namespace(key), by, ttl_ms),
+        };
+        if let Err(refusal) = counted {
             warn(key, refusal);
         }
     }
@@ -256,10 +260,10 @@ functions! {
         decide(result, key, host().set_nx(kind, in_namespace(key), value, ttl_ms));
     }
 
-    /// `ephpm_kv_append(string $key, string $value): int|false`
+    /// `ephpm_kv_append(string $key, string $value, ?string $kind = null): int|false`
     fn append(args, result) {
-        let (key, value) = args.key_and_value()?;
-        match host().call(in_namespace(key), Op::Append { value: Bytes::copy_from_slice(value) }).into_int() {
+        let ((key, value), kind) = args.with_kind(2, Args::key_and_value)?;
+        match host().call(in_namespace(key), Op::Append { value: Bytes::copy_from_slice(value), kind }).into_int() {
             Ok(len) => result.set_long(len),
             Err(refusal) => refuse(result, key, refusal),
         }

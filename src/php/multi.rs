@@ -10,18 +10,18 @@ use ext_php_rs::ffi::{
 use ext_php_rs::types::Zval;
 use ext_php_rs::zend::ExecuteData;
 
-use super::args::{Parsed, Thrown, in_namespace, key_error};
+use super::args::{Args, Parsed, Thrown, in_namespace, key_error};
 use super::ffi::bytes_of;
 use super::text::{Shown, StackText};
 use super::{ffi, handler, host};
 
-/// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array`
+/// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string $kind = null): array`
 ///
 /// # Safety
 /// Only PHP calls it.
 pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) {
     handler::run(frame, result, |args, result| {
-        let (deltas, ttl_ms) = args.table_and_optional_ttl()?;
+        let ((deltas, ttl_ms), kind) = args.with_kind(2, Args::table_and_optional_ttl)?;
         // Validates all elements before the first increment.
         each(deltas, |item| item.check().map(|_| ()))?;
         let counts = new_table(deltas);
@@ -32,7 +32,11 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
             let delta = item.check()?;
             let mut value = Zval::new();
             let counted = item.with_name(|name| {
-                host().incr(in_namespace(name), delta, ttl_ms).map_err(|refusal| handler::warn(name, refusal))
+                let counted = match kind {
+                    Some(kind) => host().incr_as(kind, in_namespace(name), delta, ttl_ms),
+                    None => host().incr(in_namespace(name), delta, ttl_ms),
+                };
+                counted.map_err(|refusal| handler::warn(name, refusal))
             });
             match counted {
                 Ok(count) => value.set_long(count),

@@ -35,9 +35,9 @@ functions! {
         }
     }
 
-    /// `ephpm_kv_mset(array $values, int|float $ttl = 0): bool`
+    /// `ephpm_kv_mset(array $values, int|float $ttl = 0, ?string $kind = null): bool`
     fn mset(args, result) {
-        let given = args.by_spec(c"h|n")?;
+        let (given, kind) = args.with_kind(2, |args| args.by_spec(c"h|n"))?;
         let (ttl_ms, values) = (given.milliseconds(1)?, as_strings(given.table(0))?);
         each(given.table(0), |item| item.with_name(check_name))?;
         if texts(&values).any(|value| value.len() > ini::value_max()) {
@@ -48,7 +48,7 @@ functions! {
             keys.push(item.with_name(key_of));
             Ok(())
         })?;
-        let stored = host().set_all(keys.into_iter().zip(texts(&values)), ttl_ms);
+        let stored = host().set_all(kind, keys.into_iter().zip(texts(&values)), ttl_ms);
         result.set_bool(stored.is_ok());
         if let Err((at, refusal)) = stored {
             let mut indexes = 0..;
@@ -106,13 +106,13 @@ functions! {
         exists.err().into_iter().for_each(|refusal| warn(key, refusal));
     }
 
-    /// `ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0): bool`
+    /// `ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0, ?string $kind = null): bool`
     fn set_if_eq(args, result) {
-        let given = args.by_spec(c"SSS|n")?;
+        let (given, kind) = args.with_kind(4, |args| args.by_spec(c"SSS|n"))?;
         let (key, expected, value) = (given.key()?, given.value(1)?, given.value(2)?);
         let keeps = matches!(given.number(3), Some(Number::Int(-1) | Number::Float(-1.0)));
         let ttl_ms = if keeps { Some(KEEP_TTL) } else { given.milliseconds(3)? };
-        decide(result, key, host().cas(in_namespace(key), Some(expected), Some(value), ttl_ms));
+        decide(result, key, host().cas_as(kind, in_namespace(key), Some(expected), Some(value), ttl_ms));
     }
 
     /// `ephpm_kv_del_if_eq(string $key, string $expected): bool`

@@ -119,8 +119,10 @@ impl Extremes {
         let (ttl_ms, value, Limited { key, rule, hit }) = (self.option(Self::bounded), self.bytes(), self.limited());
         let op = match kind {
             0 => Op::SetNx { value, ttl_ms, kind: self.kind() },
-            1 if self.flag() => Op::IncrWithin { by: self.amount(), bounds: self.amount()..=self.amount(), ttl_ms },
-            1 => Op::Append { value },
+            1 if self.flag() => {
+                Op::IncrWithin { by: self.amount(), bounds: self.amount()..=self.amount(), ttl_ms, kind: None }
+            }
+            1 => Op::Append { value, kind: None },
             2 => Op::Cas { expected: self.option(Self::bytes), new: self.option(|_| value), ttl_ms, kind: self.kind() },
             3 => Op::Incr { deltas: self.list(Self::amount), ttl_ms, kind: self.kind() },
             4 => Op::Set { value, ttl_ms, kind: self.kind(), over: None },

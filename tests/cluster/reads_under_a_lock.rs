@@ -51,15 +51,41 @@ fn reads_are_local_after_a_lock_and_after_a_write_that_is_no_lock() {
         if host.metric("ephpm_kv_complete") == 1.0 { Ok(()) } else { Err("not yet".to_owned()) }
     });
     for (code, remote) in [
-        ("ephpm_kv_setnx('a', 'mine', 60); ephpm_kv_setnx('b', 'mine', 60); ephpm_kv_del('a');", 1.0),
+        ("ephpm_kv_setnx('a', 'mine', 60); ephpm_kv_setnx('b', 'mine', 60, 'lock'); ephpm_kv_del('a');", 1.0),
         ("ephpm_kv_cas('b', 'mine', null);", 0.0),
         ("ephpm_kv_set('c', 'theirs'); ephpm_kv_setnx('c', 'mine', 60);", 0.0),
         ("ephpm_kv_setnx('d', 'page', 60, 'cache'); ephpm_kv_setnx('e', '0', 60); ephpm_kv_cas('e', '0', '1');", 0.0),
-        ("ephpm_kv_setnx('f', 'mine', 0.05); usleep(100000);", 0.0),
+        ("ephpm_kv_setnx('f', 'mine', 0.05, 'lock'); usleep(100000);", 0.0),
+        ("foreach (range(1, 100) as $i) ephpm_kv_setnx(\"seen:$i\", 'yes', 60);", 0.0),
+        ("ephpm_kv_setnx('b', 'mine', 60, 'keep');", 0.0),
+        ("ephpm_kv_setnx('a', 'again', 60);", 1.0),
     ] {
         let before = host.metric(REMOTE_READS);
         host.run(&format!("{code} ephpm_kv_get('{key}');"));
         assert_eq!(host.metric(REMOTE_READS) - before, remote, "{code}");
+    }
+    cluster.quit();
+}
+
+#[test]
+fn the_next_holder_of_a_marker_catches_up_once_and_then_reads_its_copies() {
+    let mut cluster = cluster_with_late_copies();
+    let lock = cluster.keys_owned_by("host0", "lock", 1).remove(0);
+    let counters = cluster.keys_owned_by("host1", "counter", 50).join("','");
+    poll("every key is here", Duration::from_secs(10), || {
+        if cluster.hosts[2].metric("ephpm_kv_complete") == 1.0 { Ok(()) } else { Err("not yet".to_owned()) }
+    });
+    let under_lock = |function: &str| {
+        format!(
+            "ephpm_kv_setnx('{lock}', 'mine', 10) or print('taken'); \
+            echo array_sum(array_map('{function}', ['{counters}'])); ephpm_kv_del('{lock}');"
+        )
+    };
+    for round in 1..=10 {
+        let before = cluster.hosts[2].metric(REMOTE_READS);
+        assert_eq!(cluster.hosts[1].run(&under_lock("ephpm_kv_incr")), (50 * round).to_string());
+        assert_eq!(cluster.hosts[2].run(&under_lock("ephpm_kv_get")), (50 * round).to_string());
+        assert_eq!(cluster.hosts[2].metric(REMOTE_READS) - before, 3.0);
     }
     cluster.quit();
 }

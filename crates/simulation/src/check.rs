@@ -496,7 +496,7 @@ fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdi
     let mut words: BTreeMap<&str, u32> = BTreeMap::new();
     text.split_terminator(',').for_each(|word| *words.entry(word).or_default() += 1);
     for record in calls {
-        let Op::Append { value } = &record.op else { continue };
+        let Op::Append { value, .. } = &record.op else { continue };
         let word = String::from_utf8_lossy(value).trim_end_matches(',').to_owned();
         let times = words.get(word.as_str()).copied().unwrap_or(0);
         let acknowledged = matches!(record.ret, Ret::Value(_)) && !record.degraded;
@@ -515,7 +515,7 @@ fn no_means_no(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: 
     let Seen::Bytes(text) = value else { return };
     let last = text.split_inclusive(|byte| *byte == b',').next_back();
     let is_last = |record: &&&Record| match &record.op {
-        Op::SetNx { value, .. } | Op::Append { value } => Some(&value[..]) == last,
+        Op::SetNx { value, .. } | Op::Append { value, .. } => Some(&value[..]) == last,
         _ => false,
     };
     let is_refused = |record: &&&Record| matches!(record.ret, Ret::Refused(_));

@@ -388,7 +388,7 @@ impl Workload {
                 Op::SetNx { value, ttl_ms: None, kind: Some(kv_store::kind::Kind::Lock) }
             }
             Use::Text if self.records.iter().filter(|record| record.key == key).count() >= WORDS_MAX => return None,
-            Use::Text => Op::Append { value: Bytes::from(format!("{},", self.records.len())) },
+            Use::Text => Op::Append { value: Bytes::from(format!("{},", self.records.len())), kind: None },
             Use::Retired if self.retired[key].is_some() => return None,
             Use::Retired if now >= self.retire_at => {
                 let busy = |record: &Record| record.key == key && record.how == How::Open;

@@ -22,11 +22,15 @@ pub enum Kind {
     Tombstone,
     /// The tombstone of an eviction.
     Evicted,
+    /// A value that its script wants to stay. It is never evicted.
+    Keep,
+    /// A value of `setnx`. It stays until markers have all the memory that they may have.
+    Marker,
 }
 
 impl Kind {
     /// Every kind, in the order of its numbers. Snapshots and the protocol have these numbers.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Cache,
         Self::Integer,
         Self::Counter,
@@ -36,10 +40,26 @@ impl Kind {
         Self::Session,
         Self::Tombstone,
         Self::Evicted,
+        Self::Keep,
+        Self::Marker,
     ];
 
     /// The kinds that an operator sees. [`Self::Evicted`] counts as [`Self::Tombstone`].
-    pub const SHOWN: &[Self] = Self::ALL.split_at(8).0;
+    pub const SHOWN: &[Self] = &[
+        Self::Cache,
+        Self::Integer,
+        Self::Counter,
+        Self::Lock,
+        Self::Limit,
+        Self::NewSession,
+        Self::Session,
+        Self::Tombstone,
+        Self::Keep,
+        Self::Marker,
+    ];
+
+    /// The kinds that do not give way to others.
+    pub const LASTING: [Self; 4] = [Self::Counter, Self::Lock, Self::Keep, Self::Marker];
 
     /// The kind with this number.
     pub fn from_code(code: u8) -> Option<Self> {
@@ -50,6 +70,8 @@ impl Kind {
     pub fn asked_as(name: &[u8]) -> Option<Self> {
         match name {
             b"cache" => Some(Self::Cache),
+            b"keep" => Some(Self::Keep),
+            b"marker" => Some(Self::Marker),
             b"limit" => Some(Self::Limit),
             b"lock" => Some(Self::Lock),
             _ => None,
@@ -67,12 +89,19 @@ impl Kind {
             Self::NewSession => "new_sessions",
             Self::Session => "sessions",
             Self::Tombstone | Self::Evicted => "tombstones",
+            Self::Keep => "keep",
+            Self::Marker => "markers",
         }
     }
 
-    /// Whether entries of this kind are ever evicted.
+    /// Whether it is none of [`Self::LASTING`].
     pub fn is_evictable(self) -> bool {
-        !matches!(self, Self::Counter | Self::Lock)
+        !Self::LASTING.contains(&self)
+    }
+
+    /// Whether an increment makes a counter of such a key.
+    pub(crate) fn is_uncounted(self) -> bool {
+        matches!(self, Self::Integer | Self::Marker)
     }
 
     /// Whether this is the kind of a tombstone.
@@ -85,9 +114,19 @@ impl Kind {
         match self {
             Self::Counter => 100,
             Self::Cache | Self::Limit | Self::Session => 20,
-            Self::Lock | Self::NewSession | Self::Evicted => 10,
+            Self::Lock | Self::NewSession | Self::Evicted | Self::Keep | Self::Marker => 10,
             Self::Integer | Self::Tombstone => 5,
         }
+    }
+
+    /// Whether its reserve is a part of other kinds' reserves. That leaves counters 90% of the memory.
+    pub(crate) fn borrows_reserve(self) -> bool {
+        matches!(self, Self::Keep | Self::Marker)
+    }
+
+    /// Whether its reserve gives way when no other memory is left for another kind's reserve.
+    pub(crate) fn lends_reserve(self) -> bool {
+        matches!(self, Self::Cache | Self::NewSession | Self::Evicted)
     }
 
     /// Kinds that all want more memory divide it in the ratio of their weights.
@@ -97,7 +136,7 @@ impl Kind {
             Self::Tombstone => 1,
             Self::Cache | Self::NewSession => 2,
             Self::Limit => 4,
-            Self::Integer | Self::Counter | Self::Lock => 6,
+            Self::Integer | Self::Counter | Self::Lock | Self::Keep | Self::Marker => 6,
             Self::Session => 12,
         }
     }

@@ -75,6 +75,11 @@ impl Key<'_> {
         self.name.starts_with(DRAIN_PREFIX)
     }
 
+    /// Whether this is named like any record of a drain.
+    pub(crate) fn is_drain_record(&self) -> bool {
+        self.is_drain_batch() || self.name.starts_with(b"drained:")
+    }
+
     /// Whether this is the data of a PHP session.
     pub fn is_session(&self) -> bool {
         self.name.starts_with(SESSION_PREFIX) && self.name.ends_with(b"}") && !self.is_limit()

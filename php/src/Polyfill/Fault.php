@@ -28,7 +28,7 @@ final class Fault
             'holder' => $value !== null && ($value === '' || strlen($value) > 200 || preg_match(Locks::PLACE, $value))
                 ? 'must have 1 to 200 bytes, and must not end with " place:" and a number' : null,
             'policy' => isset(Rule::POLICIES[$value]) ? null : 'must be "fixed", "sliding", "gcra" or "allowance"',
-            'kind' => $value === null || isset(Kind::NAMED[$value]) ? null : 'must be "cache", "limit", "lock" or null',
+            'kind' => $value === null || isset(Kind::NAMED[$value]) ? null : 'must be "cache", "keep", "limit", "lock", "marker" or null',
             default => null,
         };
     }

@@ -35,16 +35,16 @@ final class Store
             throw new Refusal('the value is not an integer');
         }
         $sum = $value + $by;
-        $this->put($key, $sum, $expiry, $kind === Kind::Integers ? Kind::Counters : $kind, $incarnation);
+        $this->put($key, $sum, $expiry, $incarnation === null ? $kind : $kind->counted(), $incarnation);
         return $sum;
     }
 
     /** False: the result would be out of bounds. */
-    public function addWithin(string $key, int $by, int $min, int $max, int|float $ttl): int|false
+    public function addWithin(string $key, int $by, int $min, int $max, int|float $ttl, ?string $named): int|false
     {
         $value = $this->find($key)[0] ?? 0;
         $isOutside = is_int($value) && (is_float($value + $by) || $value + $by < $min || $value + $by > $max);
-        return $isOutside ? false : $this->add($key, $by, $ttl);
+        return $isOutside ? false : $this->add($key, $by, $ttl, $named);
     }
 
     /** @return array{int, int}|null the incarnation of a counter, which only increments keep, and its value */
@@ -97,20 +97,20 @@ final class Store
             return true;
         }
         $value = self::parse($new);
-        $default = Kind::ofChange($value, $this->find($key)[4] ?? null, $ttl > 0);
+        $default = Kind::ofChange($value, $this->find($key)[4] ?? null, $expected === null);
         $this->put($key, $value, $expiry, Kind::of($key, $named, $default));
         return true;
     }
 
-    public function append(string $key, string $more): int
+    public function append(string $key, string $more, ?string $named): int
     {
         [$value, $expiry, , , $kind] = $this->find($key) ?? ['', null, 4 => null];
         $value .= $more;
         if (strlen($value) > $this->valueMax) {
             throw new Refusal('the value is longer than ephpm_kv.value_max');
         }
-        $kind = $kind === Kind::Locks ? $kind : Kind::ofChange(self::parse($value), $kind, false);
-        $this->put($key, self::parse($value), $expiry, Kind::of($key, null, $kind));
+        $kind = Kind::ofChange(self::parse($value), $kind, false);
+        $this->put($key, self::parse($value), $expiry, Kind::of($key, $named, $kind));
         return strlen($value);
     }
 

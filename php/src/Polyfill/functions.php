@@ -39,25 +39,25 @@ function ephpm_kv_expire(string $key, int|float $ttl): bool
     return $call->run('expire', false, static fn(Store $keys) => $keys->expire($key, $ttl));
 }
 
-function ephpm_kv_decr(string $key, int $by = 1): int|false
+function ephpm_kv_decr(string $key, int $by = 1, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, -$by));
+    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, -$by, null, $kind));
 }
 
-function ephpm_kv_incr_by(string $key, int $by): int|false
+function ephpm_kv_incr_by(string $key, int $by, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by));
+    return $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, null, $kind));
 }
 
-function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0): void
+function ephpm_kv_incr_async(string $key, int $by = 1, int|float $ttl = 0, ?string $kind = null): void
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, $ttl));
+    $call->run('incr', false, static fn(Store $keys) => $keys->add($key, $by, $ttl, $kind));
 }
 
-function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array
+function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string $kind = null): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     foreach ($deltas as $key => $by) {
@@ -69,7 +69,7 @@ function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null): array
     }
     $counts = [];
     foreach ($deltas as $key => $by) {
-        $counts[$key] = $call->run('incr', false, static fn(Store $keys) => $keys->add((string)$key, $by, $ttl), (string)$key);
+        $counts[$key] = $call->run('incr', false, static fn(Store $keys) => $keys->add((string)$key, $by, $ttl, $kind), (string)$key);
     }
     return $counts;
 }
@@ -104,10 +104,10 @@ function ephpm_kv_setnx(string $key, string $value, int|float $ttl = 0, ?string 
     return $call->run('setnx', false, static fn(Store $keys) => $keys->replace($key, null, $value, $ttl, $kind));
 }
 
-function ephpm_kv_append(string $key, string $value): int|false
+function ephpm_kv_append(string $key, string $value, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('append', false, static fn(Store $keys) => $keys->append($key, $value));
+    return $call->run('append', false, static fn(Store $keys) => $keys->append($key, $value, $kind));
 }
 
 function ephpm_kv_cas(string $key, ?string $expected, ?string $new, int|float $ttl = 0, ?string $kind = null): bool
@@ -334,13 +334,13 @@ function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool
     return $call->decide('cas', static fn(Store $keys) => $keys->replace(Locks::keyOf($key, $token), $token, $token, $ttl, 'lock'));
 }
 
-function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0): int|false
+function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     if ($min > $max) {
         $call->fail('max', 'must be greater than or equal to argument #3 ($min)');
     }
-    return $call->decide('incr', static fn(Store $keys) => $keys->addWithin($key, $by, $min, $max, $ttl), ['counted', 'out_of_bounds']);
+    return $call->decide('incr', static fn(Store $keys) => $keys->addWithin($key, $by, $min, $max, $ttl, $kind), ['counted', 'out_of_bounds']);
 }
 
 function ephpm_kv_drain(string $prefix, int $committed): array|false
@@ -364,7 +364,7 @@ function ephpm_kv_mget(array $keys): array|false
     return Host::here()->enabled ? array_map(ephpm_kv_get(...), $names) : false;
 }
 
-function ephpm_kv_mset(array $values, int|float $ttl = 0): bool
+function ephpm_kv_mset(array $values, int|float $ttl = 0, ?string $kind = null): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     $values = $call->strings('values');
@@ -373,7 +373,7 @@ function ephpm_kv_mset(array $values, int|float $ttl = 0): bool
         $call->fail('values', 'must contain no value that is longer than ephpm_kv.value_max');
     }
     foreach ($values as $key => $value) {
-        if (!$call->run('set', false, static fn(Store $keys) => $keys->set((string)$key, $value, $ttl, null), (string)$key)) {
+        if (!$call->run('set', false, static fn(Store $keys) => $keys->set((string)$key, $value, $ttl, $kind), (string)$key)) {
             return false;
         }
     }
@@ -412,10 +412,10 @@ function ephpm_kv_type(string $key): string
     return ephpm_kv_exists($key) ? 'string' : 'none';
 }
 
-function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0): bool
+function ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0, ?string $kind = null): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), [...get_defined_vars(), 'ttl' => $ttl == -1 ? 0 : $ttl]);
-    return $call->run('cas', false, static fn(Store $keys) => $keys->replace($key, $expected, $value, $ttl, null));
+    return $call->run('cas', false, static fn(Store $keys) => $keys->replace($key, $expected, $value, $ttl, $kind));
 }
 
 function ephpm_kv_del_if_eq(string $key, string $expected): bool

@@ -1,6 +1,7 @@
-//! The locks that this thread holds. Meanwhile its reads go to the owners, so it sees what earlier holders wrote.
+//! The locks and markers that this thread holds. It must see what their earlier holders wrote.
 //!
-//! A write is at its owner when its call returns, and so before the lock is released. Only copies lag.
+//! A write is at its owner when its call returns, and so before the lock is released. Only copies lag. So under a
+//! lock, reads go to the owners. Under a marker they do so until the copies have caught up, unless it had no earlier holder.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,18 +14,57 @@ const HELD_MAX_MS: u64 = 60_000;
 /// Most locks that are told apart. With more, reads go to the owners until the oldest one has expired.
 const LOCKS_MAX: usize = 64;
 
+/// So many reads under a marker go to their owners. They cost about as much as catching up with all owners.
+const READS_BEFORE_CATCH_UP: u8 = 3;
+
+/// Where the holder of a key reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reads {
+    Copies,
+    /// At the owners, until the copies have caught up.
+    Behind,
+    Owners,
+}
+
+struct Hold {
+    /// `None`: all that did not fit.
+    key: Option<KeyBuf>,
+    /// In coarse monotonic milliseconds.
+    until_ms: u64,
+    reads: Reads,
+}
+
+impl Hold {
+    fn is_of(&self, key: Key<'_>) -> bool {
+        self.key.as_ref().is_some_and(|own| own.as_key() == key)
+    }
+}
+
 #[derive(Default)]
 struct Held {
-    /// Each with its expiry, in coarse monotonic milliseconds.
-    locks: Vec<(KeyBuf, u64)>,
-    /// The latest expiry of the locks that did not fit.
-    others_until_ms: u64,
+    holds: Vec<Hold>,
+    /// The reads at owners since the last marker was taken.
+    reads: u8,
+}
+
+impl Held {
+    /// Stops telling the oldest key apart from the others that did not fit.
+    fn merge_oldest(&mut self) {
+        let Some(at) = self.holds.iter().position(|hold| hold.key.is_some()) else { return };
+        let mut oldest = Hold { key: None, ..self.holds.remove(at) };
+        for other in self.holds.extract_if(.., |hold| hold.key.is_none() && hold.reads == oldest.reads) {
+            oldest.until_ms = oldest.until_ms.max(other.until_ms);
+        }
+        self.holds.push(oldest);
+    }
 }
 
 thread_local! {
     static HELD: RefCell<Held> = RefCell::default();
-    /// The latest expiry of all; 0: no lock. A read loads only this.
+    /// The latest expiry of all; 0: none.
     static UNTIL_MS: Cell<u64> = const { Cell::new(0) };
+    /// The same for those that do not read copies. Most reads load only this.
+    static AT_OWNERS_UNTIL_MS: Cell<u64> = const { Cell::new(0) };
 }
 
 fn change(change: impl FnOnce(&mut Held)) {
@@ -32,26 +72,55 @@ fn change(change: impl FnOnce(&mut Held)) {
     let _ = HELD.try_with(|held| {
         let mut held = held.borrow_mut();
         change(&mut held);
-        UNTIL_MS.set(held.locks.iter().map(|(_, until_ms)| *until_ms).fold(held.others_until_ms, u64::max));
+        UNTIL_MS.set(held.holds.iter().map(|hold| hold.until_ms).fold(0, u64::max));
+        let at_owners = held.holds.iter().filter(|hold| hold.reads != Reads::Copies);
+        AT_OWNERS_UNTIL_MS.set(at_owners.map(|hold| hold.until_ms).fold(0, u64::max));
     });
 }
 
-/// This thread has taken or renewed the lock `key`.
-pub(crate) fn take(key: Key<'_>, ttl_ms: Option<u64>, now_ms: u64) {
+/// This thread has taken or renewed `key`.
+pub(crate) fn take(key: Key<'_>, reads: Reads, ttl_ms: Option<u64>, now_ms: u64) {
     change(|held| {
-        held.locks.retain(|(other, until_ms)| other.as_key() != key && *until_ms > now_ms);
-        if held.locks.len() == LOCKS_MAX {
-            held.others_until_ms = held.others_until_ms.max(held.locks.remove(0).1);
+        held.holds.retain(|hold| !hold.is_of(key) && hold.until_ms > now_ms);
+        if held.holds.len() >= LOCKS_MAX {
+            held.merge_oldest();
         }
-        held.locks.push((KeyBuf::new(key), now_ms + ttl_ms.unwrap_or(HELD_MAX_MS).min(HELD_MAX_MS)));
+        let until_ms = now_ms + ttl_ms.unwrap_or(HELD_MAX_MS).min(HELD_MAX_MS);
+        held.holds.push(Hold { key: Some(KeyBuf::new(key)), until_ms, reads });
+        if reads == Reads::Behind {
+            held.reads = 0;
+        }
     });
+}
+
+/// Whether this thread's host may lack writes that the thread must see.
+#[inline]
+pub(crate) fn distrusts_copies(now_ms: impl FnOnce() -> u64) -> bool {
+    AT_OWNERS_UNTIL_MS.get() != 0 && now_ms() < AT_OWNERS_UNTIL_MS.get()
+}
+
+/// Counts a read that would go to an owner, and runs `catch_up` once if that pays. Returns whether it has succeeded.
+#[cold]
+pub(crate) fn has_caught_up(now_ms: u64, catch_up: impl FnOnce() -> bool) -> bool {
+    let mut is_due = false;
+    change(|held| {
+        if !held.holds.iter().any(|hold| hold.reads == Reads::Owners && hold.until_ms > now_ms) {
+            is_due = held.reads == READS_BEFORE_CATCH_UP;
+            held.reads = held.reads.saturating_add(1);
+        }
+    });
+    let has_caught_up = is_due && catch_up();
+    if has_caught_up {
+        change(|held| held.holds.iter_mut().for_each(|hold| hold.reads = Reads::Copies));
+    }
+    has_caught_up
 }
 
 /// This thread has deleted `key`, which may be one of its locks.
 #[inline]
 pub(crate) fn release(key: Key<'_>) {
     if UNTIL_MS.get() != 0 {
-        change(|held| held.locks.retain(|(other, _)| other.as_key() != key));
+        change(|held| held.holds.retain(|hold| !hold.is_of(key)));
     }
 }
 
@@ -62,7 +131,7 @@ pub(crate) fn forget() {
     }
 }
 
-/// Whether this thread holds a lock.
+/// Whether this thread holds a lock or a marker.
 #[inline]
 pub(crate) fn any(now_ms: impl FnOnce() -> u64) -> bool {
     UNTIL_MS.get() != 0 && now_ms() < UNTIL_MS.get()

@@ -2,12 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_node::caller::{Route, Why, role_of_hit, spend_allowance};
+use kv_node::caller::{Route, role_of_hit, spend_allowance};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
-use kv_store::reason::Reason;
 use kv_store::record::{Key, Limited};
 use kv_store::store::{Ask, Op, Outcome};
 
@@ -106,8 +105,8 @@ impl SegmentAccess {
     #[inline]
     fn flag_inexact(&self, rule: &Rule, decision: &Decision) -> bool {
         let is_inexact = self.store.has_evicted_limit_within(rule.window_ms) && decision.allowed;
-        if is_inexact && !thread_stats::set_degraded(true) {
-            thread_stats::record_why(&self.segment, Why { reason: Reason::MemoryFull, member: None });
+        if is_inexact {
+            self.flag_memory_full();
         }
         is_inexact
     }

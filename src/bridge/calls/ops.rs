@@ -25,6 +25,7 @@ use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
 
+use super::held_locks::Reads;
 use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::launcher::NodeLauncher;
@@ -38,7 +39,7 @@ impl Host {
     pub fn call(&self, key: Key<'_>, op: Op) -> Outcome {
         let outcome = self.access().and_then(|access| {
             if op.is_conditional() {
-                return Ok(access.conditional(key, op));
+                return Ok(access.conditional(key, op).0);
             }
             let inline = |store: &Store, role| match store.execute(key, &op, role) {
                 Outcome::Refused(refusal) => Err(refusal),
@@ -68,15 +69,24 @@ impl Host {
         self.access()?.incr(key, by, ttl_ms, true).map(drop)
     }
 
+    /// Like [`Self::incr_async`]. The buffer has no kinds, so the call that creates the counter waits for its owner.
+    pub fn incr_async_as(&self, kind: Kind, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        match self.access()?.store.ttl(key)? {
+            Ttl::NoKey => self.incr_as(kind, key, by, ttl_ms).map(drop),
+            Ttl::NoExpiry | Ttl::Ms(_) => self.incr_async(key, by, ttl_ms),
+        }
+    }
+
     /// Adds `by` if the result is within `bounds`, and returns that result. Without an owner: [`Refusal::NoOwner`].
     pub fn incr_within(
         &self,
+        kind: Option<Kind>,
         key: Key<'_>,
         by: i64,
         bounds: RangeInclusive<i64>,
         ttl_ms: Option<u64>,
     ) -> Result<Option<i64>, Refusal> {
-        let counted = match self.call(key, Op::IncrWithin { by, bounds, ttl_ms }) {
+        let counted = match self.call(key, Op::IncrWithin { by, bounds, ttl_ms, kind }) {
             Outcome::Done(_) => Ok(None),
             outcome => outcome.into_int().map(Some),
         };
@@ -141,10 +151,12 @@ impl Host {
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
     pub fn set_nx(&self, kind: Option<Kind>, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        let is_set = self.call(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind }).into_bool()?
-            || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?;
-        if is_set && Kind::takes_lock(kind, true, value) {
-            self.access()?.note_lock(key, ttl_ms);
+        let access = self.access()?;
+        let (outcome, is_first) =
+            access.conditional(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind });
+        let is_set = outcome.into_bool()? || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?;
+        if is_set {
+            access.note_hold(key, ttl_ms, || reads_after(kind, true, value, is_first));
         }
         Ok(is_set)
     }
@@ -170,13 +182,15 @@ impl Host {
         new: Option<&[u8]>,
         ttl_ms: Option<u64>,
     ) -> Result<bool, Refusal> {
-        let (expected, new) = (expected.map(Bytes::copy_from_slice), new.map(Bytes::copy_from_slice));
-        let takes_lock = new.as_ref().map(|new| Kind::takes_lock(kind, expected.is_none(), new));
-        let is_swapped = self.call(key, Op::Cas { expected, new, ttl_ms, kind }).into_bool()?;
-        match takes_lock.filter(|_| is_swapped) {
-            Some(true) => self.access()?.note_lock(key, ttl_ms),
-            None if is_swapped => held_locks::release(key),
-            Some(false) | None => {}
+        let access = self.access()?;
+        let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
+        let (outcome, is_first) =
+            access.conditional(key, Op::Cas { expected: copy(expected), new: copy(new), ttl_ms, kind });
+        let is_swapped = outcome.into_bool()?;
+        match new {
+            _ if !is_swapped => {}
+            Some(new) => access.note_hold(key, ttl_ms, || reads_after(kind, expected.is_none(), new, is_first)),
+            None => held_locks::release(key),
         }
         Ok(is_swapped)
     }
@@ -338,7 +352,7 @@ impl SegmentAccess {
             }
             return self.incr_on(route, None, key.namespace, key.name, by, ttl_ms);
         };
-        let value = match self.store.try_incr(key, by, role) {
+        let counted = match self.store.try_incr(key, by, role) {
             Some(counted) => self.counted(Ok(counted)),
             None => self.incr_locked(key, by, ttl_ms, role),
         };
@@ -351,12 +365,16 @@ impl SegmentAccess {
             }
         }
         self.record(Some(key), OpKind::Incr, holds_lease);
-        value
+        let (value, is_limit) = counted?;
+        if is_limit {
+            self.flag_counter_as_limit(None, key.namespace, ttl_ms);
+        }
+        Ok(value)
     }
 
     #[cold]
     #[inline(never)]
-    fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<i64, Refusal> {
+    fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<(i64, bool), Refusal> {
         self.counted(self.store.incr_locked(key, by, ttl_ms, role))
     }
 
@@ -375,21 +393,45 @@ impl SegmentAccess {
         let Route::Here(role, holds_lease) = route else {
             let reply = self.ask(key, Op::Incr { deltas: vec![by], ttl_ms, kind });
             remember(reply.state.as_ref().map(|state| state.incarnation).unwrap_or_default());
+            if reply.state.is_some_and(|state| state.kind == Some(Kind::Limit)) {
+                self.flag_counter_as_limit(kind, namespace, ttl_ms);
+            }
             return reply.outcome.into_int();
         };
         let done = self.store.incr_as(kind, key, by, ttl_ms, role);
         self.record(Some(key), OpKind::Incr, holds_lease && self.still_holds_lease(key, role));
-        self.counted(done)
+        let (value, is_limit) = self.counted(done)?;
+        if is_limit {
+            self.flag_counter_as_limit(kind, namespace, ttl_ms);
+        }
+        Ok(value)
     }
 
+    /// An increment has counted in a limit. Flags it if its script has asked for a counter, and full memory had none.
+    #[cold]
+    fn flag_counter_as_limit(&self, named: Option<Kind>, namespace: &[u8], ttl_ms: Option<u64>) {
+        let wants_counter = named.is_none() && ttl_ms.is_some() && !Key { namespace, name: &[] }.is_limit();
+        if wants_counter && !self.store.is_half_empty() {
+            self.flag_memory_full();
+        }
+    }
+
+    /// Makes the last call degraded, because an eviction may have taken a part of its count.
+    pub(super) fn flag_memory_full(&self) {
+        if !thread_stats::set_degraded(true) {
+            thread_stats::record_why(&self.segment, Why { reason: Reason::MemoryFull, member: None });
+        }
+    }
+
+    /// The new value, and whether it is that of a limit.
     #[inline(always)]
-    fn counted(&self, counted: Result<Counted, Refusal>) -> Result<i64, Refusal> {
-        let Counted { value, incarnation, created, .. } = counted?;
+    fn counted(&self, counted: Result<Counted, Refusal>) -> Result<(i64, bool), Refusal> {
+        let Counted { value, incarnation, created, is_limit, .. } = counted?;
         if created {
             self.sweep();
         }
         remember(incarnation);
-        Ok(value)
+        Ok((value, is_limit))
     }
 
     /// Whether this host holds the lease. Without a cluster it always does.
@@ -419,12 +461,22 @@ impl SegmentAccess {
         route_read(table, placement::slot(key.name), now)
     }
 
-    /// Notes a lock that this thread has taken. A session's lock guards only the session, which has its own rules.
-    /// The locks of limits guard no data.
-    fn note_lock(&self, key: Key<'_>, ttl_ms: Option<u64>) {
-        if self.clustered && !key.is_session_lock() && !key.is_limit() {
-            held_locks::take(key, ttl_ms, self.store.clock().now_ms());
+    /// Notes a lock or a marker that this thread has taken. A session's lock guards only the session, which has its own
+    /// rules. The locks of limits guard no data.
+    fn note_hold(&self, key: Key<'_>, ttl_ms: Option<u64>, reads: impl FnOnce() -> Option<Reads>) {
+        if self.clustered
+            && !key.is_session_lock()
+            && !key.is_limit()
+            && let Some(reads) = reads()
+        {
+            held_locks::take(key, reads, ttl_ms, self.store.clock().now_ms());
         }
+    }
+
+    /// Has all owners send their changes to this host; whether it now has them.
+    fn catch_up(&self) -> bool {
+        let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
+        matches!(self.socket.ask(&Request::CatchUp, deadline), Ok(Response::Done)) && self.segment.table().is_complete()
     }
 
     #[inline]
@@ -435,7 +487,11 @@ impl SegmentAccess {
     /// Whether a read must go to another host although this host has a copy.
     #[inline]
     pub(super) fn must_ask_owner(&self, key: Key<'_>, fresh: bool) -> bool {
-        self.clustered && (fresh || self.holds_lock()) && self.route(key) == Route::Node
+        let now_ms = || self.store.clock().now_ms();
+        self.clustered
+            && (fresh || held_locks::distrusts_copies(now_ms))
+            && self.route(key) == Route::Node
+            && (fresh || !held_locks::has_caught_up(now_ms(), || self.catch_up()))
     }
 
     /// Whether a node runs that can fetch a value from another host.
@@ -468,21 +524,26 @@ impl SegmentAccess {
         self.clustered && has_moved(self.segment.table(), placement::slot(key.name), role)
     }
 
-    /// In a cluster a quorum must confirm a conditional operation, even if this host owns the key.
-    fn conditional(&self, key: Key<'_>, op: Op) -> Outcome {
+    /// In a cluster a quorum must confirm a conditional operation, even if this host owns the key. Also returns whether
+    /// the key is now a [first marker](State::is_first_marker).
+    fn conditional(&self, key: Key<'_>, op: Op) -> (Outcome, bool) {
+        let ask = |op| {
+            let Reply { outcome, state, .. } = self.ask(key, op);
+            (outcome, state.is_some_and(|state| state.is_first_marker()))
+        };
         let call = match self.route(key) {
             Route::Here(role, holds_lease) if !self.clustered => {
                 self.record(Some(key), op.kind(), holds_lease);
-                return self.store.execute(key, &op, role);
+                return (self.store.execute(key, &op, role), false);
             }
             Route::Here(_, false) => Call { key: KeyBuf::new(key), op },
-            Route::Here(_, true) | Route::Node => return self.ask(key, op).outcome,
+            Route::Here(_, true) | Route::Node => return ask(op),
         };
         if route_call(self.segment.table(), &call, self.store.clock().now_ms()) == Route::Node {
-            return self.ask(key, call.op).outcome;
+            return ask(call.op);
         }
         self.record(Some(key), call.op.kind(), false);
-        Outcome::Refused(Refusal::NoOwner)
+        (Outcome::Refused(Refusal::NoOwner), false)
     }
 
     /// Runs a set, a delete or a new expiry. `asked` builds the result from the node's reply and from an earlier local
@@ -609,6 +670,17 @@ impl SegmentAccess {
                 estimate(&self.store, call)
             }
         }
+    }
+}
+
+/// Where a thread reads after its conditional write of `value`. `None`: the write has taken no lock and no marker.
+fn reads_after(named: Option<Kind>, claims: bool, value: &[u8], is_first: bool) -> Option<Reads> {
+    match named.unwrap_or_else(|| Kind::of_conditional(claims, value)) {
+        Kind::Lock => Some(Reads::Owners),
+        // A 0 begins a count, and its buffered increments must not wait.
+        Kind::Marker if value == b"0" => None,
+        Kind::Marker => Some(if is_first { Reads::Copies } else { Reads::Behind }),
+        _ => None,
     }
 }
 

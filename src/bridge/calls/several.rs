@@ -8,6 +8,7 @@ use kv_net::wire::message::{Call, DirectCalls, Reply};
 use kv_node::caller::direct_owner;
 use kv_node::direct;
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::record::{KeyBuf, State};
 use kv_store::store::Op;
@@ -44,13 +45,12 @@ impl Host {
     /// Stores the values. Error: the index of a refused one, and why. Any of the others may be stored then.
     pub fn set_all<'v>(
         &self,
+        kind: Option<Kind>,
         values: impl Iterator<Item = (KeyBuf, &'v [u8])>,
         ttl_ms: Option<u64>,
     ) -> Result<(), (usize, Refusal)> {
-        let set = |(key, value)| Call {
-            key,
-            op: Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind: None, over: None },
-        };
+        let set =
+            |(key, value)| Call { key, op: Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None } };
         let calls: Vec<(usize, Call)> = values.map(set).enumerate().collect();
         let (mut replies, mut any_degraded) =
             (self.access().map_err(|refusal| (0, refusal))?.ask_owners(&calls), false);

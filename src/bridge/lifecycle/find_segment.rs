@@ -59,7 +59,7 @@ pub(crate) fn find(
         false => host_address(config).into_iter().collect(),
     };
     let (segment, source) = match former(config, sapi, warn) {
-        Some(segment) if segment.size() == Segment::size_of(config.memory) && !segment.has_layout_7() => {
+        Some(segment) if segment.size() == Segment::size_of(config.memory) && !segment.is_outdated() => {
             (segment, SegmentSource::Former)
         }
         Some(segment) => resize(&segment, config, sapi, warn)?,

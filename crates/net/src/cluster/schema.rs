@@ -13,8 +13,12 @@ pub(super) const PHASE: &str = "phase";
 pub(super) const ROLE: &str = "role";
 /// The origin of the segment, in hexadecimal.
 pub(super) const ORIGIN: &str = "origin";
-/// The protocol version.
+/// The protocol version, but at most [`PROTOCOL_SHOWN_MAX`].
 pub(super) const PROTOCOL: &str = "protocol";
+/// Release 0.2.0 takes a member with a higher version for one that cannot speak its own.
+pub(super) const PROTOCOL_SHOWN_MAX: u16 = 2;
+/// The protocol version without that bound. Releases before 0.4.0 have none.
+pub(super) const SPEAKS: &str = "speaks";
 /// The node's start time in nanoseconds.
 pub(super) const GENERATION: &str = "generation";
 /// The voter id, in hexadecimal. Release 0.2.0 has none.
@@ -41,7 +45,7 @@ pub fn parse_peer<'a>(
             PHASE => phase = Phase::parse(value),
             ROLE => client = Some(value == CLIENT),
             ORIGIN => origin = u64::from_str_radix(value, 16).ok(),
-            PROTOCOL => protocol = value.parse().ok(),
+            PROTOCOL | SPEAKS => protocol = protocol.max(value.parse().ok()),
             VOTER_ID => voter_id = u64::from_str_radix(value, 16).ok()?,
             VOTE => vote = Some(value),
             VOTE_BY_NAME => by_name = Some(value),

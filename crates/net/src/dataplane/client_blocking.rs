@@ -28,7 +28,7 @@ use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
-use crate::wire::protocol_1::request_for;
+use crate::wire::older::request_for;
 use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
 
 /// No connection was made; nothing was sent.

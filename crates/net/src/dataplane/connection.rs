@@ -17,7 +17,7 @@ use super::age::{ClockSender, DelayEstimator, aged};
 use super::io::{Broken, Stream, poll_read, poll_write, write_all};
 use super::{Answer, Handler, Limits, Peer};
 use crate::wire::message::{Request, Response};
-use crate::wire::protocol_1::response_for;
+use crate::wire::older::response_for;
 use crate::wire::{WireError, decode_frame, decode_request, encode_response};
 
 /// Timeout of each step of closing: writing the last responses, and draining the peer's input.

@@ -25,7 +25,7 @@ use super::{Limits, Peer, random, stream_of_node};
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
-use crate::wire::protocol_1::request_for;
+use crate::wire::older::request_for;
 use crate::wire::{decode_frame, decode_response, encode_request};
 
 /// Timeout for connecting, and again for the handshake.

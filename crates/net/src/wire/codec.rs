@@ -75,6 +75,8 @@ mod kind {
     pub const INCR_WITHIN: u8 = 0x2f;
     pub const ANNOUNCE_PROVISIONAL: u8 = 0x30;
     pub const SET_OVER: u8 = 0x31;
+    pub const APPEND_AS: u8 = 0x32;
+    pub const CATCH_UP: u8 = 0x33;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -160,6 +162,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             put_key(out, key);
             out.put_u64_le(*term);
         }),
+        Request::CatchUp => encode_frame(kind::CATCH_UP, id, out, |_| ()),
         Request::Allowance => encode_frame(kind::ALLOWANCE, id, out, |_| ()),
         Request::Recall(close) => encode_frame(kind::RECALL, id, out, |out| {
             put_option(out, close.as_ref(), |out, (key, ms)| {
@@ -234,13 +237,14 @@ fn encode_call(id: u64, Call { key, op }: &Call, out: &mut BytesMut) {
             put_ttl_and_kind(out, *ttl_ms, *kind);
             put_blob(out, value);
         }),
-        Op::IncrWithin { by, bounds, ttl_ms } => encode_frame(kind::INCR_WITHIN, id, out, |out| {
+        Op::IncrWithin { by, bounds, ttl_ms, kind } => encode_frame(kind::INCR_WITHIN, id, out, |out| {
             put_key(out, key);
             [by, bounds.start(), bounds.end()].into_iter().for_each(|number| out.put_i64_le(*number));
-            put_ttl(out, *ttl_ms);
+            put_ttl_and_kind(out, *ttl_ms, *kind);
         }),
-        Op::Append { value } => encode_frame(kind::APPEND, id, out, |out| {
+        Op::Append { value, kind } => encode_frame(kind.map_or(kind::APPEND, |_| kind::APPEND_AS), id, out, |out| {
             put_key(out, key);
+            kind.inspect(|kind| out.put_u8(*kind as u8));
             put_blob(out, value);
         }),
         Op::Cas { expected, new, ttl_ms, kind } => encode_frame(kind::CAS, id, out, |out| {
@@ -301,10 +305,17 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
             let (ttl_ms, kind) = r.ttl_and_kind()?;
             Op::SetNx { value: r.blob()?, ttl_ms, kind }
         }),
-        kind::INCR_WITHIN => {
-            call(r.key()?, Op::IncrWithin { by: r.i64()?, bounds: r.i64()?..=r.i64()?, ttl_ms: r.option(Reader::ttl)? })
-        }
-        kind::APPEND => call(r.key()?, Op::Append { value: r.blob()? }),
+        kind::INCR_WITHIN => call(r.key()?, {
+            let by = r.i64()?;
+            let bounds = r.i64()?..=r.i64()?;
+            let (ttl_ms, kind) = r.ttl_and_kind()?;
+            Op::IncrWithin { by, bounds, ttl_ms, kind }
+        }),
+        kind::APPEND => call(r.key()?, Op::Append { value: r.blob()?, kind: None }),
+        kind::APPEND_AS => call(r.key()?, {
+            let kind = Kind::from_code(r.u8()?).ok_or_else(|| r.invalid("kind"))?;
+            Op::Append { value: r.blob()?, kind: Some(kind) }
+        }),
         kind::CAS => call(r.key()?, {
             let (ttl_ms, kind) = r.ttl_and_kind()?;
             Op::Cas { expected: r.option(Reader::blob)?, new: r.option(Reader::blob)?, ttl_ms, kind }
@@ -349,6 +360,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::DIRECT => Request::Direct(direct::calls(r)?),
         kind::WITNESS => Request::Witness(r.list(COPY_LEN_MIN, Reader::copy)?, r.term()?),
         kind::CONFIRM => Request::Confirm(r.key()?, r.term()?),
+        kind::CATCH_UP => Request::CatchUp,
         kind::ALLOWANCE => Request::Allowance,
         kind::RECALL => Request::Recall(r.option(|r| Ok((r.key()?, r.ttl()?)))?),
         kind::UNDO => undo(r)?,

@@ -13,7 +13,7 @@ use super::body::{Reader, put_option, put_text};
 use super::frame::{Frame, encode_frame};
 
 /// The protocol this release speaks.
-pub const PROTOCOL: u16 = 2;
+pub const PROTOCOL: u16 = 3;
 
 /// The first version with direct calls of every kind, and with allowances.
 pub const DIRECT_SINCE: u16 = 2;
@@ -22,7 +22,7 @@ pub const DIRECT_SINCE: u16 = 2;
 pub const PROVISIONAL_SINCE: u16 = 2;
 
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
-pub const PROTOCOL_OLDEST: u16 = PROTOCOL - 1;
+pub const PROTOCOL_OLDEST: u16 = 1;
 
 /// [`PROTOCOL`], unless a test overrides it to imitate another release.
 pub fn protocol() -> u16 {
@@ -33,13 +33,13 @@ pub fn protocol() -> u16 {
 
 /// The oldest version that this node speaks besides [`protocol`].
 fn protocol_oldest() -> u16 {
-    protocol() - (PROTOCOL - PROTOCOL_OLDEST)
+    if protocol() == PROTOCOL { PROTOCOL_OLDEST } else { protocol() - 1 }
 }
 
-/// Whether a node that announces protocol `theirs` and this one understand each other: each speaks its own and the one
-/// before.
+/// Whether a node that announces protocol `theirs` and this one understand each other: each speaks its own and at least
+/// the one before.
 pub fn is_compatible(theirs: u16) -> bool {
-    theirs.abs_diff(protocol()) <= PROTOCOL - PROTOCOL_OLDEST
+    (protocol_oldest()..=protocol() + 1).contains(&theirs)
 }
 
 /// Largest `len` of a handshake frame. It limits the memory that an unknown peer can make a node allocate.

@@ -319,6 +319,9 @@ pub enum Request {
     /// The receiver ends its allowance and reports its hits: of this key for so many milliseconds, or of all keys of the
     /// sender until a new grant. Answered with Voided if some hits have not reached the sender.
     Recall(Option<(KeyBuf, u64)>),
+    /// The receiver sends all its changes, and answers `Done` when the sender has them; otherwise `Voided`. The node of a
+    /// PHP process passes it on to all members. It needs protocol 3.
+    CatchUp,
 }
 
 /// The answer to a [`Request`].

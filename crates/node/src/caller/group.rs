@@ -41,7 +41,8 @@ pub fn part_of(reply: &Reply, index: usize) -> Reply {
         },
         other => other.clone(),
     };
-    // The incarnation is for the test build, which reports it.
-    let state = if cfg!(any(test, feature = "testing")) { reply.state.clone() } else { None };
+    // A caller flags a counter that was made as a limit. The test build reports each incarnation.
+    let state =
+        reply.state.as_ref().filter(|it| it.kind == Some(Kind::Limit) || cfg!(any(test, feature = "testing"))).cloned();
     Reply { outcome, state, degraded: reply.degraded }
 }

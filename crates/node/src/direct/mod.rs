@@ -100,7 +100,7 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
 fn mailed_len(call: &Call) -> usize {
     let values = match &call.op {
         Op::IncrWithin { .. } => 2 * size_of::<i64>(),
-        Op::SetNx { value, .. } | Op::Append { value } => value.len(),
+        Op::SetNx { value, .. } | Op::Append { value, .. } => value.len(),
         Op::Cas { expected, new, .. } => expected.iter().chain(new).map(Bytes::len).sum(),
         _ => 0,
     };

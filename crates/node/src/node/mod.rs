@@ -1,5 +1,6 @@
 //! The node: composition root of everything that runs in the background of a host. One per host segment.
 
+mod catch_up;
 mod diagnosis;
 mod ejection;
 mod failure;

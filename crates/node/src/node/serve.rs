@@ -13,6 +13,7 @@ use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::Node;
+use super::catch_up;
 use super::inspect;
 use super::isolation::was_connected;
 use super::missed_deletes::{self, Copies};
@@ -77,6 +78,7 @@ impl PeerHandler {
             Request::Witness(copies, term) => Answer::Now(node.replicator.serve_as_witness(peer, &copies, term)),
             Request::Recall(close) => to_the_end(node.router.clone().serve_recall(peer.clone(), close)),
             Request::Allowance => to_the_end(grant_allowance(node.clone(), peer.clone())),
+            Request::CatchUp => to_the_end(catch_up::answer(node.clone(), peer.node_id.clone())),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
                 let (node, node_id) = (node.clone(), peer.node_id.clone());
@@ -215,6 +217,7 @@ impl Handler for HostHandler {
             })),
             Request::Direct(direct) => Answer::Later(Box::pin(node.router.clone().read_after_timeout(direct))),
             Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
+            Request::CatchUp => Answer::Later(Box::pin(catch_up::ask(node, deadline))),
             Request::Reconcile(key) => Answer::Later(Box::pin(async move {
                 node.router.clone().reconcile(key, deadline).await;
                 Response::Done

@@ -207,7 +207,7 @@ impl Router {
             // If later calls have used the amount, it stays.
             let before = value.checked_sub(*by)?;
             let bounds = before.min(*bounds.start())..=before.max(*bounds.end());
-            let back = Op::IncrWithin { by: by.checked_neg()?, bounds, ttl_ms: None };
+            let back = Op::IncrWithin { by: by.checked_neg()?, bounds, ttl_ms: None, kind: None };
             let (outcome, _) = self.store.call(key, &back, self.role_of_undo(key), None).ok()?;
             return outcome.has_changed().then(|| lists.counted.insert(request, None, 0));
         }
@@ -223,7 +223,7 @@ impl Router {
             // Do not restore the previous holder, which is gone.
             Op::Cas { new, .. } if key.is_session_lock() => (new.clone(), None, None),
             Op::Cas { expected, new, .. } => (new.clone(), expected.clone().filter(|_| left_ms != Some(0)), left_ms),
-            Op::Append { value } => {
+            Op::Append { value, .. } => {
                 let state = self.store.state(key).ok()??;
                 let text = text_of(&state)?;
                 let existed = receipt.before != WriteId::default() && receipt.before.deleted_at == 0;
@@ -270,7 +270,7 @@ fn weight(call: &Call) -> usize {
 
 fn values(op: &mut Op) -> impl Iterator<Item = &mut Bytes> {
     let values = match op {
-        Op::SetNx { value, .. } | Op::Append { value } => [Some(value), None],
+        Op::SetNx { value, .. } | Op::Append { value, .. } => [Some(value), None],
         Op::Cas { expected, new, .. } => [expected.as_mut(), new.as_mut()],
         _ => [None, None],
     };

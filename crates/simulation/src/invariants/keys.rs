@@ -123,7 +123,7 @@ impl Keys {
         let mut keys = BTreeSet::new();
         for (at, was_alone) in self.open.extract_if(.., |(at, _)| !records[*at].is_open()) {
             let record = &records[at];
-            if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value }, Ret::Value(_)) =
+            if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value, .. }, Ret::Value(_)) =
                 (&record.op, record.ret)
             {
                 // The owner may have died between its reply and the return of the call.

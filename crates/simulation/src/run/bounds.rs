@@ -17,7 +17,7 @@ fn sale(seed: u64, injection: Injection) -> (Run, i64, i64) {
         if run.now >= run.plan.begin && run.is_awake(place) && run.random.chance(20) {
             let mut thread = Thread::new(place, 1, Random::new(0));
             thread.is_direct = run.random.chance(60);
-            let buy = Op::IncrWithin { by: 1, bounds: 0..=STOCK, ttl_ms: None };
+            let buy = Op::IncrWithin { by: 1, bounds: 0..=STOCK, ttl_ms: None, kind: None };
             thread.call(run.now, 0, buy, &mut run.hosts[place], &mut run.workload);
             run.threads.push(thread);
         }

@@ -66,7 +66,7 @@ impl Scene {
     }
 
     fn append(&mut self, word: &'static [u8]) {
-        self.call(0, Op::Append { value: Bytes::from_static(word) });
+        self.call(0, Op::Append { value: Bytes::from_static(word), kind: None });
     }
 
     /// Cuts the lines between the ranks that `is_cut` picks.
@@ -108,7 +108,7 @@ fn no_append_is_refused_when_its_slot_moves_before_a_slow_quorum_has_it() {
     scene.run.play(Fault::Leave(scene.order[0]));
     while !scene.run.holds(scene.order[1], scene.run.workload.keys[0].slot) {
         assert!(scene.run.now < 5_000, "no handover");
-        scene.call(1, Op::Append { value: Bytes::from_static(b",") });
+        scene.call(1, Op::Append { value: Bytes::from_static(b","), kind: None });
     }
     scene.run.pass(1_000);
     let refused: Vec<_> = scene.run.workload.records.iter().filter(|record| record.degraded).collect();
@@ -344,7 +344,7 @@ fn a_claimant_that_is_cut_off_at_its_takeover_outranks_no_later_write() {
         scene.run.play(Fault::KillHost(scene.order[0]));
         scene.cut_off_at_its_claim(1);
         scene.run.pass(4_000);
-        scene.call(2, Op::Append { value: "2,".into() });
+        scene.call(2, Op::Append { value: "2,".into(), kind: None });
         scene.run.heal();
         scene.run.pass(4_000);
         scene.assert_has(2, b"1,2,");
@@ -358,7 +358,7 @@ fn a_first_owner_that_is_cut_off_at_its_claim_outranks_no_later_write() {
         let mut scene = Scene::before_founding(Run::with(seed, Plan::of_five_hosts, Injection::Nothing, false));
         scene.cut_off_at_its_claim(0);
         scene.run.pass(5_000);
-        scene.call(1, Op::Append { value: "decided".into() });
+        scene.call(1, Op::Append { value: "decided".into(), kind: None });
         scene.run.heal();
         scene.run.pass(4_000);
         scene.assert_has(0, b"decided");
@@ -374,7 +374,7 @@ fn a_refused_change_that_stays_is_found() {
         // The caller's host gets no receipt, so it cannot undo the call itself. The checker reads the copy of n0.
         let caller = if scene.order[4] == 0 { 3 } else { 4 };
         scene.cut(|from, to| (from, to) == (0, caller));
-        scene.call(caller, Op::Append { value: "refused,".into() });
+        scene.call(caller, Op::Append { value: "refused,".into(), kind: None });
         scene.run.pass(1_000);
         let found = check::sums(&scene.run).violations;
         assert_eq!(found.iter().filter(|it| it.contains("but this was refused")).count(), violations, "{found:?}");

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use super::allowances::Allowances;
 use super::lineage::LineageCell;
+use super::tallies::Tallies;
 use super::witness::Witness;
 
 use super::position::ClusterPosition;
@@ -105,6 +106,8 @@ pub struct Annex {
     pub(super) has_rung_for_lock: AtomicU32,
     /// By index of the table: the highest protocol version of that member.
     pub protocols: [AtomicU16; MEMBERS_MAX],
+    /// Layout 8 leaves this and all later fields zero.
+    pub(crate) tallies: Tallies,
 }
 
 /// The kind of PHP process that has made a segment.

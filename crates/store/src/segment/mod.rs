@@ -18,6 +18,7 @@ pub mod published;
 pub mod refusals;
 pub mod samples;
 pub mod table;
+pub(crate) mod tallies;
 pub mod waits;
 pub mod witness;
 
@@ -45,10 +46,13 @@ pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
 
 /// Number of the layout; a process shares only a segment of its own layout. Raised with every change of a field's
 /// position or meaning.
-pub const LAYOUT: u32 = 8;
+pub const LAYOUT: u32 = 9;
 
 /// The layout of releases 0.1.0 and 0.2.0. It has today's header and annex, so a reload can move its entries.
 const LAYOUT_7: u64 = 7 | (size_of::<Header>() as u64) << 32;
+
+/// The layout of release 0.3.0. Its entries lie where they do today, so a store can export them.
+const LAYOUT_8: u64 = layout_word(8);
 
 /// A bit of the header's layout word. The mutexes of musl and glibc have one size, but different contents.
 const MUSL: u64 = 1 << 63;
@@ -149,9 +153,14 @@ impl Segment {
         Self::join_any(descriptors, &[layout()])
     }
 
-    /// Like [`Self::join`], but also maps a segment of layout 7. No store can be opened on that one.
+    /// Like [`Self::join`], but also maps a segment of an earlier release. No store can be opened on layout 7.
     pub fn inherit(descriptors: Descriptors) -> Result<Arc<Self>, SetupError> {
-        Self::join_any(descriptors, &[layout(), LAYOUT_7])
+        Self::join_any(descriptors, &[layout(), LAYOUT_8, LAYOUT_7])
+    }
+
+    /// Whether it has an earlier layout, so that its entries must move to a new segment.
+    pub fn is_outdated(&self) -> bool {
+        [LAYOUT_7, LAYOUT_8].contains(&self.header().layout)
     }
 
     /// Whether release 0.1.0 or 0.2.0 has made this segment.
@@ -415,7 +424,7 @@ impl Segment {
     }
 }
 
-/// The header's layout word: the number, and above it the size of the header and the C library.
+/// The layout word of this release.
 fn layout() -> u64 {
     let number = LAYOUT;
     // A second layout, for tests of upgrades. A reload keeps the environment, so the variable may name a file.
@@ -424,7 +433,12 @@ fn layout() -> u64 {
         .ok()
         .and_then(|text| std::fs::read_to_string(&text).unwrap_or(text).parse().ok())
         .unwrap_or(number);
-    u64::from(number) | (size_of::<Header>() as u64) << 32 | if cfg!(target_env = "musl") { MUSL } else { 0 }
+    layout_word(number)
+}
+
+/// The header's layout word: the number, and above it the size of the header and the C library.
+const fn layout_word(number: u32) -> u64 {
+    number as u64 | (size_of::<Header>() as u64) << 32 | if cfg!(target_env = "musl") { MUSL } else { 0 }
 }
 
 impl Drop for Segment {

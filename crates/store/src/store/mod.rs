@@ -26,6 +26,7 @@ pub use memory::item::is_end_marker;
 use memory::layout::Area;
 pub(crate) use memory::layout::SHARDS;
 pub use memory::room::Shortage;
+pub use memory::usage::MemoryReport;
 pub use ops::buffer::{Buffered, SentAs};
 pub use ops::denied::Ask;
 #[cfg(feature = "testing")]
@@ -81,6 +82,8 @@ pub struct Counted {
     pub incarnation: Incarnation,
     /// Whether this increment began the incarnation.
     pub created: bool,
+    /// Whether the counter has the kind of a limit.
+    pub is_limit: bool,
     /// Remaining milliseconds; `None`: no expiry.
     pub ttl_ms: Option<u64>,
 }

@@ -22,16 +22,16 @@ use crate::one_key::Dice;
 const SEGMENT: u64 = 2_112 << 10;
 
 const TERM: u64 = 1 << 32;
-const OWNER: WriteRole = WriteRole::Owner { term: TERM };
-const HOUR: Option<u64> = Some(3_600_000);
+pub const OWNER: WriteRole = WriteRole::Owner { term: TERM };
+pub const HOUR: Option<u64> = Some(3_600_000);
 
-struct Host {
-    store: Store,
+pub struct Host {
+    pub store: Store,
     hand: Arc<AtomicU64>,
     role: WriteRole,
 }
 
-fn key(name: &str) -> Key<'_> {
+pub fn key(name: &str) -> Key<'_> {
     Key { namespace: b"", name: name.as_bytes() }
 }
 
@@ -49,27 +49,27 @@ impl Host {
         Self { store: Store::open(segment, clock, options), hand, role: OWNER }
     }
 
-    fn alone() -> Self {
+    pub fn alone() -> Self {
         Self::with(1, SEGMENT, None)
     }
 
-    fn owner() -> Self {
+    pub fn owner() -> Self {
         Self::with(1, SEGMENT, Some(|_| true))
     }
 
-    fn total(&self) -> u64 {
+    pub fn total(&self) -> u64 {
         self.store.stats().bytes_total
     }
 
-    fn usage(&self, kind: Kind) -> KindUsage {
-        self.store.usage_by_kind()[kind as usize]
+    pub fn usage(&self, kind: Kind) -> KindUsage {
+        self.store.usage_of(kind)
     }
 
-    fn percent(&self, kind: Kind) -> u64 {
+    pub fn percent(&self, kind: Kind) -> u64 {
         100 * self.usage(kind).bytes / self.total()
     }
 
-    fn has(&self, name: &str) -> bool {
+    pub fn has(&self, name: &str) -> bool {
         self.store.ttl(key(name)) != Ok(Ttl::NoKey)
     }
 
@@ -80,20 +80,21 @@ impl Host {
     }
 
     /// Takes the changes, as the node does.
-    fn drain(&self) -> Vec<KeyState> {
+    pub fn drain(&self) -> Vec<KeyState> {
         let mut out = Drained::default();
         while self.store.drain(1_000, &mut out) > 0 {}
         out.copies.into_iter().map(|drain| drain.copy).collect()
     }
 
     /// Writes one key of `kind`, as its users do. It lasts an hour.
-    fn write(&self, kind: Kind, name: &str) -> Result<(), Refusal> {
+    pub fn write(&self, kind: Kind, name: &str) -> Result<(), Refusal> {
         let (store, role, session) = (&self.store, self.role, format!("session:{{{name}}}"));
         match kind {
             Kind::Cache => store.set(key(name), &[b'c'; 700], HOUR, role),
             Kind::Integer => store.set(key(name), b"7", HOUR, role),
-            Kind::Counter => store.incr(key(name), 1, HOUR, role).map(drop),
-            Kind::Lock => store.set_nx(key(name), b"a job", HOUR, role).map(|is_taken| assert!(is_taken)),
+            Kind::Counter => store.incr_as(Some(kind), key(name), 1, HOUR, role).map(drop),
+            Kind::Lock | Kind::Keep => store.set_as(Some(kind), key(name), b"a job", HOUR, role),
+            Kind::Marker => store.set_nx(key(name), b"a job", HOUR, role).map(|is_taken| assert!(is_taken)),
             Kind::Limit => self.hit(name, Policy::Fixed).map(|is_allowed| assert!(is_allowed)),
             Kind::NewSession => store.set(key(&session), &[b's'; 300], HOUR, role),
             Kind::Session => self.write(Kind::NewSession, name).and(store.expire(key(&session), HOUR, role).map(drop)),
@@ -102,7 +103,7 @@ impl Host {
     }
 
     /// Writes keys of `kind` that would take at least twice the memory. Returns how many were refused.
-    fn flood(&self, kind: Kind) -> usize {
+    pub fn flood(&self, kind: Kind) -> usize {
         let write = |number: u64| {
             self.hand.fetch_add(u64::from(number.is_multiple_of(10)), Ordering::Relaxed);
             if number.is_multiple_of(50) {
@@ -114,9 +115,13 @@ impl Host {
         (0..self.total() / size).map(write).filter(Result::is_err).count()
     }
 
-    fn pass_an_hour(&self) {
-        self.hand.fetch_add(3_600_001, Ordering::Relaxed);
+    pub fn pass(&self, ms: u64) {
+        self.hand.fetch_add(ms, Ordering::Relaxed);
         (0..2).for_each(|_| while !self.store.sweep(10_000).round_ended {});
+    }
+
+    fn pass_an_hour(&self) {
+        self.pass(3_600_001);
     }
 }
 
@@ -150,7 +155,11 @@ fn a_flood_of_any_kind_leaves_every_other_kind_its_keys_and_room_for_more() {
             };
             write_some("before");
             let refused = host.flood(*flood);
-            assert_eq!(refused == 0, flood.is_evictable(), "{refused} writes of {flood:?} were refused");
+            assert_eq!(
+                refused == 0,
+                flood.is_evictable() || *flood == Kind::Marker,
+                "{refused} writes of {flood:?} were refused"
+            );
             write_some("after");
             // A session in use begins as a new one, and a tombstone as a cached value.
             let is_flooded = |kind: &Kind| {
@@ -272,7 +281,7 @@ fn a_host_without_owners_goes_on_caching_and_keeps_room_for_the_rest() {
     owner.store.set(key("price"), &[b'1'; 5_000], None, OWNER).unwrap();
     owner.drain().iter().for_each(|copy| assert_eq!(host.store.apply_copy(copy, true), Applied::Stored));
     host.role = WriteRole::Degraded;
-    host.store.set(key("price"), &[b'2'; 5_000], None, host.role).unwrap();
+    host.store.set(key("price"), &[b'2'; 5_000], HOUR, host.role).unwrap();
     assert_eq!((host.flood(Kind::Cache), host.flood(Kind::NewSession)), (0, 0));
     (0..500).for_each(|number| host.write(Kind::Counter, &format!("count {number}")).unwrap());
     // The new price was evicted. The old one must not outlive it.
@@ -334,6 +343,8 @@ fn a_named_kind_stays_over_increments_copies_and_snapshots() {
         ("integer", [set("4", None), set("5", None)]),
         ("counter", [set("5", None), incr(None)]),
         ("lock", [set("mine", Some(Kind::Lock)), Op::Expire { ttl_ms: HOUR }]),
+        ("keep", [set("5", Some(Kind::Keep)), incr(None)]),
+        ("marker", [set("pending", Some(Kind::Marker)), set("paid", None)]),
         ("limit", [incr(Some(Kind::Limit)), incr(None)]),
         ("session:{new}", [set("", None), set("data", None)]),
         ("session:{used}", [set("data", None), Op::Expire { ttl_ms: HOUR }]),
@@ -344,7 +355,7 @@ fn a_named_kind_stays_over_increments_copies_and_snapshots() {
         }
     }
     for host in [&owner, &copy, &restarted(&owner)] {
-        assert_eq!(host.store.usage_by_kind().map(|usage| usage.entries), [1, 1, 1, 1, 1, 1, 1, 0]);
+        assert_eq!(host.store.usage_by_kind().map(|usage| usage.entries), [1, 1, 1, 1, 1, 1, 1, 0, 1, 1]);
     }
 }
 
@@ -458,15 +469,17 @@ fn tombstones_of_short_lived_keys_go_first() {
 #[test]
 fn a_delete_reaches_the_copies_of_a_key_whose_eviction_was_never_sent() {
     let (owner, other) = (Host::owner(), Host::with(2, 2 << 20, Some(|_| false)));
-    owner.store.set(key("price"), b"7", None, OWNER).unwrap();
+    owner.store.set(key("price 70000"), b"7", HOUR, OWNER).unwrap();
     owner.drain().iter().for_each(|copy| _ = other.store.apply_copy(copy, true));
-    (0..60_000).for_each(|number| owner.write(Kind::Integer, &number.to_string()).unwrap());
-    assert_eq!(owner.store.state(key("price")).unwrap(), None);
-    assert_eq!(owner.store.del(key("price"), OWNER), Ok(false));
-    let tombstone =
-        KeyState { key: KeyBuf::new(key("price")), state: owner.store.state(key("price")).unwrap().unwrap() };
+    (0..60_000).for_each(|number| owner.write(Kind::Integer, &format!("price {number}")).unwrap());
+    assert_eq!(owner.store.state(key("price 70000")).unwrap(), None);
+    assert_eq!(owner.store.del(key("price 70000"), OWNER), Ok(false));
+    let tombstone = KeyState {
+        key: KeyBuf::new(key("price 70000")),
+        state: owner.store.state(key("price 70000")).unwrap().unwrap(),
+    };
     other.store.apply_copy(&tombstone, true);
-    assert!(!other.has("price"));
+    assert!(!other.has("price 70000"));
 }
 
 #[test]
@@ -499,11 +512,11 @@ fn the_operator_gets_one_report_a_minute_and_none_for_a_cache() {
     host.flood(Kind::Cache);
     assert_eq!(host.store.memory_report(), None);
     let refused = host.flood(Kind::Lock) as u64;
-    assert_eq!(host.store.memory_report().unwrap()[Kind::Lock as usize].refusals, refused);
+    assert_eq!(host.store.memory_report().unwrap().of(Kind::Lock).refusals, refused);
     assert_eq!(host.write(Kind::Lock, "one more, with a longer name"), Err(Refusal::MemoryFull));
     assert_eq!(host.store.memory_report(), None);
     host.hand.fetch_add(60_000, Ordering::Relaxed);
-    assert_eq!(host.store.memory_report().unwrap()[Kind::Lock as usize].refusals, 1);
+    assert_eq!(host.store.memory_report().unwrap().of(Kind::Lock).refusals, 1);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod busy;
 mod compaction;
 mod expiry;
 mod figures;
+mod floods;
 mod full_memory;
 mod model;
 mod one_key;

@@ -12,7 +12,8 @@ use tokio::sync::{Notify, watch};
 use super::{GossipConfig, PublishedState};
 use crate::cluster::gossip_peer::{GossipPeer, GossipState, Phase};
 use crate::cluster::schema::{
-    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTE, VOTE_BY_NAME, VOTER_ID, parse_peer,
+    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, PROTOCOL_SHOWN_MAX, ROLE, SPEAKS, VOTE, VOTE_BY_NAME,
+    VOTER_ID, parse_peer,
 };
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
@@ -78,7 +79,8 @@ impl GossipTask {
             (VOTER_ID.to_owned(), format!("{:x}", cfg.voter_id)),
             (ROLE.to_owned(), role.to_owned()),
             (ORIGIN.to_owned(), format!("{:x}", cfg.origin)),
-            (PROTOCOL.to_owned(), cfg.protocol.to_string()),
+            (SPEAKS.to_owned(), cfg.protocol.to_string()),
+            (PROTOCOL.to_owned(), cfg.protocol.min(PROTOCOL_SHOWN_MAX).to_string()),
             (GENERATION.to_owned(), cfg.generation.to_string()),
             (VOTE.to_owned(), published.vote.to_string()),
             (VOTE_BY_NAME.to_owned(), published.vote.by_name()),

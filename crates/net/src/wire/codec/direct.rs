@@ -36,6 +36,7 @@ fn call(r: &mut Reader) -> Result<Call, WireError> {
             | kind::SET_NX
             | kind::CAS
             | kind::APPEND
+            | kind::APPEND_AS
             | kind::INCR_WITHIN
     );
     match is_direct.then(|| decode_request(frame)) {

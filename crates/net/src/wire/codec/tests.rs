@@ -10,12 +10,12 @@ use proptest::prelude::*;
 
 use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
-use super::super::protocol_1::{request_for, response_for};
+use super::super::older::{request_for, response_for};
 use super::*;
 use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::SET_OVER;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::CATCH_UP;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -113,11 +113,12 @@ fn arb_op() -> impl Strategy<Value = Op> {
         (arb_bytes(60), arb_ttl_and_kind(), proptest::option::of(arb_incarnation()))
             .prop_map(|(value, (ttl_ms, kind), over)| Op::Set { value, ttl_ms, kind, over }),
         (arb_bytes(60), arb_ttl_and_kind()).prop_map(|(value, (ttl_ms, kind))| Op::SetNx { value, ttl_ms, kind }),
-        arb_bytes(60).prop_map(|value| Op::Append { value }),
-        (any::<[i64; 3]>(), proptest::option::of(arb_number())).prop_map(|([by, min, max], ttl_ms)| Op::IncrWithin {
+        (arb_bytes(60), option::of(arb_kind())).prop_map(|(value, kind)| Op::Append { value, kind }),
+        (any::<[i64; 3]>(), arb_ttl_and_kind()).prop_map(|([by, min, max], (ttl_ms, kind))| Op::IncrWithin {
             by,
             bounds: min..=max,
-            ttl_ms
+            ttl_ms,
+            kind
         }),
         (option::of(arb_bytes(60)), option::of(arb_bytes(60)), arb_ttl_and_kind())
             .prop_map(|(expected, new, (ttl_ms, kind))| Op::Cas { expected, new, ttl_ms, kind }),
@@ -191,7 +192,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
             Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms, kind })
         }),
         (any::<(u64, u64)>(), arb_key(), any::<Vec<u8>>()).prop_map(|((stream, id), key, value)| {
-            Request::Undo(RequestId { stream, id }, Call { key, op: Op::Append { value: value.into() } })
+            Request::Undo(RequestId { stream, id }, Call { key, op: Op::Append { value: value.into(), kind: None } })
         }),
         (arb_key(), any::<Vec<u8>>()).prop_map(|(key, value)| Request::LockWanted(key, value.into())),
         any::<(u64, u64)>().prop_map(|(stream, id)| Request::Abandon(RequestId { stream, id })),
@@ -201,6 +202,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         arb_direct_calls().prop_map(Request::Direct),
         (arb_key(), arb_number()).prop_map(|(key, term)| Request::Confirm(key, term)),
         Just(Request::Allowance),
+        Just(Request::CatchUp),
         proptest::option::of((arb_key(), arb_number())).prop_map(Request::Recall),
     ]
 }
@@ -317,7 +319,16 @@ proptest! {
         let shown = format!("{:?} {:?}", request_for(1, &request), response_for(1, &response));
         prop_assert!(!shown.contains("kind: Some") && !shown.contains("shortage: Some"), "{}", shown);
         prop_assert!(!shown.contains("forgotten_delete") || shown.contains("forgotten_delete: 0 "), "{}", shown);
-        prop_assert_eq!((&*request_for(2, &request), &*response_for(2, &response)), (&request, &response));
+    }
+
+    #[test]
+    fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
+        let has_news = |shown: &str| ["Keep", "Marker", "CatchUp"].iter().any(|word| shown.contains(word));
+        let sent = format!("{request:?} {response:?}");
+        let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
+        prop_assert!(!has_news(&shown), "{}", shown);
+        prop_assert!(shown == sent || has_news(&sent) || sent.contains("Append") || sent.contains("IncrWithin"));
+        prop_assert_eq!((&*request_for(3, &request), &*response_for(3, &response)), (&request, &response));
     }
 
     #[test]

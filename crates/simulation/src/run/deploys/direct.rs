@@ -113,7 +113,7 @@ fn a_long_conditional_call_without_a_reply_is_undone() {
     let long = "x".repeat(9_000);
     let (old, new) = (Bytes::from("old"), Bytes::from(format!("old{long}")));
     let swap = Op::Cas { expected: Some(old), new: Some(new), ttl_ms: None, kind: None };
-    for op in [swap, Op::Append { value: long.clone().into() }] {
+    for op in [swap, Op::Append { value: long.clone().into(), kind: None }] {
         let (mut deploy, [owner, other, caller]) = Deploy::connected(1);
         deploy.begin(caller, set("old"));
         deploy.run.pass(100);

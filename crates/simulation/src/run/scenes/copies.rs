@@ -112,7 +112,7 @@ fn a_lock_that_does_not_fit_during_a_handover_is_not_granted_again() {
 fn a_refused_change_leaves_a_long_value_its_kind() {
     const LIST: &[u8] = &[b'w'; 300];
     let remove = Op::Cas { expected: Some(LIST.into()), new: None, ttl_ms: None, kind: None };
-    for op in [Op::Append { value: "refused,".into() }, remove] {
+    for op in [Op::Append { value: "refused,".into(), kind: None }, remove] {
         let mut scene = Scene::new(1);
         scene.run.workload.keys[0].usage = Use::Value;
         let term = scene.store(0).segment().table().term(scene.run.workload.keys[0].slot);

@@ -186,7 +186,11 @@ fn rank(item: &mut Item, local: &Item, state: &State) {
         (Kind::NewSession, _) if is_used_again => kind_after_use(local),
         _ if !is_same => item.kind,
         // One of the hosts has incremented the integer.
-        (Kind::Integer, None) | (Kind::Counter, Some(Kind::Integer)) => Kind::Counter,
+        (kind, None) | (Kind::Counter, Some(kind)) if kind.is_uncounted() && item.form == Form::Counter => {
+            Kind::Counter
+        }
+        // Release 0.3.0 has these as locks.
+        (kind @ (Kind::Keep | Kind::Marker), Some(Kind::Lock)) => kind,
         (kind, None) | (_, Some(kind)) => kind,
     };
     item.uses = local.uses.max(u8::from(item.kind == Kind::Limit));
@@ -653,7 +657,7 @@ impl Locked<'_> {
                 item
             }
         };
-        let kind = if item.kind == Kind::Integer { Kind::Counter } else { item.kind };
+        let kind = self.kind_after_count(found, item.kind);
         let item = Item { kind, flags: item.flags | Meta::DIRTY, ..item };
         let reference = self.save(key, hash, found, &item, Content::Shares, None)?;
         self.area.segment().metrics().shares_merged.fetch_add(1, Ordering::Relaxed);

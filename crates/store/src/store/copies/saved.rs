@@ -211,7 +211,7 @@ impl Store {
             let locked = self.inner.lock(cursor / per_shard)?;
             // Without a cluster no other host has a sequence to compare with, and a small one saves space.
             let sequence = if self.is_shared() { self.inner.hlc() } else { 1 };
-            let is_empty = locked.shard.usage.iter().all(|[entries, _]| entries.load(Ordering::Relaxed) == 0);
+            let is_empty = locked.shard.entries() == 0;
             let (mut bucket, mut work, mut key) = (if is_empty { end } else { cursor }, 0, Vec::new());
             while bucket < end && work < WORK_PER_LOCK {
                 for at in locked.entries_of(bucket) {

@@ -28,7 +28,7 @@ impl Meta {
     pub const PENDING: u64 = 1 << 5;
     /// The value is this segment's share of the incarnation, even if it is 0.
     pub const OWN: u64 = 1 << 6;
-    /// The kind is [`Kind::Integer`]. An increment changes the kind, so it must take the lock.
+    /// An increment [changes the kind](Kind::is_uncounted), so it must take the lock.
     pub const UNCOUNTED: u64 = 1 << 7;
     /// The unit of the uses, which rank entries for eviction.
     pub const USE: u64 = 1 << 8;
@@ -39,7 +39,7 @@ impl Meta {
     const TAG_SHIFT: u32 = 15;
 
     pub fn new(flags: u64, kind: Kind, uses: u8, hash: u64, revision: u32) -> Self {
-        let uncounted = if kind == Kind::Integer { Self::UNCOUNTED } else { 0 };
+        let uncounted = if kind.is_uncounted() { Self::UNCOUNTED } else { 0 };
         let identity = u64::from(revision) << 32 | Self::tag_of(hash) << Self::TAG_SHIFT;
         Self(identity | (kind as u64) << Self::KIND_SHIFT | flags | uncounted).with_uses(uses)
     }
@@ -76,6 +76,11 @@ impl Meta {
 
     pub fn kind(self) -> Kind {
         Kind::from_code((self.0 >> Self::KIND_SHIFT) as u8 & 0xf).unwrap_or(Kind::Cache)
+    }
+
+    #[inline(always)]
+    pub fn is_of(self, kind: Kind) -> bool {
+        self.0 >> Self::KIND_SHIFT & 0xf == kind as u64
     }
 
     pub fn uses(self) -> u8 {

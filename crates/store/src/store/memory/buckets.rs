@@ -4,9 +4,9 @@
 //! that exists throughout, once.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
-use super::layout::{Area, KINDS};
+use super::layout::Area;
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
@@ -15,8 +15,8 @@ use crate::store::{Store, StoreCore};
 
 /// A *group* has so many consecutive buckets, all of one shard. It is the step of a walk.
 pub(crate) const GROUP: usize = 64;
-/// The number of bucket sets: one for each kind, and the four of [`Buckets`].
-pub(crate) const SETS: usize = KINDS + 4;
+/// The number of bucket sets: nine for kinds, and the four others of [`Buckets`].
+pub(crate) const SETS: usize = 13;
 
 /// The buckets that may have a certain sort of entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,20 @@ pub(crate) enum Buckets {
     Dirty,
     Pending,
     Placeholders,
-    Of(Kind),
+    /// See [`Buckets::of`].
+    Kind(u8),
+}
+
+impl Buckets {
+    /// The buckets that may have an entry of `kind`.
+    pub fn of(kind: Kind) -> Self {
+        match kind {
+            // A search for these begins only when they fill much of the memory, so they need no set.
+            Kind::Counter | Kind::Keep => Self::Used,
+            Kind::Marker => Self::Kind(Kind::Counter as u8),
+            _ => Self::Kind(kind as u8),
+        }
+    }
 }
 
 /// A bit for each bucket, and above these a bit for each group. A bit may be set needlessly.
@@ -114,11 +127,11 @@ impl Area {
     #[inline]
     pub fn buckets(&self, buckets: Buckets) -> BucketSet<'_> {
         self.bucket_set(match buckets {
-            Buckets::Of(kind) => kind as usize,
-            Buckets::Used => KINDS,
-            Buckets::Dirty => KINDS + 1,
-            Buckets::Pending => KINDS + 2,
-            Buckets::Placeholders => KINDS + 3,
+            Buckets::Kind(index) => index.into(),
+            Buckets::Used => 9,
+            Buckets::Dirty => 10,
+            Buckets::Pending => 11,
+            Buckets::Placeholders => 12,
         })
     }
 
@@ -196,8 +209,7 @@ impl StoreCore {
 impl<'s> Locked<'s> {
     /// An upper bound on the entries of this shard.
     fn entries_max(&self) -> usize {
-        let entries = self.shard.usage.iter().map(|[entries, _]| entries.load(Relaxed)).fold(0, u64::saturating_add);
-        (entries as usize).min(self.area.blocks_max())
+        (self.shard.entries() as usize).min(self.area.blocks_max())
     }
 
     /// The entries of a bucket of this shard.
@@ -244,8 +256,9 @@ impl<'s> Locked<'s> {
 
     /// Takes `bucket` out of the sets that it no longer belongs to, after an entry of `kind` has left or changed.
     pub fn tidy_bucket(&self, bucket: usize, kind: Kind) {
-        if !self.entries_of(bucket).any(|entry| self.area.checked_entry(entry).meta().kind() == kind) {
-            self.area.buckets(Buckets::Of(kind)).remove(bucket);
+        let is_of_kind = |entry: u32| self.area.checked_entry(entry).meta().kind() == kind;
+        if Buckets::of(kind) != Buckets::Used && !self.entries_of(bucket).any(is_of_kind) {
+            self.area.buckets(Buckets::of(kind)).remove(bucket);
         }
         if self.area.first_of(bucket) == 0 {
             self.area.buckets(Buckets::Used).remove(bucket);

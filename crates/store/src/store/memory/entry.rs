@@ -262,7 +262,7 @@ impl Locked<'_> {
         let was_pending = old_meta.is_some_and(|meta| meta.has(Meta::PENDING));
         let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
         if old_kind != Some(kind) {
-            [Buckets::Used, Buckets::Of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
+            [Buckets::Used, Buckets::of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
         }
         if matches!(item.form, Form::Placeholder(_)) {
             area.buckets(Buckets::Placeholders).insert(bucket);
@@ -309,19 +309,24 @@ impl Locked<'_> {
         let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
         let size = entry_granules(shape) * GRANULE + bytes.len();
-        let is_new = old.is_none_or(|old| ![kind, Kind::Integer].contains(&old.meta().kind()));
-        // Only the records of drains are counters with bytes.
-        let is_record = kind == Kind::Counter && !bytes.is_empty();
+        let same = at.filter(|at| self.area.checked_entry(*at).meta().kind() == kind);
+        let is_record = kind == Kind::Counter && !bytes.is_empty() && key.is_drain_record();
         let is_batch = is_record && key.is_drain_batch();
-        let may_grow = || if is_batch { self.inner.batches_may_grow(size) } else { self.inner.may_grow(kind, size) };
-        let has_cap = self.room == Room::Own && is_new && !kind.is_evictable();
-        if has_cap && !may_grow() {
-            return Err(Fail::Need(Need { kind, bytes: size, size, is_capped: true }));
-        }
-        // A drain must go on when counters may evict nothing more, so it makes room as a cached value does.
-        let evicts_as = if is_batch || is_record && !is_new { Kind::Cache } else { kind };
+        let growth = match same {
+            _ if self.room != Room::Own || kind.is_evictable() => 0,
+            None => size,
+            Some(_) if is_record => 0,
+            Some(at) => size.saturating_sub(self.size_of(at)),
+        };
         let inner = self.inner;
-        let is_capped = || has_cap && !is_batch && !inner.may_grow_by_eviction(kind, size);
+        let may_grow = || if is_batch { inner.batches_may_grow(growth) } else { inner.may_grow(kind, growth) };
+        if growth != 0 && !may_grow() && !inner.replaces_markers(kind, growth) {
+            return Err(Fail::Need(Need { kind, bytes: growth, size, is_capped: true }));
+        }
+        self.has_grown_markers |= growth != 0 && kind == Kind::Marker;
+        // A drain must go on when counters may evict nothing more, so it makes room as a cached value does.
+        let evicts_as = if is_batch || is_record && same.is_some() { Kind::Cache } else { kind };
+        let is_capped = || growth != 0 && !is_batch && !inner.may_grow_by_eviction(kind, growth);
         let need = |bytes| Fail::Need(Need { kind: evicts_as, bytes, size, is_capped: is_capped() });
         let (reference, shape) = match at {
             Some(reference) => (reference, shape),
@@ -366,7 +371,7 @@ impl Locked<'_> {
     fn finish_with_usage(&mut self, bucket: usize, [from, to]: [Option<(Kind, usize)>; 2]) {
         let changes = || [(from, -1), (to, 1)].into_iter().filter_map(|(usage, sign)| Some((usage?, sign)));
         for ((kind, size), sign) in changes() {
-            for (cell, amount) in self.shard.usage[kind as usize].iter().zip([1, size as i64]) {
+            for (cell, amount) in self.shard.usage(kind).iter().zip([1, size as i64]) {
                 self.put(cell, self.get(cell).wrapping_add_signed(sign * amount));
             }
         }
@@ -374,7 +379,7 @@ impl Locked<'_> {
         let [from_kind, to_kind] = [from, to].map(|usage| usage.map(|(kind, _)| kind));
         if from != to {
             for ((kind, size), sign) in changes() {
-                self.area.global().bytes[kind as usize].fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
+                self.area.tallies().of(kind).bytes.fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
             }
         }
         if let Some(kind) = from_kind.filter(|_| from_kind != to_kind) {
@@ -438,6 +443,7 @@ impl Locked<'_> {
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
         let bucket = area.bucket_of(hash);
+        self.inner.note_end(entry, hash);
         if area.first_of(bucket) == reference {
             self.put_first_entry(bucket, entry.next());
         } else {

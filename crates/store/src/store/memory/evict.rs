@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
+use super::census::Spared;
 use super::layout::{Meta, STAMP, Shape};
 use super::shard::Locked;
 use crate::kind::Kind;
@@ -17,9 +18,13 @@ use crate::store::{Fail, StoreCore, WriteRole};
 
 /// A sample ends with so many entries that were not used again.
 const UNUSED_ENOUGH: usize = 4;
+/// Markers go by their age alone, which needs a larger sample.
+const MARKERS_ENOUGH: usize = 24;
 /// It also ends when the hand has passed so many entries of the kind. Of a cache the best of a few is good enough.
 const SAMPLE_MAX: usize = 192;
 const CACHE_SAMPLE_MAX: usize = 48;
+/// The hand passes at most so many spared entries besides.
+const SPARED_MAX: usize = 4_096;
 /// A cached value loses one use in every so many rounds of the hand.
 const ROUNDS_PER_USE: u64 = 8;
 /// The count of a limit stands for at most so many uses. Those above are for clients that have reached their limit.
@@ -28,6 +33,8 @@ const COUNT_USES_MAX: u32 = 5;
 /// The entries that an eviction may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
+    /// Only those that have expired.
+    Expired,
     /// Keys that this host owns, and tombstones that it has sent. Then all hosts still have the same keys.
     Own,
     /// Also the copies of other owners' keys, and tombstones of evictions that are not sent yet.
@@ -61,7 +68,11 @@ struct Candidate {
 
 #[derive(Default)]
 struct Sample {
+    spared: Option<Spared>,
     best: Option<Candidate>,
+    /// How many entries were spared, and the first of them.
+    skipped: usize,
+    last_resort: Option<Candidate>,
     passed: usize,
     unused: usize,
     /// How many entries were within the reach, and how many beyond it.
@@ -70,10 +81,12 @@ struct Sample {
 }
 
 impl Sample {
-    fn is_complete(&self, is_cache: bool) -> bool {
+    fn is_complete(&self, kind: Kind) -> bool {
+        let is_cache = matches!(kind, Kind::Cache | Kind::Integer);
         let has_harmless = self.best.is_some_and(|best| best.rank.1 < 2);
-        self.unused >= UNUSED_ENOUGH
-            || self.passed >= if is_cache && has_harmless { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
+        self.unused >= if kind == Kind::Marker { MARKERS_ENOUGH } else { UNUSED_ENOUGH }
+            || self.skipped >= SPARED_MAX
+            || self.passed - self.skipped >= if is_cache && has_harmless { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
     }
 
     /// Whether one of so many `owners` should leave the eviction to the others. An owner that went on with less than half
@@ -89,6 +102,9 @@ impl Locked<'_> {
     fn eviction(&self, reference: u32, reach: Reach, key: &mut Vec<u8>) -> Option<Eviction> {
         let entry = self.area.checked_entry(reference);
         let (meta, kind) = (entry.meta(), entry.meta().kind());
+        if reach == Reach::Expired {
+            return None;
+        }
         if meta.has(Meta::PENDING) || entry.shape().has(Shape::DIVERGED) {
             // These wait for an owner. But a long fault must not let them take all memory.
             let has_base = entry.words[STAMP].load(Relaxed) != 0;
@@ -102,7 +118,7 @@ impl Locked<'_> {
         if kind.is_tombstone() {
             return (!meta.has(Meta::DIRTY) || kind == Kind::Evicted && reach == Reach::Any).then_some(Eviction::Free);
         }
-        if !kind.is_evictable() || self.is_session_part(reference, key) {
+        if !kind.is_evictable() && kind != Kind::Marker || self.is_session_part(reference, key) {
             return None;
         }
         if !self.inner.options.clustered {
@@ -115,7 +131,8 @@ impl Locked<'_> {
         let own_term = self.own_term(key).filter(|term| entry.words[STAMP + 1].load(Relaxed) <= *term);
         match (own_term, table.ownership(placement::slot(name)).0) {
             (Some(term), _) => Some(Eviction::Delete(term)),
-            _ if reach == Reach::Own => None,
+            // The copy of a marker may be part of the quorum of a lock.
+            _ if reach == Reach::Own || kind == Kind::Marker => None,
             (_, Owner::Frozen) => None,
             (_, Owner::Nobody) => Some(Eviction::Free),
             _ if meta.has_bytes() && kind != Kind::Limit => Some(Eviction::DropBytes),
@@ -126,6 +143,10 @@ impl Locked<'_> {
     /// Whether the entry is the lock or the user of a session. Without its user, a session would escape a logout.
     fn is_session_part(&self, reference: u32, key: &mut Vec<u8>) -> bool {
         self.area.checked_entry(reference).meta().kind() == Kind::Session && !self.key_of(reference, key).0.is_session()
+    }
+
+    fn is_spared(&self, spared: Spared, reference: u32, key: &mut Vec<u8>) -> bool {
+        spared.has(self.area.checked_entry(reference).shape().expires_at() != 0, || self.key_of(reference, key).0)
     }
 
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
@@ -189,9 +210,17 @@ impl Locked<'_> {
             // A key that was made without an owner has no stamp. Its incarnation has a time, unless it is a session.
             let stamp = Some(entry.words[STAMP].load(Relaxed)).filter(|stamp| *stamp != 0);
             let rank = (self.uses_of(reference), harm, stamp.unwrap_or(entry.incarnation().stamp));
-            sample.unused += usize::from(rank.0 == 0 && harm == 0);
-            if sample.best.is_none_or(|best| rank < best.rank) {
-                sample.best = Some(Candidate { rank, bucket, reference, meta });
+            let candidate = Candidate { rank, bucket, reference, meta };
+            let is_unused = rank.0 == 0 && harm == 0;
+            let is_best = sample.best.is_none_or(|best| rank < best.rank);
+            if (is_unused || is_best) && sample.spared.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+                sample.skipped += 1;
+                sample.last_resort.get_or_insert(candidate);
+                continue;
+            }
+            sample.unused += usize::from(is_unused);
+            if is_best {
+                sample.best = Some(candidate);
             }
             if ages && rank.0 != 0 {
                 self.change_pair(reference, |value, meta| Some((value, meta.with_uses(meta.uses().saturating_sub(1)))));
@@ -218,6 +247,7 @@ impl Locked<'_> {
         // Each is noted first, in case this process is killed.
         match meta.kind() {
             Kind::Limit => global.limit_evicted_ms.store(now_ms, Relaxed),
+            Kind::Marker => self.area.tallies().marker_flood_ms.store(now_ms, Relaxed),
             Kind::Tombstone => _ = global.forgotten_delete.fetch_max(stamp, Relaxed),
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
@@ -255,13 +285,15 @@ impl StoreCore {
     /// Evicts one entry of `kind`, or frees one of any kind that has expired. Returns the bytes that this has freed,
     /// which is 0 if the entry has become a tombstone of the same size. The caller holds no lock.
     pub(crate) fn evict_one(&self, kind: Kind, reach: Reach) -> Option<usize> {
-        let (area, mut sample) = (&self.area, Sample::default());
-        let (buckets, hand, count) =
-            (area.buckets(Buckets::Of(kind)), &area.global().hands[kind as usize], area.bucket_count() as u64);
+        let spared = if reach == Reach::Expired { None } else { self.spared(kind) };
+        let (area, mut sample) = (&self.area, Sample { spared, ..Sample::default() });
+        let tally = area.tallies().of(kind);
+        let hand = if reach == Reach::Expired { &tally.search_hand } else { &tally.hand };
+        let (buckets, count) = (area.buckets(Buckets::of(kind)), area.bucket_count() as u64);
         let is_cache = matches!(kind, Kind::Cache | Kind::Integer);
         let start = hand.load(Relaxed) & (u64::MAX >> 1);
         let (mut at, mut held) = (start, None::<Locked<'_>>);
-        while !sample.is_complete(is_cache) {
+        while !sample.is_complete(kind) {
             let bucket = buckets.next((at % count) as usize).or_else(|| buckets.next(0))?;
             at += (bucket as u64).wrapping_sub(at) % count + 1;
             if at - start > count {
@@ -283,6 +315,10 @@ impl StoreCore {
             }
         }
         hand.store(at, Relaxed);
+        if sample.best.is_none() && sample.skipped != 0 {
+            self.outdate_census(kind);
+            sample.best = sample.last_resort.filter(|_| reach == Reach::Any && kind.is_evictable());
+        }
         let owners = self.owners();
         let best =
             sample.best.filter(|_| reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(owners))?;

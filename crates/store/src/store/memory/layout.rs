@@ -23,6 +23,7 @@ use crate::segment::Segment;
 use crate::segment::listed_locks::{ListedLocks, LockCell};
 use crate::segment::long_mail::{LongLetter, LongMail};
 use crate::segment::mutex::RobustMutex;
+use crate::segment::tallies::Tallies;
 use crate::store::ops::denied::DeniedCell as Denied;
 
 /// Shards that hold keys.
@@ -43,6 +44,8 @@ pub(crate) const SIZE_CLASSES: usize = 128;
 /// The unit of references and of the sizes of blocks, in bytes.
 pub(crate) const GRANULE: usize = 16;
 pub(crate) const KINDS: usize = Kind::ALL.len();
+/// The kinds of layout 8.
+const KINDS_8: usize = 9;
 
 /// Bytes before an entry's key. Its words are: value, [`Meta`], links, the incarnation's stamp and origin, stamp, term
 /// and [`Shape`].
@@ -73,12 +76,30 @@ pub(crate) struct Shard {
     pub pinned: AtomicU64,
     /// Chains that no entry links to, by [`super::chain::Part`]: under construction, or being freed.
     pub unlinked: [AtomicU64; 3],
-    /// By kind: the number of entries, and their bytes with those of their chains.
-    pub usage: [[AtomicU64; 2]; KINDS],
+    usage: [[AtomicU64; 2]; KINDS_8],
     /// By heap: a chain of blocks that are to be freed when a paused process has released the heap.
     pub deferred: [AtomicU64; HEAPS],
     /// {offset with tag bits, word}
     pub journal: [[AtomicU64; 2]; JOURNAL_LEN],
+    /// Layout 8 has padding here.
+    later_usage: [[AtomicU64; 2]; KINDS - KINDS_8],
+}
+
+// A reload opens a segment of layout 8 with these types.
+const _: () = assert!(size_of::<Shard>() == 2_944 && size_of::<Global>() == 9_856);
+
+impl Shard {
+    /// The number of entries of `kind`, and their bytes with those of their chains.
+    #[inline]
+    pub fn usage(&self, kind: Kind) -> &[AtomicU64; 2] {
+        self.usage.get(kind as usize).unwrap_or_else(|| &self.later_usage[kind as usize - KINDS_8])
+    }
+
+    /// The number of all entries.
+    #[inline]
+    pub fn entries(&self) -> u64 {
+        Kind::ALL.map(|kind| self.usage(kind)[0].load(Ordering::Relaxed)).into_iter().fold(0, u64::saturating_add)
+    }
 }
 
 /// The lock of words that the transactions of all shards write.
@@ -110,22 +131,17 @@ pub(crate) struct Global {
     pub ids_lock: SharedLock,
     /// The number of PENDING entries. A killed process may leave it off by one until the next rescan.
     pub pending: AtomicU64,
-    /// By kind: the sum of the shards' bytes. A killed process may leave it wrong until a sweep has gone round.
-    pub bytes: [AtomicU64; KINDS],
+    /// Layout 8 has its counts by kind here.
+    _unused: [AtomicU64; 6 * KINDS_8],
     /// The bytes that this host's writes have taken since a replication pass has begun or was asked for.
     pub unsent_bytes: AtomicU64,
-    /// By kind: how many buckets eviction has passed.
-    pub hands: [AtomicU64; KINDS],
-    /// By kind: evictions and refusals, in all and at the last report.
-    pub troubles: [[AtomicU64; 2]; KINDS],
-    pub reported: [[AtomicU64; 2]; KINDS],
     /// 1 if there is something to report.
     pub has_news: AtomicU64,
     /// When a limit was last evicted, in coarse monotonic milliseconds; 0: never.
     pub limit_evicted_ms: AtomicU64,
     /// The same for the last tombstone of an eviction that was freed before it was sent.
     pub unsent_eviction_ms: AtomicU64,
-    /// The same for the last search for expired counters and locks that found none.
+    /// The same for the last search for expired entries of lasting kinds that found none.
     pub searched_in_vain_ms: AtomicU64,
     /// The stamp of the latest delete whose tombstone was evicted.
     pub forgotten_delete: AtomicU64,
@@ -390,6 +406,11 @@ impl Area {
     #[inline]
     pub fn global(&self) -> &Global {
         self.at(0)
+    }
+
+    #[inline]
+    pub fn tallies(&self) -> &Tallies {
+        &self.segment.annex().tallies
     }
 
     #[inline]

@@ -2,12 +2,15 @@
 
 pub(super) mod bitfields;
 pub(super) mod buckets;
+mod census;
 pub(super) mod chain;
 pub(super) mod entry;
 pub(super) mod evict;
 pub(super) mod heap;
 pub(super) mod item;
 pub(super) mod layout;
+mod prefix;
+mod quota;
 pub(super) mod room;
 pub(super) mod shard;
 pub(super) mod sweep;

@@ -1,4 +1,4 @@
-//! Decides which kind of entry gives way when memory is full, and how much. `evict` chooses the entries.
+//! Makes room for a write. `quota` says what each kind may lose, and `evict` chooses the entries.
 //! See `docs/design/memory.md`.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,8 +12,8 @@ use crate::store::{Store, StoreCore};
 /// One part in this many of the memory is *slack*. Scraps are not used while less than that is free. A cluster keeps it
 /// free for copies.
 const SLACK_PARTS: u64 = 20;
-/// The batches of drains may exceed the share of counters by one part in this many of the memory.
-const BATCH_PARTS: u64 = 100;
+/// One marker replaces at most one part in this many of all markers.
+const MARKER_PARTS: u64 = 4;
 /// One call evicts at most so many entries, and one more for each [`BYTES_PER_VICTIM`] that it needs.
 const VICTIMS_MIN: usize = 8;
 const BYTES_PER_VICTIM: usize = 32;
@@ -52,71 +52,19 @@ pub struct Shortage {
 }
 
 impl StoreCore {
-    fn bytes_of(&self, kind: Kind) -> u64 {
-        // A killed process may leave the sum below zero.
-        (self.area.global().bytes[kind as usize].load(Relaxed) as i64).clamp(0, self.area.capacity() as i64) as u64
-    }
-
-    fn reserve_of(&self, kind: Kind) -> u64 {
-        self.area.capacity() / 1_000 * kind.reserve_per_mille()
+    pub(super) fn slack(&self) -> u64 {
+        self.area.capacity() / SLACK_PARTS
     }
 
     /// How many bytes of the slack are in use.
     pub(crate) fn slack_used(&self) -> usize {
-        (self.area.capacity() / SLACK_PARTS).saturating_sub(self.area.free_bytes()) as usize
-    }
-
-    /// Whether a kind that is never evicted may take `bytes` more. It must leave the reserves of all other kinds.
-    pub(crate) fn may_grow(&self, kind: Kind, bytes: usize) -> bool {
-        self.claims_fit(kind, bytes, self.area.capacity())
-    }
-
-    /// Like [`Self::may_grow`], when no free block fits. The free memory is then in scraps, which hold no reserve.
-    pub(crate) fn may_grow_by_eviction(&self, kind: Kind, bytes: usize) -> bool {
-        self.claims_fit(kind, bytes, self.area.capacity().saturating_sub(self.area.free_bytes()))
-    }
-
-    /// Like [`Self::may_grow`], for the batch of a drain. It counts as a counter, and must fit when those are refused.
-    pub(crate) fn batches_may_grow(&self, bytes: usize) -> bool {
-        self.claims_fit(Kind::Counter, bytes, self.area.capacity() + self.area.capacity() / BATCH_PARTS)
-    }
-
-    fn claims_fit(&self, kind: Kind, bytes: usize, capacity: u64) -> bool {
-        let claim = |other: Kind| match other {
-            _ if other == kind => self.bytes_of(kind) + bytes as u64,
-            _ if other.is_evictable() => self.reserve_of(other),
-            _ => self.reserve_of(other).max(self.bytes_of(other)),
-        };
-        claim(kind) <= self.reserve_of(kind) || Kind::ALL.map(claim).iter().sum::<u64>() <= capacity
-    }
-
-    /// The bytes that a kind has for each unit of its weight.
-    fn load_of(&self, kind: Kind) -> u64 {
-        self.bytes_of(kind).checked_div(kind.weight()).unwrap_or(u64::MAX)
-    }
-
-    /// The bytes of `kind` that `write` may evict.
-    fn evictable_bytes(&self, kind: Kind, write: Option<Need>) -> u64 {
-        let session_load = self.load_of(Kind::Session);
-        let kept = match write.map(|need| (need.kind, need.size as u64)) {
-            _ if !kind.is_evictable() => return 0,
-            Some((writer, _)) if writer == kind => 0,
-            // Counters and locks never give back what they take. So beyond their weight they take nothing from sessions
-            // in use, and nothing that its kind would win back from those. The eighth more is for the size of a victim.
-            Some((writer, _)) if !writer.is_evictable() && self.load_of(writer) > session_load => {
-                self.reserve_of(kind).max((session_load + session_load / 8 + 1) * kind.weight())
-            }
-            // One large value takes no more from a kind than many small ones would.
-            Some((writer, size)) => self.reserve_of(kind).max(size / writer.weight().max(1) * kind.weight()),
-            None => self.reserve_of(kind),
-        };
-        self.bytes_of(kind).saturating_sub(kept)
+        self.slack().saturating_sub(self.area.free_bytes()) as usize
     }
 
     /// The kind that gives way to `write`, among those that `is_left` accepts.
     fn giving_way(&self, write: Option<Need>, is_left: impl Fn(Kind) -> bool) -> Option<Kind> {
         let able = Kind::ALL.into_iter().filter(|kind| is_left(*kind) && self.evictable_bytes(*kind, write) != 0);
-        able.max_by_key(|kind| self.load_of(*kind))
+        able.max_by_key(|kind| (self.bytes_of(*kind) > self.reserve_of(*kind), self.load_of(*kind)))
     }
 
     /// Evicts entries until about `bytes` are freed. `next` names the kind of each; it gets the kinds that had no entry
@@ -140,7 +88,12 @@ impl StoreCore {
 
     /// Frees about `bytes` for a write that has found no room. Returns whether a retry makes sense. The caller holds no
     /// lock.
-    pub(crate) fn make_room(&self, need: Need, bytes: usize) -> bool {
+    pub(crate) fn make_room(&self, need: Need, bytes: usize, room: Room) -> bool {
+        let replaces_markers = || room == Room::Own && self.replaces_markers(need.kind, need.size);
+        self.make_room_by_weight(need, bytes) || replaces_markers() && self.evict_markers(bytes, Reach::Any, || true)
+    }
+
+    fn make_room_by_weight(&self, need: Need, bytes: usize) -> bool {
         let write = Some(need);
         let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, write)).sum();
         if need.is_capped || need.bytes as u64 > evictable {
@@ -154,12 +107,31 @@ impl StoreCore {
         self.evict(bytes, Reach::Any, next).is_some()
     }
 
-    /// Frees about `bytes` of expired counters and locks, and returns whether it found any. After a search in vain it
-    /// makes none until the coarse clock moves, so that a flood of refused writes stays cheap.
+    /// Whether older markers give way to a write of `bytes` that would be refused otherwise.
+    pub(crate) fn replaces_markers(&self, kind: Kind, bytes: usize) -> bool {
+        kind == Kind::Marker && bytes as u64 <= self.bytes_of(kind) / MARKER_PARTS
+    }
+
+    /// Evicts what markers have too much after a write of `bytes`. The caller holds no lock. Copies can take markers far
+    /// past their bound, so a write that had to win all of that back first would be refused.
+    pub(crate) fn trim_markers(&self, bytes: usize) {
+        let is_over = || !self.may_grow(Kind::Marker, 0);
+        if is_over() {
+            self.free_expired(2 * bytes);
+            self.evict_markers(2 * bytes, Reach::Own, is_over);
+        }
+    }
+
+    fn evict_markers(&self, bytes: usize, reach: Reach, goes_on: impl Fn() -> bool) -> bool {
+        self.evict(bytes, reach, |exhausted| (exhausted.is_empty() && goes_on()).then_some(Kind::Marker)).is_some()
+    }
+
+    /// Frees about `bytes` of what has expired in lasting kinds, and returns whether it found any. After a search in vain
+    /// it makes none until the coarse clock moves, so that a flood of refused writes stays cheap.
     fn free_expired(&self, bytes: usize) -> bool {
         let (in_vain_ms, now_ms) = (&self.area.global().searched_in_vain_ms, self.clock.now_ms());
-        let next = |exhausted: &[Kind]| [Kind::Counter, Kind::Lock].into_iter().find(|it| !exhausted.contains(it));
-        let has_freed = in_vain_ms.load(Relaxed) != now_ms && self.evict(bytes, Reach::Any, next).is_some();
+        let next = |exhausted: &[Kind]| Kind::LASTING.into_iter().find(|it| !exhausted.contains(it));
+        let has_freed = in_vain_ms.load(Relaxed) != now_ms && self.evict(bytes, Reach::Expired, next).is_some();
         if !has_freed {
             in_vain_ms.store(now_ms, Relaxed);
         }
@@ -177,7 +149,7 @@ impl StoreCore {
     /// the free memory. Otherwise all owners would fill the same room, and then each would evict for the whole surplus.
     pub(crate) fn note_unsent(&self, bytes: usize) {
         let (unsent, segment) = (&self.area.global().unsent_bytes, self.area.segment());
-        let room = self.area.free_bytes().max(self.area.capacity() / SLACK_PARTS);
+        let room = self.area.free_bytes().max(self.slack());
         let share = room / self.owners() as u64;
         if unsent.fetch_add(bytes as u64, Relaxed).saturating_add(bytes as u64) > share {
             unsent.store(0, Relaxed);
@@ -192,16 +164,6 @@ impl StoreCore {
 }
 
 impl Store {
-    /// Whether new counters may still take a fiftieth of the memory.
-    pub fn has_spare_room(&self) -> bool {
-        self.inner.may_grow(Kind::Counter, self.inner.area.capacity() as usize / 50)
-    }
-
-    /// Whether the batches of drains may take `bytes` more.
-    pub fn batches_may_grow(&self, bytes: usize) -> bool {
-        self.inner.batches_may_grow(bytes)
-    }
-
     /// Frees tombstones if `bytes` of copies have used the slack. Returns what their owner should evict besides.
     pub fn shortage_after(&self, bytes: usize) -> Option<Shortage> {
         let inner = &self.inner;
@@ -221,7 +183,8 @@ impl Store {
         /// The bytes of the smallest entry. The other host frees it with the tombstone.
         const ENTRY_MIN: u32 = 80;
         let evict = || {
-            let mut owed = if kind.is_evictable() && !kind.is_tombstone() { bytes } else { 0 };
+            let gives_way = kind == Kind::Marker || kind.is_evictable() && !kind.is_tombstone();
+            let mut owed = if gives_way { bytes } else { 0 };
             for _ in 0..VICTIMS_MAX {
                 let freed = if owed == 0 { None } else { self.inner.evict_one(kind, Reach::Own) };
                 let Some(freed) = freed else { return 0 };

@@ -42,6 +42,12 @@ pub(crate) struct Locked<'s> {
     pub takes_scraps: bool,
     /// The bytes that they have allocated.
     pub allocated: usize,
+    /// Whether they have added to the markers.
+    pub has_grown_markers: bool,
+    /// Whether they have tried to make a counter that may be a limit instead.
+    pub may_count_as_limit: bool,
+    /// Counters have no room, so they make that limit.
+    pub counts_as_limit: bool,
     writes: usize,
     /// The shared lock of the transaction, with its number.
     shared: Option<(Guard<'s>, usize)>,
@@ -102,6 +108,9 @@ impl StoreCore {
             room: Room::Copy,
             takes_scraps: true,
             allocated: 0,
+            has_grown_markers: false,
+            may_count_as_limit: false,
+            counts_as_limit: false,
             writes: 0,
             shared: None,
             _guard: guard,

@@ -2,21 +2,36 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::layout::{KINDS, SHARDS};
+use super::layout::SHARDS;
 use crate::kind::Kind;
 use crate::metrics::KindUsage;
 use crate::store::{Stats, Store, StoreCore};
 
 /// Time between two reports of evictions and refusals, in milliseconds.
 const REPORT_EVERY_MS: u64 = 60_000;
-/// The indexes in `Global::troubles`.
+/// The indexes in `Tally::troubles`.
 const EVICTIONS: usize = 0;
 const REFUSALS: usize = 1;
+
+/// What a full memory has cost since the last report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryReport {
+    kinds: [KindUsage; Kind::ALL.len()],
+    /// The new counters that were made as limits.
+    pub counters_as_limits: u64,
+}
+
+impl MemoryReport {
+    /// The use of memory by `kind`, with its evictions and refusals since the last report.
+    pub fn of(&self, kind: Kind) -> KindUsage {
+        self.kinds[kind as usize]
+    }
+}
 
 impl StoreCore {
     fn count_trouble(&self, kind: Kind, trouble: usize) {
         let global = self.area.global();
-        global.troubles[kind as usize][trouble].fetch_add(1, Relaxed);
+        self.area.tallies().of(kind).troubles[trouble].fetch_add(1, Relaxed);
         // Evictions from a cache are no news.
         if (kind, trouble) != (Kind::Cache, EVICTIONS) && global.has_news.load(Relaxed) == 0 {
             global.has_news.store(1, Relaxed);
@@ -34,16 +49,25 @@ impl StoreCore {
     }
 
     pub(crate) fn count_refusal(&self, kind: Kind) {
-        self.count_trouble(kind.min(Kind::Tombstone), REFUSALS);
+        self.count_trouble(if kind == Kind::Evicted { Kind::Tombstone } else { kind }, REFUSALS);
         self.area.segment().metrics().memory_full.fetch_add(1, Relaxed);
     }
 
-    /// By kind: the number of entries and their bytes, from the shards' exact counts.
-    fn usage(&self) -> [[u64; 2]; KINDS] {
-        let mut sums = [[0_u64; 2]; KINDS];
-        for shard in (0..SHARDS).map(|index| self.area.shard(index)) {
-            for (sum, count) in sums.as_flattened_mut().iter_mut().zip(shard.usage.as_flattened()) {
-                *sum = sum.saturating_add(count.load(Relaxed));
+    pub(crate) fn count_counter_as_limit(&self) {
+        self.area.tallies().counters_as_limits.fetch_add(1, Relaxed);
+        self.area.global().has_news.store(1, Relaxed);
+    }
+
+    /// The number of entries of `kind` and their bytes, from the shards' exact counts.
+    pub(super) fn usage_of(&self, kind: Kind) -> [u64; 2] {
+        self.usage_where(|other| other == kind)
+    }
+
+    fn usage_where(&self, counts: impl Fn(Kind) -> bool) -> [u64; 2] {
+        let mut sums = [0_u64; 2];
+        for kind in Kind::ALL.into_iter().filter(|kind| counts(*kind)) {
+            for usage in (0..SHARDS).map(|index| self.area.shard(index).usage(kind)) {
+                sums = [0, 1].map(|at| sums[at].saturating_add(usage[at].load(Relaxed)));
             }
         }
         sums
@@ -51,41 +75,43 @@ impl StoreCore {
 
     /// Corrects the sums that a killed process has left wrong.
     pub(crate) fn recount_bytes(&self) {
-        self.area.global().bytes.iter().zip(self.usage()).for_each(|(sum, [_, bytes])| sum.store(bytes, Relaxed));
+        for kind in Kind::ALL {
+            self.area.tallies().of(kind).bytes.store(self.usage_of(kind)[1], Relaxed);
+        }
     }
 }
 
 impl Store {
     /// How full the store is.
     pub fn stats(&self) -> Stats {
-        let (area, usage) = (&self.inner.area, self.inner.usage());
-        let sum = |kinds: &[[u64; 2]], at: usize| kinds.iter().map(|kind| kind[at]).fold(0, u64::saturating_add);
-        let (live, tombstones) = usage.split_at(Kind::Tombstone as usize);
+        let area = &self.inner.area;
+        let [entries, live_bytes] = self.inner.usage_where(|kind| !kind.is_tombstone());
+        let [tombstones, tombstone_bytes] = self.inner.usage_where(Kind::is_tombstone);
         Stats {
-            entries: sum(live, 0),
-            tombstones: sum(tombstones, 0),
-            bytes_used: sum(&usage, 1),
+            entries,
+            tombstones,
+            bytes_used: live_bytes.saturating_add(tombstone_bytes),
             bytes_total: area.capacity(),
             pending: area.global().pending.load(Relaxed),
         }
     }
 
-    /// The use of memory by the kinds of [`Kind::SHOWN`], with all evictions and refusals since the segment was made.
-    pub fn usage_by_kind(&self) -> [KindUsage; Kind::SHOWN.len()] {
-        let (mut usage, troubles) = (self.inner.usage(), &self.inner.area.global().troubles);
-        let [tombstones, evicted] = [Kind::Tombstone, Kind::Evicted].map(|kind| usage[kind as usize]);
-        usage[Kind::Tombstone as usize] = [0, 1].map(|at| tombstones[at].saturating_add(evicted[at]));
-        std::array::from_fn(|kind| {
-            let ([entries, bytes], [evictions, refusals]) =
-                (usage[kind], troubles[kind].each_ref().map(|count| count.load(Relaxed)));
-            KindUsage { bytes, entries, evictions, refusals }
-        })
+    /// The use of memory by one of [`Kind::SHOWN`], with all evictions and refusals since the segment was made.
+    pub fn usage_of(&self, kind: Kind) -> KindUsage {
+        let [entries, bytes] =
+            self.inner.usage_where(|other| other == kind || other.is_tombstone() && kind.is_tombstone());
+        let [evictions, refusals] = self.inner.area.tallies().of(kind).troubles.each_ref().map(|it| it.load(Relaxed));
+        KindUsage { bytes, entries, evictions, refusals }
     }
 
-    /// Like [`Self::usage_by_kind`], with the evictions and refusals since the last report. At most one process of the
-    /// host gets a report per minute. Without news it costs one load.
+    /// The same for all of them, in their order.
+    pub fn usage_by_kind(&self) -> [KindUsage; Kind::SHOWN.len()] {
+        std::array::from_fn(|index| self.usage_of(Kind::SHOWN[index]))
+    }
+
+    /// At most one process of the host gets a report per minute. Without news it costs one load.
     #[inline]
-    pub fn memory_report(&self) -> Option<[KindUsage; Kind::SHOWN.len()]> {
+    pub fn memory_report(&self) -> Option<MemoryReport> {
         let global = self.inner.area.global();
         if global.has_news.load(Relaxed) == 0 {
             return None;
@@ -94,12 +120,15 @@ impl Store {
         let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + REPORT_EVERY_MS);
         self.segment().annex().next_warning_ms.fetch_update(Relaxed, Relaxed, next).ok()?;
         global.has_news.store(0, Relaxed);
-        let mut report = self.usage_by_kind();
-        for (usage, reported) in report.iter_mut().zip(&global.reported) {
+        let tallies = self.inner.area.tallies();
+        let kinds = Kind::ALL.map(|kind| {
+            let mut usage = self.usage_of(kind);
+            let reported = &tallies.of(kind).reported;
             usage.evictions = usage.evictions.saturating_sub(reported[EVICTIONS].swap(usage.evictions, Relaxed));
             usage.refusals = usage.refusals.saturating_sub(reported[REFUSALS].swap(usage.refusals, Relaxed));
-        }
-        Some(report)
+            usage
+        });
+        Some(MemoryReport { kinds, counters_as_limits: tallies.counters_as_limits.swap(0, Relaxed) })
     }
 
     /// Whether at least half of the memory is free.

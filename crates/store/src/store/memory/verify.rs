@@ -12,6 +12,7 @@ use super::heap::class_of;
 use super::item::{Form, SHARE_LEN};
 use super::layout::{HEAPS, IDS_LOCK, KINDS, Meta, SHARDS, Shape};
 use super::shard::Locked;
+use crate::kind::Kind;
 use crate::store::Store;
 
 macro_rules! ensure {
@@ -103,7 +104,7 @@ impl Locked<'_> {
                 ensure!(!meta.has(Meta::PINNED), "{reference} is pinned");
                 ensure!(meta.has(Meta::LIVE) != meta.kind().is_tombstone(), "{reference} has the wrong kind");
                 let of_form = meta.is_placeholder().then_some(Buckets::Placeholders);
-                for set in [Buckets::Used, Buckets::Of(meta.kind())].into_iter().chain(of_form) {
+                for set in [Buckets::Used, Buckets::of(meta.kind())].into_iter().chain(of_form) {
                     let bits = area.buckets(set).bits(bucket / GROUP);
                     ensure!(bits >> (bucket % GROUP) & 1 != 0, "bucket {bucket} is missing in {set:?}");
                 }
@@ -112,7 +113,7 @@ impl Locked<'_> {
                 self.verify_chains(reference, blocks)?;
             }
         }
-        let counted = self.shard.usage.each_ref().map(|kind| kind.each_ref().map(|count| count.load(Relaxed)));
+        let counted = Kind::ALL.map(|kind| self.shard.usage(kind).each_ref().map(|count| count.load(Relaxed)));
         ensure!(counted == usage, "shard {index}: counts {counted:?}, found {usage:?}");
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::kind::Kind;
 use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
 use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item, clamped};
-use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::{Counted, Fail, RequestId, Store, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
@@ -113,6 +113,12 @@ impl Locked<'_> {
         }
     }
 
+    /// The kind of the `live` entry after an increment. It becomes a counter only while counters have room.
+    pub fn kind_after_count(&self, live: Option<u32>, kind: Kind) -> Kind {
+        let has_room = |reference| self.inner.may_grow(Kind::Counter, self.size_of(reference));
+        if kind.is_uncounted() && live.is_some_and(has_room) { Kind::Counter } else { kind }
+    }
+
     /// Applies or refuses each delta separately and passes its result to `each`. Errors (nothing changed): the value is
     /// not an integer, or memory is full.
     pub fn increment(
@@ -135,6 +141,10 @@ impl Locked<'_> {
         if item.form != Form::Counter {
             return Err(Fail::Refused(Refusal::NotAnInteger));
         }
+        self.may_count_as_limit = !live && ttl_ms.is_some() && change.kind.is_none();
+        if self.may_count_as_limit && self.counts_as_limit {
+            item.kind = Kind::Limit;
+        }
         let foreign = item.foreign(self.inner.origin());
         let mut any = false;
         for by in deltas {
@@ -148,16 +158,15 @@ impl Locked<'_> {
         }
         let value = clamped(foreign + i128::from(item.own));
         let ttl_ms = (item.expires_at != 0).then(|| item.expires_at - now_ms);
-        let counted = Counted { value, incarnation: item.incarnation, created: !live, ttl_ms };
+        let is_limit = item.kind == Kind::Limit;
+        let counted = Counted { value, incarnation: item.incarnation, created: !live, is_limit, ttl_ms };
         if !any {
             self.unpin();
             return Ok((counted, at.filter(|_| live)));
         }
         item.flags |= Meta::OWN | Meta::DIRTY;
         item.uses |= u8::from(live);
-        if item.kind == Kind::Integer {
-            item.kind = Kind::Counter;
-        }
+        item.kind = self.kind_after_count(at.filter(|_| live), item.kind);
         // A pending share stays pending, because the slot may have moved since this thread chose its role.
         if self.inner.makes_pending(change.role) {
             item.flags |= Meta::PENDING;
@@ -195,9 +204,7 @@ impl Locked<'_> {
         }
         item.own = item.own.checked_add(by).ok_or(Refusal::Overflow)?;
         item.flags |= Meta::OWN | Meta::DIRTY | if self.inner.makes_pending(change.role) { Meta::PENDING } else { 0 };
-        if item.kind == Kind::Integer {
-            item.kind = Kind::Counter;
-        }
+        item.kind = self.kind_after_count(live.map(|(reference, _)| *reference), item.kind);
         Ok((Some(value), Some(self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)?)))
     }
 
@@ -230,6 +237,12 @@ impl Locked<'_> {
             Some(old) if change.key.is_session() => session::kind_after_use(old),
             _ => change.kind.unwrap_or_else(|| Kind::of_write(write, old.map(|old| old.kind), value)),
         };
+        let kind = match old {
+            Some(old) if (old.kind, kind) == (Kind::Integer, Kind::Counter) => {
+                self.kind_after_count(found.as_ref().map(|(reference, _)| *reference), old.kind)
+            }
+            _ => kind,
+        };
         self.replace_in(&Change { kind: Some(kind), ..*change }, found, value, expires_at, incarnation)
     }
 
@@ -256,6 +269,10 @@ impl Locked<'_> {
         item.uses = old.map_or(0, |old| old.uses.max((old.uses + 1).min(WRITTEN_USES_MAX)));
         match (change.role, integer) {
             (WriteRole::Owner { term }, integer) if item.term == term => {
+                // See `State::is_first_marker`.
+                if item.kind == Kind::Marker && (found.is_some() || self.inner.may_have_ended_lately(change.hash)) {
+                    item.stamp = self.inner.hlc();
+                }
                 if let Some(integer) = integer {
                     item.own = integer;
                     item.flags |= Meta::OWN;
@@ -408,12 +425,18 @@ impl Store {
         mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
     ) -> Result<R, Fail> {
         let (mut tried, mut takes_scraps) = (0, room == Room::Free);
+        let mut counts_as_limit = false;
         loop {
             let mut locked = self.inner.lock(shard_of(hash))?;
             (locked.room, locked.takes_scraps) = (room, takes_scraps);
-            let (result, allocated) = (attempt(&mut locked), locked.allocated);
+            locked.counts_as_limit = counts_as_limit;
+            let result = attempt(&mut locked);
+            let Locked { allocated, has_grown_markers, may_count_as_limit, .. } = locked;
             drop(locked);
             let Err(Fail::Need(need)) = result else {
+                if has_grown_markers {
+                    self.inner.trim_markers(allocated.max(ENTRY_HEAD));
+                }
                 if allocated != 0 && room == Room::Own && self.inner.options.clustered {
                     self.inner.restore_slack(allocated);
                     self.inner.note_unsent(allocated);
@@ -425,7 +448,15 @@ impl Store {
             let may_evict = takes_scraps || need.is_capped || room == Room::Own && self.inner.slack_used() != 0;
             // Other writers may take what it frees, so it frees more each time.
             let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
-            let has_room = may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes);
+            let has_room =
+                may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes, room);
+            if !has_room && takes_scraps && may_count_as_limit && need.kind == Kind::Counter {
+                self.inner.count_counter_as_limit();
+                counts_as_limit = true;
+                takes_scraps = false;
+                tried = 0;
+                continue;
+            }
             if !has_room && takes_scraps {
                 // A load reports what it has left out by itself.
                 if room != Room::Free {

@@ -38,9 +38,6 @@ impl Locked<'_> {
             _ => (Vec::new(), 0),
         };
         value.extend_from_slice(more);
-        // A list that must not be evicted stays so at any length.
-        let kind = found.as_ref().filter(|(_, item)| item.is_live(now_ms)).map(|(_, item)| item.kind);
-        let change = &Change { kind: kind.filter(|kind| *kind == Kind::Lock), ..*change };
         let reference = self.replace_at(change, Write::Update, found, &value, expires_at)?;
         Ok((value.len(), reference))
     }
@@ -74,7 +71,7 @@ impl Locked<'_> {
                     Some(KEEP_TTL) => live.map_or(0, |(_, item)| item.expires_at),
                     _ => self.inner.expiry_after(now_ms, ttl_ms),
                 };
-                let write = if there.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
+                let write = if there.is_some() { Write::Update } else { Write::Claim };
                 Ok((true, Some(self.replace_at(change, write, found, new, expires_at)?)))
             }
             None => {

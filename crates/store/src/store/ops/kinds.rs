@@ -1,43 +1,44 @@
-//! Decides the kind of what is written, from the key, the value and the operation.
+//! Decides the kind of a write that names none. `docs/FUNCTIONS.md` has the rule.
 
 use crate::kind::Kind;
 use crate::record::{Key, canonical_integer};
-
-/// Longest value, in bytes, that counts as a lock only because of how it was written.
-const LOCK_LEN_MAX: usize = 256;
+use crate::segment::holder::Holder;
 
 /// How a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
     /// Whatever the key holds.
     Set,
-    /// Only if the key is absent. `expires`: with a TTL.
-    Claim { expires: bool },
+    /// Only if the key is absent.
+    Claim,
     /// As a change of the value that the key holds.
     Update,
+}
+
+/// Whether `value` begins with a whole result of `ephpm_kv_lock_token()`.
+fn has_token(value: &[u8]) -> bool {
+    Holder::parse(value).is_some_and(|holder| value.starts_with(holder.to_string().as_bytes()))
 }
 
 impl Kind {
     /// The kind of a value whose writer names none. `old` is the kind of the live entry that it replaces.
     pub(crate) fn of_write(write: Write, old: Option<Self>, value: &[u8]) -> Self {
-        let (is_integer, is_short) = (canonical_integer(value).is_some(), value.len() <= LOCK_LEN_MAX);
         match (write, old) {
-            _ if is_short && (value.starts_with(b"holder:") || value.starts_with(b"held:")) => Self::Lock,
-            // A 0 begins a count.
-            (Write::Claim { expires: true }, _) if is_short && value != b"0" => Self::Lock,
-            (_, Some(Self::Lock)) if is_short => Self::Lock,
-            (Write::Update, Some(old @ (Self::Cache | Self::Limit))) => old,
-            _ if !is_integer => Self::Cache,
-            (Write::Set, old) if old != Some(Self::Counter) => Self::Integer,
-            _ => Self::Counter,
+            (_, Some(old @ (Self::Keep | Self::Lock | Self::Counter))) => old,
+            _ if has_token(value) => Self::Lock,
+            (_, Some(old @ (Self::Marker | Self::Limit))) => old,
+            (Write::Claim, _) => Self::Marker,
+            (Write::Update, Some(Self::Cache)) => Self::Cache,
+            _ if canonical_integer(value).is_none() => Self::Cache,
+            (Write::Set, _) => Self::Integer,
+            (Write::Update, _) => Self::Counter,
         }
     }
 
-    /// Whether a conditional write of `value` takes or renews a lock. `named` is the kind that its writer names, and
-    /// `claims` says that it needs the key to be absent.
-    pub fn takes_lock(named: Option<Self>, claims: bool, value: &[u8]) -> bool {
-        let write = if claims { Write::Claim { expires: true } } else { Write::Update };
-        named.unwrap_or_else(|| Self::of_write(write, None, value)) == Self::Lock
+    /// The kind of a conditional write that names none, as far as its caller can tell. `claims` says that it needs the
+    /// key to be absent.
+    pub fn of_conditional(claims: bool, value: &[u8]) -> Self {
+        Self::of_write(if claims { Write::Claim } else { Write::Update }, None, value)
     }
 
     /// The kind of a live entry of `key` that is written as this kind. The names of limits and sessions decide.
@@ -61,26 +62,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_without_a_kind_gets_one_by_its_habits() {
-        let (lock, add) = (Write::Claim { expires: true }, Write::Claim { expires: false });
-        let page = [b'x'; LOCK_LEN_MAX + 1];
-        for (write, old, value, kind) in [
-            (Write::Set, None, &b"text"[..], Kind::Cache),
-            (Write::Set, None, b"7", Kind::Integer),
-            (Write::Set, Some(Kind::Counter), b"7", Kind::Counter),
-            (Write::Set, Some(Kind::Lock), b"renewed", Kind::Lock),
-            (Write::Set, Some(Kind::Lock), &page, Kind::Cache),
-            (lock, None, b"1", Kind::Lock),
-            (lock, None, b"0", Kind::Counter),
-            (lock, None, &page, Kind::Cache),
-            (add, None, b"text", Kind::Cache),
-            (add, None, b"7", Kind::Counter),
-            (add, None, b"holder:1:2:3:4 owner=anne", Kind::Lock),
-            (Write::Update, Some(Kind::Cache), b"7", Kind::Cache),
-            (Write::Update, Some(Kind::Integer), b"8", Kind::Counter),
-            (Write::Update, Some(Kind::Counter), b"8x", Kind::Cache),
+    fn a_new_key_gets_its_kind_from_its_function() {
+        let token = format!("{} owner=anne", Holder::token(1));
+        for (write, value, kind) in [
+            (Write::Set, "text", Kind::Cache),
+            (Write::Set, "held:42", Kind::Cache),
+            (Write::Set, "holder:1:2:3:4", Kind::Cache),
+            (Write::Set, "7", Kind::Integer),
+            (Write::Claim, "0", Kind::Marker),
+            (Write::Claim, &"x".repeat(5_000), Kind::Marker),
+            (Write::Claim, &token, Kind::Lock),
         ] {
-            assert_eq!(Kind::of_write(write, old, value), kind, "{write:?} over {old:?}");
+            assert_eq!(Kind::of_write(write, None, value.as_bytes()), kind, "{write:?} of {value}");
         }
+    }
+
+    #[test]
+    fn a_key_keeps_its_kind_whatever_its_new_value() {
+        for old in [Kind::Keep, Kind::Lock, Kind::Counter, Kind::Marker, Kind::Limit] {
+            for value in ["", "7", "held:42", &"x".repeat(5_000)] {
+                let kinds = [Write::Set, Write::Update].map(|write| Kind::of_write(write, Some(old), value.as_bytes()));
+                assert_eq!(kinds, [old; 2]);
+            }
+        }
+        assert_eq!(Kind::of_write(Write::Update, Some(Kind::Cache), b"7"), Kind::Cache);
+        assert_eq!(Kind::of_write(Write::Update, Some(Kind::Integer), b"8"), Kind::Counter);
     }
 }

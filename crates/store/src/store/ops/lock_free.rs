@@ -7,6 +7,7 @@
 use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
 
+use crate::kind::Kind;
 use crate::record::Key;
 use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
 use crate::store::{Counted, StoreCore, Ttl, Value, WriteRole};
@@ -107,7 +108,13 @@ impl StoreCore {
                 // The pair vouches for the incarnation only if it is read later. A swap has that order by itself.
                 fence(Ordering::Acquire);
                 if cell.load(Ordering::Acquire) == pair(value, changed) {
-                    return Some(Counted { value, incarnation, created: false, ttl_ms });
+                    return Some(Counted {
+                        value,
+                        incarnation,
+                        created: false,
+                        is_limit: meta.is_of(Kind::Limit),
+                        ttl_ms,
+                    });
                 }
             }
             let news = Meta(changed.0 & !meta.0 & (Meta::DIRTY | Meta::PENDING));
@@ -121,7 +128,13 @@ impl StoreCore {
                     if news.0 != 0 {
                         self.announce(key, hash, news);
                     }
-                    return Some(Counted { value: after, incarnation, created: false, ttl_ms });
+                    return Some(Counted {
+                        value: after,
+                        incarnation,
+                        created: false,
+                        is_limit: meta.is_of(Kind::Limit),
+                        ttl_ms,
+                    });
                 }
                 Err(other) => (value, meta) = unpair(other),
             }

@@ -38,6 +38,8 @@ pub enum Op {
         bounds: RangeInclusive<i64>,
         /// Milliseconds; `None`: no expiry on creation.
         ttl_ms: Option<u64>,
+        /// The kind of a counter that it creates. Protocol 2 lacks it.
+        kind: Option<Kind>,
     },
     /// Replaces the value. `None`: no expiry.
     Set {
@@ -63,6 +65,8 @@ pub enum Op {
     Append {
         /// The bytes.
         value: Bytes,
+        /// `None`: the key keeps its kind. Protocol 2 lacks it.
+        kind: Option<Kind>,
     },
     /// Replaces the value if it is the expected one. Never degraded.
     Cas {
@@ -144,8 +148,8 @@ impl Op {
             Self::Incr { kind, .. } | Self::Set { kind, .. } | Self::SetNx { kind, .. } | Self::Cas { kind, .. } => {
                 *kind
             }
-            Self::Append { .. } | Self::Limit { .. } | Self::LimitAll(_) => None,
-            Self::IncrWithin { .. } | Self::Del | Self::Expire { .. } | Self::Get { .. } => None,
+            Self::Append { kind, .. } | Self::IncrWithin { kind, .. } => *kind,
+            Self::Limit { .. } | Self::LimitAll(_) | Self::Del | Self::Expire { .. } | Self::Get { .. } => None,
         }
     }
 
@@ -251,7 +255,7 @@ impl Locked<'_> {
                 at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| expires_at(reference) - left);
                 (Outcome::Values(values), reference)
             }
-            Op::IncrWithin { by, bounds, ttl_ms } => {
+            Op::IncrWithin { by, bounds, ttl_ms, .. } => {
                 let (value, reference) = self.increment_within(change, *by, bounds, *ttl_ms)?;
                 (value.map_or(Outcome::Done(false), |value| Outcome::Values(vec![Ok(value)])), reference)
             }
@@ -260,7 +264,7 @@ impl Locked<'_> {
             }
             Op::Set { value, ttl_ms, .. } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
             Op::SetNx { value, ttl_ms, .. } => done(self.set_nx(change, value, *ttl_ms)?),
-            Op::Append { value } => {
+            Op::Append { value, .. } => {
                 let (len, reference) = self.append(change, value)?;
                 (Outcome::Values(vec![Ok(len as i64)]), Some(reference))
             }

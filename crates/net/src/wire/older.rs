@@ -1,0 +1,104 @@
+//! Turns messages into those of an earlier protocol.
+//!
+//! Protocol 2 adds the kinds of keys, a full host's request to evict, the stamp of an evicted tombstone, provisional
+//! announcements, and the version in the write of a session. Protocol 3 adds the kinds `Keep` and `Marker`, and a kind for
+//! an append and a bounded increment. A message without these has the same bytes in all. So the decoder needs no version.
+
+use std::borrow::Cow;
+
+use kv_store::kind::Kind;
+use kv_store::record::State;
+use kv_store::store::Op;
+
+use super::hello::PROTOCOL;
+use super::message::{Batch, HandoffResult, Reply, Request, Response};
+
+/// Release 0.3.0 has a longer value of `setnx` as a cached one, in bytes. As locks they would fill its memory.
+const LOCK_LEN_MAX: usize = 256;
+
+/// The kind that a peer has for a value of `len` bytes.
+fn kind_for(version: u16, kind: Option<Kind>, len: usize) -> Option<Kind> {
+    match kind.filter(|_| version >= 2)? {
+        Kind::Marker if len > LOCK_LEN_MAX => None,
+        Kind::Keep | Kind::Marker => Some(Kind::Lock),
+        kind => Some(kind),
+    }
+}
+
+fn fit_state(version: u16, state: &mut State) {
+    state.kind = kind_for(version, state.kind, state.byte_len().unwrap_or(0) as usize);
+}
+
+fn fit_op(version: u16, op: &mut Op) {
+    let len = op.written().map_or(0, |value| value.len());
+    match op {
+        Op::Append { kind, .. } | Op::IncrWithin { kind, .. } => *kind = None,
+        Op::Incr { kind, .. } | Op::Set { kind, .. } | Op::SetNx { kind, .. } | Op::Cas { kind, .. } => {
+            *kind = kind_for(version, *kind, len);
+        }
+        _ => {}
+    }
+    if version < 2 {
+        op.drop_allowance();
+        if let Op::Set { over, .. } = op {
+            *over = None;
+        }
+    }
+}
+
+/// `request` as a peer of this protocol version understands it.
+pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
+    if version >= PROTOCOL {
+        return Cow::Borrowed(request);
+    }
+    let mut request = request.clone();
+    match &mut request {
+        // Such a peer applies no bounded increment. Its pong is no reply to a call, so the call is refused.
+        Request::Call(call) | Request::Undo(_, call) if version < 2 && matches!(call.op, Op::IncrWithin { .. }) => {
+            request = Request::Ping
+        }
+        Request::CatchUp => request = Request::Ping,
+        Request::Call(call) | Request::Undo(_, call) => fit_op(version, &mut call.op),
+        Request::Direct(direct) => direct.calls.iter_mut().for_each(|call| fit_op(version, &mut call.op)),
+        Request::Replicate(Batch { copies, .. })
+        | Request::Handoff(copies)
+        | Request::Offer(copies)
+        | Request::Witness(copies, _) => {
+            copies.iter_mut().for_each(|copy| fit_state(version, &mut copy.state));
+        }
+        Request::Announce { provisional, .. } if version < 2 => *provisional = false,
+        Request::Receipt(receipt) => receipt.kind = kind_for(version, receipt.kind, 0),
+        _ => {}
+    }
+    Cow::Owned(request)
+}
+
+/// `response` as a peer of this protocol version understands it.
+pub fn response_for(version: u16, response: &Response) -> Cow<'_, Response> {
+    if version >= PROTOCOL {
+        return Cow::Borrowed(response);
+    }
+    let mut response = response.clone();
+    match &mut response {
+        Response::Reply(Reply { state: Some(state), .. }) => fit_state(version, state),
+        Response::Direct(direct) => {
+            let states = direct.replies.iter_mut().filter_map(|(reply, _)| reply.state.as_mut());
+            states.for_each(|state| fit_state(version, state));
+            direct.to_witness.iter_mut().for_each(|receipt| receipt.kind = kind_for(version, receipt.kind, 0));
+        }
+        Response::Acked { shortage, .. } => {
+            *shortage = shortage.filter(|it| kind_for(version, Some(it.kind), 0) == Some(it.kind));
+        }
+        Response::WasConnected { forgotten_delete, .. } if version < 2 => *forgotten_delete = 0,
+        Response::Page { copies, .. } => copies.iter_mut().for_each(|copy| fit_state(version, &mut copy.state)),
+        Response::Shares(results) => {
+            for result in results {
+                if let HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) = result {
+                    fit_state(version, state);
+                }
+            }
+        }
+        _ => {}
+    }
+    Cow::Owned(response)
+}

@@ -1,0 +1,134 @@
+//! Decides which entries of a kind eviction spares, so that a few keys outlive a flood of others.
+//!
+//! A *census* reads a sample of the kind's keys. Its result serves all processes for their next evictions.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::buckets::Buckets;
+use super::prefix::{Prefix, Sampled, flooding};
+use super::shard::Locked;
+use crate::kind::Kind;
+use crate::record::{Key, KeyBuf};
+use crate::segment::damage::guard;
+use crate::store::{Store, StoreCore};
+
+/// A census reads so many keys, in at most so many buckets.
+const KEYS: usize = 256;
+const BUCKETS_MAX: usize = 4_096;
+/// Its result holds for so many milliseconds and evictions, and until one part in this many of the kind is evicted.
+const VALID_MS: u64 = 1_000;
+const VALID_EVICTIONS: u64 = 2_048;
+const VALID_PARTS: u64 = 16;
+/// Spared values take at most one part in this many of the cache. Otherwise unread ones would lower its hit rate.
+const SPARED_CACHE_PARTS: u64 = 4;
+
+/// The entries that eviction spares. The default is all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Spared {
+    /// Only those without a TTL.
+    only_endless: bool,
+    /// All but those with this prefix.
+    flood: Option<Prefix>,
+}
+
+impl Spared {
+    const IS_SOME: u64 = 1 << 63;
+    const ONLY_ENDLESS: u64 = 1 << 62;
+    const HAS_FLOOD: u64 = 1 << 61;
+
+    fn to_bits(self) -> u64 {
+        let flood = self.flood.map_or(0, |flood| flood.to_bits() | Self::HAS_FLOOD);
+        Self::IS_SOME | flood | if self.only_endless { Self::ONLY_ENDLESS } else { 0 }
+    }
+
+    fn from_bits(bits: u64) -> Option<Self> {
+        let flood = (bits & Self::HAS_FLOOD != 0).then(|| Prefix::from_bits(bits));
+        (bits & Self::IS_SOME != 0).then_some(Self { only_endless: bits & Self::ONLY_ENDLESS != 0, flood })
+    }
+
+    pub fn has<'k>(self, expires: bool, key: impl FnOnce() -> Key<'k>) -> bool {
+        !(self.only_endless && expires) && self.flood.is_none_or(|flood| !flood.covers(key(), expires))
+    }
+}
+
+impl Locked<'_> {
+    fn sampled(&self, reference: u32) -> Sampled {
+        let entry = self.area.checked_entry(reference);
+        Sampled {
+            key: KeyBuf::new(self.key_of(reference, &mut Vec::new()).0),
+            expires: entry.shape().expires_at() != 0,
+            bytes: self.size_of(reference),
+            stamp: entry.incarnation().stamp,
+        }
+    }
+}
+
+impl StoreCore {
+    /// The entries of `kind` that the next eviction spares, if any. The caller holds no lock.
+    pub(super) fn spared(&self, kind: Kind) -> Option<Spared> {
+        if !matches!(kind, Kind::Cache | Kind::Integer | Kind::Marker) {
+            return None;
+        }
+        let tally = self.area.tallies().of(kind);
+        let now_ms = self.clock.now_ms();
+        let is_used_up = tally.census_in.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err();
+        if is_used_up || now_ms >= tally.census_due_ms.load(Relaxed) {
+            let [entries, _] = self.usage_of(kind);
+            tally.spared.store(self.census(kind, entries).map_or(0, Spared::to_bits), Relaxed);
+            tally.census_in.store(VALID_EVICTIONS.min(entries / VALID_PARTS), Relaxed);
+            tally.census_due_ms.store(now_ms + VALID_MS, Relaxed);
+        }
+        Spared::from_bits(tally.spared.load(Relaxed))
+    }
+
+    /// The flood of the last census has no entry left.
+    pub(super) fn outdate_census(&self, kind: Kind) {
+        self.area.tallies().of(kind).census_in.store(0, Relaxed);
+    }
+
+    #[cold]
+    fn census(&self, kind: Kind, entries: u64) -> Option<Spared> {
+        let mut sample = self.sample_keys(kind);
+        if kind != Kind::Cache {
+            return Some(Spared { only_endless: false, flood: flooding(&sample).map(|(prefix, _)| prefix) });
+        }
+        let sampled = sample.len().max(1) as u64;
+        let bytes_max = self.bytes_of(kind).max(2 * self.reserve_of(kind)) / SPARED_CACHE_PARTS;
+        sample.retain(|it| !it.expires);
+        let are_few = |spared: &Spared| {
+            let bytes: usize =
+                sample.iter().filter(|it| spared.has(false, || it.key.as_key())).map(|it| it.bytes).sum();
+            (bytes as u64).saturating_mul(entries) / sampled <= bytes_max
+        };
+        let endless = Spared { only_endless: true, flood: None };
+        let without_flood = || Some(Spared { flood: Some(flooding(&sample)?.0), ..endless });
+        Some(endless).filter(are_few).or_else(|| without_flood().filter(are_few))
+    }
+
+    /// The keys of `kind` that its hand meets next.
+    fn sample_keys(&self, kind: Kind) -> Vec<Sampled> {
+        let area = &self.area;
+        let buckets = area.buckets(Buckets::of(kind));
+        let from = |first: usize| std::iter::successors(buckets.next(first), move |bucket| buckets.next(bucket + 1));
+        let start = area.tallies().of(kind).hand.load(Relaxed) as usize % area.bucket_count();
+        let mut sample = Vec::new();
+        for bucket in from(start).chain(from(0).take_while(|bucket| *bucket < start)).take(BUCKETS_MAX) {
+            let Ok(locked) = self.lock_if(area.shard_of_bucket(bucket), false) else { continue };
+            let of_kind = locked.entries_of(bucket).filter(|at| area.checked_entry(*at).meta().kind() == kind);
+            sample.extend(of_kind.map(|at| locked.sampled(at)));
+            if sample.len() >= KEYS {
+                break;
+            }
+        }
+        sample
+    }
+}
+
+impl Store {
+    /// The namespace and the pattern of the keys that flood `kind`. `None`: the kind has no keys.
+    pub fn flood_of(&self, kind: Kind) -> Option<KeyBuf> {
+        let sample = guard(|| self.inner.sample_keys(kind)).ok()?;
+        let (prefix, example) = flooding(&sample)?;
+        Some(KeyBuf::new(Key { name: &prefix.pattern(example), ..example }))
+    }
+}

@@ -1,0 +1,221 @@
+//! Finds the prefix that floods a kind, in a sample of its keys.
+//!
+//! A name is a row of *words*, each with the separator after it. Numbers and hashes count as one and the same word. So
+//! `shop:0:seen:9f3a` and `shop:1:seen:07c2` have the prefix `shop:*:seen:*`, and `shop:0:job:7` has another.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::record::{Key, KeyBuf};
+
+/// A prefix has at most so many words.
+const WORDS_MAX: u8 = 15;
+/// A longer word is taken for a hash.
+const WORD_LEN_MAX: usize = 15;
+/// One part in this many of a sample's bytes is *young*. A flood has at least such a part of those.
+const YOUNG_PARTS: usize = 4;
+
+/// A key of a sample.
+pub(crate) struct Sampled {
+    pub key: KeyBuf,
+    pub expires: bool,
+    /// The memory that its entry takes.
+    pub bytes: usize,
+    /// When it was written, by the hybrid logical clock.
+    pub stamp: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Word<'a> {
+    /// Its letters before a number. `None`: any word.
+    stem: Option<&'a [u8]>,
+    has_number: bool,
+    separator: Option<u8>,
+}
+
+impl<'a> Word<'a> {
+    fn any_before(separator: Option<u8>) -> Self {
+        Self { stem: None, has_number: true, separator }
+    }
+
+    fn parse(text: &'a [u8]) -> Self {
+        let separator = text.last().copied().filter(is_separator);
+        let text = &text[..text.len() - usize::from(separator.is_some())];
+        let (letters, number) = text.split_at(text.iter().position(u8::is_ascii_digit).unwrap_or(text.len()));
+        let is_hexadecimal = !text.is_empty() && text.iter().all(u8::is_ascii_hexdigit);
+        let is_hash = is_hexadecimal || letters.len() > WORD_LEN_MAX || !number.iter().all(u8::is_ascii_digit);
+        Self { stem: Some(if is_hash { &[] } else { letters }), has_number: is_hash || !number.is_empty(), separator }
+    }
+
+    fn hash(self, seed: u64) -> u64 {
+        let rest = u64::from(self.separator.unwrap_or(b'0')) << 1 | u64::from(self.has_number);
+        xxh3_64_with_seed(self.stem.unwrap_or_default(), seed ^ rest)
+    }
+}
+
+fn is_separator(byte: &u8) -> bool {
+    byte.is_ascii_punctuation() || *byte == b' '
+}
+
+fn words_of(name: &[u8]) -> impl Iterator<Item = Word<'_>> {
+    name.split_inclusive(is_separator).map(Word::parse)
+}
+
+/// The keys of one namespace that begin with the same words, and that all have a TTL or all have none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Prefix {
+    hash: u32,
+    words: u8,
+    /// Its last word stands for any word.
+    is_open: bool,
+}
+
+impl Prefix {
+    /// It takes the low 41 bits.
+    pub fn to_bits(self) -> u64 {
+        u64::from(self.hash) | u64::from(self.words) << 32 | u64::from(self.is_open) << 40
+    }
+
+    pub fn from_bits(bits: u64) -> Self {
+        Self { hash: bits as u32, words: (bits >> 32) as u8, is_open: bits >> 40 & 1 != 0 }
+    }
+
+    pub fn covers(self, key: Key<'_>, expires: bool) -> bool {
+        self.hash_of(key, expires) == self.hash
+    }
+
+    fn words_in(self, name: &[u8]) -> impl Iterator<Item = Word<'_>> {
+        (1..=self.words).zip(words_of(name)).map(move |(number, word)| {
+            if self.is_open && number == self.words { Word::any_before(word.separator) } else { word }
+        })
+    }
+
+    fn hash_of(self, key: Key<'_>, expires: bool) -> u32 {
+        let seed = xxh3_64_with_seed(key.namespace, expires.into());
+        self.words_in(key.name).fold(seed, |hash, word| word.hash(hash)) as u32
+    }
+
+    /// The prefix as a pattern with stars. `key` is one that it covers.
+    pub fn pattern(self, key: Key<'_>) -> Vec<u8> {
+        let mut pattern = Vec::new();
+        for word in self.words_in(key.name) {
+            pattern.extend(word.stem.unwrap_or_default());
+            pattern.extend(word.has_number.then_some(b'*'));
+            pattern.extend(word.separator);
+        }
+        // One star stands for all that follows the last letters.
+        let letters = pattern.iter().rposition(|byte| !is_separator(byte)).map_or(0, |last| last + 1);
+        let separators = pattern[letters..].iter().take_while(|byte| **byte != b'*').count();
+        pattern.truncate(letters + separators);
+        pattern.push(b'*');
+        pattern
+    }
+}
+
+/// Keys of a sample, each with its bytes if it is young, and otherwise with 0.
+type Group<'a> = Vec<(&'a Sampled, usize)>;
+
+/// Splits `group` by a label. Returns the largest part among those that still grow.
+fn flooding_part<'a, L: Ord>(group: &Group<'a>, labels: impl IntoIterator<Item = L>) -> Option<(L, Group<'a>)> {
+    let young_bytes = |group: &Group<'_>| group.iter().map(|(_, young)| young).sum::<usize>();
+    let enough = young_bytes(group).div_ceil(YOUNG_PARTS);
+    let mut parts = BTreeMap::<L, Group<'a>>::new();
+    for (member, label) in group.iter().zip(labels) {
+        parts.entry(label).or_default().push(*member);
+    }
+    parts.into_iter().max_by_key(|(_, part)| {
+        let bytes: usize = part.iter().map(|(sampled, _)| sampled.bytes).sum();
+        (young_bytes(part).min(enough), bytes)
+    })
+}
+
+/// Word `index` of each key. A word that no other key has there is a name or a token, and stands for any word.
+fn words_at<'a>(group: &Group<'a>, index: u8) -> Vec<Option<Word<'a>>> {
+    let word_of = |(sampled, _): &(&'a Sampled, usize)| words_of(sampled.key.as_key().name).nth(index.into());
+    let words: Vec<_> = group.iter().map(word_of).collect();
+    let mut counts = BTreeMap::<Word<'a>, usize>::new();
+    words.iter().flatten().for_each(|word| *counts.entry(*word).or_default() += 1);
+    let shared = |word: Word<'a>| if counts[&word] > 1 { word } else { Word::any_before(word.separator) };
+    words.into_iter().map(|word| word.map(shared)).collect()
+}
+
+/// The prefix that floods, and one of its keys. `None`: the sample is empty.
+pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
+    let mut group: Group<'_> = sample.iter().map(|sampled| (sampled, 0)).collect();
+    group.sort_unstable_by_key(|(sampled, _)| std::cmp::Reverse(sampled.stamp));
+    let mut left = sample.iter().map(|sampled| sampled.bytes).sum::<usize>() / YOUNG_PARTS;
+    for (sampled, young) in &mut group {
+        *young = sampled.bytes.min(left);
+        left -= *young;
+    }
+    (_, group) = flooding_part(&group, group.iter().map(|(it, _)| (it.key.as_key().namespace, it.expires)))?;
+    let mut prefix = Prefix { hash: 0, words: 0, is_open: false };
+    while prefix.words < WORDS_MAX && !prefix.is_open {
+        let (Some(word), part) = flooding_part(&group, words_at(&group, prefix.words))? else { break };
+        group = part;
+        prefix.words += 1;
+        prefix.is_open = word.stem.is_none();
+    }
+    let (example, _) = group.first()?;
+    prefix.hash = prefix.hash_of(example.key.as_key(), example.expires);
+    Some((prefix, example.key.as_key()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(name: &str) -> Key<'_> {
+        Key { namespace: b"", name: name.as_bytes() }
+    }
+
+    /// Names with their bytes, the oldest first. `#` becomes a number, `%` a hash and `?` a user's name.
+    fn sample_of(rows: &[(&str, usize, usize)]) -> Vec<Sampled> {
+        let names = rows.iter().flat_map(|(name, count, bytes)| vec![(name, *bytes); *count]);
+        let sampled = |((name, bytes), stamp): ((&&str, usize), u64)| {
+            let hash = xxh3_64_with_seed(b"", stamp);
+            let user: String = hash.to_le_bytes().iter().map(|byte| char::from(b'g' + byte % 20)).collect();
+            let name = name.replace('#', &stamp.to_string()).replace('%', &format!("{hash:x}")).replace('?', &user);
+            Sampled { key: KeyBuf::new(key(&name)), expires: true, bytes, stamp }
+        };
+        names.zip(1..).map(sampled).collect()
+    }
+
+    #[test]
+    fn a_prefix_covers_the_flood_and_none_of_the_few() {
+        for (flood, few, pattern) in [
+            ("seen:#", "job:#", "seen:*"),
+            ("app:cache:0:seen:%", "app:cache:0:framework/schedule-%", "app:cache:*:seen:*"),
+            ("user:#:seen", "user:#:lock", "user:*:seen*"),
+            ("seen:?", "job:?", "seen:*"),
+            ("hits:2001:db8:#::1", "job:#", "hits:*"),
+            ("row#", "lock#", "row*"),
+            ("%", "cron", "*"),
+            ("?", "job:#", "*"),
+        ] {
+            let sample = sample_of(&[(few, 5, 100), (flood, 100, 100), (few, 5, 100)]);
+            let (prefix, example) = flooding(&sample).unwrap();
+            assert_eq!(String::from_utf8(prefix.pattern(example)).unwrap(), pattern);
+            assert_eq!(Prefix::from_bits(prefix.to_bits()), prefix);
+            for (index, sampled) in sample.iter().enumerate() {
+                assert_eq!(prefix.covers(sampled.key.as_key(), true), (5..105).contains(&index), "{:?}", sampled.key);
+            }
+            assert!(!prefix.covers(example, false));
+            assert!(!prefix.covers(Key { namespace: b"other", ..example }, true));
+        }
+    }
+
+    #[test]
+    fn the_flood_is_the_largest_prefix_that_still_grows() {
+        for rows in [
+            [("stock:#", 70, 100), ("flood:#", 30, 100)],
+            [("flood:#", 90, 100), ("job:#", 15, 100)],
+            [("flood:#", 20, 10_000), ("job:#", 100, 100)],
+        ] {
+            let sample = sample_of(&rows);
+            let (prefix, example) = flooding(&sample).unwrap();
+            assert_eq!(prefix.pattern(example), b"flood:*", "{rows:?}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Divides a full memory among the kinds: how far each may grow, and what others may take from it.
+//! See `docs/design/memory.md`.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::room::Need;
+use crate::kind::Kind;
+use crate::store::{Store, StoreCore};
+
+/// The batches of drains may exceed the share of counters by one part in this many of the memory.
+const BATCH_PARTS: u64 = 100;
+/// A lasting kind leaves each smaller kind the room to grow by one part in this many.
+const HEADROOM_PARTS: u64 = 16;
+/// Limits and markers count as a flood for so many milliseconds after one of them had to give way.
+const FLOOD_MS: u64 = 3_600_000;
+
+fn with_headroom(bytes: u64) -> u64 {
+    bytes + bytes / HEADROOM_PARTS
+}
+
+impl StoreCore {
+    pub(super) fn bytes_of(&self, kind: Kind) -> u64 {
+        // A killed process may leave the sum below zero.
+        (self.area.tallies().of(kind).bytes.load(Relaxed) as i64).clamp(0, self.area.capacity() as i64) as u64
+    }
+
+    pub(super) fn reserve_of(&self, kind: Kind) -> u64 {
+        self.area.capacity() / 1_000 * kind.reserve_per_mille()
+    }
+
+    /// The bytes that a kind has for each unit of its weight.
+    pub(super) fn load_of(&self, kind: Kind) -> u64 {
+        self.bytes_of(kind).checked_div(kind.weight()).unwrap_or(u64::MAX)
+    }
+
+    fn is_recent(&self, at_ms: &AtomicU64) -> bool {
+        let at_ms = at_ms.load(Relaxed);
+        at_ms != 0 && self.clock.now_ms().saturating_sub(at_ms) < FLOOD_MS
+    }
+
+    /// The bytes of a lasting kind that no other kind may evict. A flood of markers keeps only as many as the largest
+    /// other one has.
+    fn lasting_bytes(&self, kind: Kind) -> u64 {
+        if kind != Kind::Marker || !self.is_recent(&self.area.tallies().marker_flood_ms) {
+            return self.bytes_of(kind);
+        }
+        let others = [Kind::Counter, Kind::Lock, Kind::Keep].map(|other| self.bytes_of(other));
+        self.bytes_of(kind).min(others.into_iter().fold(self.reserve_of(kind), u64::max))
+    }
+
+    /// A lasting kind gives nothing back. So beyond its weight it takes nothing from sessions in use or from limits that
+    /// are no flood, and nothing that its victim would win back from those. Returns the load that
+    /// `writer` must leave to every other kind; 0: only their reserves.
+    fn load_left_by(&self, writer: Kind) -> u64 {
+        let is_guarded = |kind: &Kind| {
+            let is_large = self.bytes_of(*kind) > self.reserve_of(*kind);
+            is_large && !(*kind == Kind::Limit && self.is_recent(&self.area.global().limit_evicted_ms))
+        };
+        let loads = [Kind::Session, Kind::Limit].into_iter().filter(is_guarded).map(|kind| self.load_of(kind));
+        // The eighth more is for the size of a victim.
+        loads.filter(|load| *load < self.load_of(writer)).max().map_or(0, |load| load + load / 8 + 1)
+    }
+
+    /// Whether a lasting kind may take `bytes` more.
+    pub(crate) fn may_grow(&self, kind: Kind, bytes: usize) -> bool {
+        let is_in_reserve = self.bytes_of(kind) + bytes as u64 <= self.reserve_of(kind);
+        is_in_reserve || self.leaves_reserves(kind, bytes, self.area.capacity()) && self.leaves_loads(kind, bytes)
+    }
+
+    /// Like [`Self::may_grow`], when no free block fits. The free memory is then in scraps, which hold no reserve.
+    pub(crate) fn may_grow_by_eviction(&self, kind: Kind, bytes: usize) -> bool {
+        self.leaves_reserves(kind, bytes, self.area.capacity().saturating_sub(self.area.free_bytes()))
+    }
+
+    /// Like [`Self::may_grow`], for the batch of a drain. It counts as a counter, and must fit when those are refused.
+    pub(crate) fn batches_may_grow(&self, bytes: usize) -> bool {
+        self.leaves_reserves(Kind::Counter, bytes, self.area.capacity() + self.area.capacity() / BATCH_PARTS)
+    }
+
+    fn leaves_reserves(&self, writer: Kind, bytes: usize, capacity: u64) -> bool {
+        let wanted = self.bytes_of(writer) + bytes as u64;
+        let claim = |kind: Kind| {
+            if kind.is_evictable() {
+                return self.reserve_of(kind);
+            }
+            let held = if kind == writer { wanted } else { self.lasting_bytes(kind) };
+            let held = if held < wanted { with_headroom(held) } else { held };
+            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
+            held.max(self.reserve_of(kind)) - borrowed
+        };
+        wanted <= self.reserve_of(writer) || Kind::ALL.map(claim).iter().sum::<u64>() <= capacity
+    }
+
+    fn leaves_loads(&self, writer: Kind, bytes: usize) -> bool {
+        let load = self.load_left_by(writer);
+        let claim = |kind: Kind| match kind {
+            _ if kind == writer => self.bytes_of(kind) + bytes as u64,
+            _ if !kind.is_evictable() => self.lasting_bytes(kind),
+            _ => with_headroom(self.bytes_of(kind)).min(self.reserve_of(kind).max(load * kind.weight())),
+        };
+        // A cluster evicts to keep its slack free.
+        let slack = if self.options.clustered { self.slack() } else { 0 };
+        load == 0 || Kind::ALL.map(claim).iter().sum::<u64>() + slack <= self.area.capacity()
+    }
+
+    /// The bytes of `kind` that `write` may evict.
+    pub(super) fn evictable_bytes(&self, kind: Kind, write: Option<Need>) -> u64 {
+        let floor = if kind.is_evictable() { self.reserve_of(kind) } else { self.lasting_bytes(kind) };
+        let kept = match write.map(|need| (need.kind, need.size as u64)) {
+            None => floor,
+            Some((writer, _)) if writer == kind && kind.is_evictable() => 0,
+            Some((writer, _)) if !writer.is_evictable() && self.load_left_by(writer) != 0 => {
+                floor.max(self.load_left_by(writer) * kind.weight())
+            }
+            // One large value takes no more from a kind than many small ones would.
+            Some((writer, size)) => floor.max(size / writer.weight().max(1) * kind.weight()),
+        };
+        let is_in_reserve = |need: Need| self.bytes_of(need.kind) + need.size as u64 <= self.reserve_of(need.kind);
+        let has_lent = kind.lends_reserve() && write.is_some_and(|it| !it.kind.lends_reserve() && is_in_reserve(it));
+        self.bytes_of(kind).saturating_sub(if has_lent { 0 } else { kept })
+    }
+}
+
+impl Store {
+    /// Whether new counters may still take a fiftieth of the memory.
+    pub fn has_spare_room(&self) -> bool {
+        self.inner.may_grow(Kind::Counter, self.inner.area.capacity() as usize / 50)
+    }
+
+    /// Whether the batches of drains may take `bytes` more.
+    pub fn batches_may_grow(&self, bytes: usize) -> bool {
+        self.inner.batches_may_grow(bytes)
+    }
+}

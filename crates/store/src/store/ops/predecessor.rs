@@ -1,0 +1,45 @@
+//! Tells the first holder of a marker from one that follows another. Only the latter must read past its host's copies.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::kind::Kind;
+use crate::record::State;
+use crate::store::memory::layout::EntryRef;
+use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
+
+/// A write has reached all hosts after so many seconds. A host that lags more gets degraded answers.
+const ARRIVED_AFTER_S: u64 = 15;
+
+impl StoreCore {
+    fn lock_end(&self, hash: u64) -> &AtomicU32 {
+        let cells = &self.area.tallies().lock_ends;
+        &cells[(hash >> 24) as usize % cells.len()]
+    }
+
+    /// Keeps the end of what may have been a lock, because its entry is about to be freed.
+    pub(crate) fn note_end(&self, entry: EntryRef<'_>, hash: u64) {
+        let expires_at = entry.shape().expires_at();
+        let ended_ms = match entry.meta().kind() {
+            _ if !self.options.clustered => return,
+            Kind::Tombstone => expires_at.saturating_sub(TOMBSTONE_GRACE_MS),
+            Kind::Lock | Kind::Marker if expires_at == 0 => self.clock.now_ms(),
+            Kind::Lock | Kind::Marker => expires_at.min(self.clock.now_ms()),
+            _ => return,
+        };
+        self.lock_end(hash).fetch_max(ended_ms.div_ceil(1_000) as u32, Relaxed);
+    }
+
+    /// Whether a key without an entry may have had a holder whose writes are still under way.
+    pub(crate) fn may_have_ended_lately(&self, hash: u64) -> bool {
+        let ended_s = u64::from(self.lock_end(hash).load(Relaxed));
+        ended_s != 0 && self.clock.now_ms() / 1_000 < ended_s + ARRIVED_AFTER_S
+    }
+}
+
+impl State {
+    /// Whether this is a marker that follows no other holder. An owner gives any other one a later stamp.
+    pub fn is_first_marker(&self) -> bool {
+        self.kind == Some(Kind::Marker) && self.stamp == self.incarnation.stamp
+    }
+}
