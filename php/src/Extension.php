@@ -5,7 +5,7 @@ declare(strict_types=1);
 namespace Ephpm\Kv;
 
 /**
- * Fits the input of frameworks to the extension's limits, and covers what releases 0.1.0 and 0.2.0 lack.
+ * Fits the input of frameworks to the extension's limits, and covers what earlier releases lack.
  *
  * @internal
  */
@@ -30,17 +30,31 @@ final class Extension
     private static int|float $silenceEnd = 0;
     /** Whether the extension's writes take a kind. */
     private static bool $hasKinds;
+    /** Whether it has the kinds `keep` and `marker`. */
+    private static bool $hasKeep;
 
     /**
      * The last argument of a write, to be unpacked. It is empty for releases before 0.3.0, which throw for it.
      *
-     * @param 'cache'|'limit'|'lock'|null $kind
+     * @param 'cache'|'keep'|'limit'|'lock'|'marker'|null $kind
      * @return list<?string>
      */
     public static function kind(?string $kind): array
     {
         self::$hasKinds ??= (new \ReflectionFunction('ephpm_kv_set'))->getNumberOfParameters() > 3;
-        return self::$hasKinds ? [$kind] : [];
+        self::$hasKeep ??= (new \ReflectionFunction('ephpm_kv_append'))->getNumberOfParameters() > 2;
+        return match (true) {
+            !self::$hasKinds => [],
+            !self::$hasKeep && $kind === 'keep' => ['lock'],
+            !self::$hasKeep && $kind === 'marker' => [null],
+            default => [$kind],
+        };
+    }
+
+    /** @throws \InvalidArgumentException unless the values of a cache can have this kind */
+    public static function checkKind(string $kind): void
+    {
+        in_array($kind, ['cache', 'keep'], true) || throw new \InvalidArgumentException("The kind must be \"cache\" or \"keep\", not \"$kind\".");
     }
 
     /** A longer key keeps its beginning, so that a prefix finds it. A hash replaces the rest. */
@@ -79,11 +93,12 @@ final class Extension
         return self::logged(static fn(): bool => ephpm_kv_set($key, $value, self::ttl($seconds), ...self::kind($kind))) ?? false;
     }
 
-    /** Writes a cached value. If it cannot be stored, the older value is deleted: it is out of date. */
+    /** Writes a cached value. If it cannot be stored, the older value is deleted: it is out of date. A kept one stays. */
     public static function cache(string $key, string $value, int|float|string $seconds, string $kind = 'cache'): bool
     {
-        $stored = self::set($key, $value, $seconds, $kind);
-        $stored || self::delete($key);
+        // A text needs no kind to be cached. Without one, a marker stays a marker when it gets its result.
+        $stored = self::set($key, $value, $seconds, $kind === 'cache' && !is_numeric($value) ? null : $kind);
+        $stored || $kind === 'keep' || self::delete($key);
         return $stored;
     }
 
@@ -92,10 +107,10 @@ final class Extension
      *
      * @param array<string, string> $values by key
      */
-    public static function cacheAtOnce(array $values, int|float|string $seconds): bool
+    public static function cacheAtOnce(array $values, int|float|string $seconds, string $kind = 'cache'): bool
     {
-        // `mset` takes no kind, and an integer would not be a cached value.
-        return count($values) > 1 && function_exists('ephpm_kv_mset') && array_filter($values, is_numeric(...)) === []
+        // The `mset` of release 0.3.0 takes no kind, and an integer would not be a cached value.
+        return $kind === 'cache' && count($values) > 1 && function_exists('ephpm_kv_mset') && array_filter($values, is_numeric(...)) === []
             && self::logged(static fn(): bool => ephpm_kv_mset($values, self::ttl($seconds)));
     }
 
@@ -106,12 +121,12 @@ final class Extension
     }
 
     /**
-     * Replaces a value by what `$change` makes of it, in one step. The key keeps its expiry and its kind; a new one is a cached value.
+     * Replaces a value by what `$change` makes of it, in one step. The key keeps its expiry and its kind; a new one gets `$kind`.
      *
      * @param \Closure(?string): (string|false|null) $change may run several times. Null is no key, and false gives up
      * @return bool false if nothing has changed: `$change` gave up, the store refused, or no owner answered
      */
-    public static function change(string $key, \Closure $change): bool
+    public static function change(string $key, \Closure $change, string $kind = 'cache'): bool
     {
         [$until, $repeats, $before] = [hrtime(true) + self::CHANGE_MAX * 1e9, 0, false];
         for ($tries = 1; $repeats < self::REPEATS_MAX && hrtime(true) < $until; $tries++) {
@@ -122,7 +137,7 @@ final class Extension
             }
             // A key that has expired since the read must not come back without an expiry.
             $left = $stored === null || $new === null ? -1 : self::freshPttl($key);
-            $rest = [self::ttl($left / 1000), ...self::kind($stored === null ? 'cache' : null)];
+            $rest = [self::ttl($left / 1000), ...self::kind($stored === null ? $kind : null)];
             $done = $left === -1 || $left > 0 ? self::logged(static fn(): bool => ephpm_kv_cas($key, $stored, $new, ...$rest)) : false;
             if ($done !== false) {
                 return $done === true;

@@ -15,10 +15,13 @@ final class Pool implements CacheItemPoolInterface
     /** @var array<string, Item> saved later */
     private array $deferred = [];
 
-    /** @param string $prefix of all keys of this pool; clear() deletes no others */
-    public function __construct(string $prefix = 'pool:')
+    /**
+     * @param string $prefix of all keys of this pool; clear() deletes no others
+     * @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones
+     */
+    public function __construct(string $prefix = 'pool:', string $kind = 'cache')
     {
-        $this->space = new Space($prefix);
+        $this->space = new Space($prefix, kind: $kind);
     }
 
     /** Deferred items are saved with the pool at the latest. */

@@ -18,10 +18,13 @@ final class SimpleCache implements CacheInterface
 {
     private readonly Space $space;
 
-    /** @param string $prefix of all keys of this cache; clear() deletes no others */
-    public function __construct(string $prefix = 'cache:')
+    /**
+     * @param string $prefix of all keys of this cache; clear() deletes no others
+     * @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones
+     */
+    public function __construct(string $prefix = 'cache:', string $kind = 'cache')
     {
-        $this->space = new Space($prefix);
+        $this->space = new Space($prefix, kind: $kind);
     }
 
     public function get($key, $default = null): mixed

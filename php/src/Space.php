@@ -21,8 +21,9 @@ final class Space
     private readonly string $generation;
 
     /** @param list<string>|bool $classes the classes that a value may have, as in unserialize() */
-    public function __construct(public readonly string $prefix, private readonly array|bool $classes = true)
+    public function __construct(public readonly string $prefix, private readonly array|bool $classes = true, private readonly string $kind = 'cache')
     {
+        Extension::checkKind($kind);
         $this->generation = Extension::key($prefix . self::GENERATION);
     }
 
@@ -63,15 +64,15 @@ final class Space
         return $this->decode($fresh ? Extension::fresh($name) : @ephpm_kv_get($name));
     }
 
-    /** False if the value cannot be serialized or stored. The older value is deleted then. */
+    /** False if the value cannot be serialized or stored. The older value is deleted then, unless it is kept. */
     public function set(string $name, mixed $value, int|float $ttl): bool
     {
         $this->announce();
         try {
-            return Extension::cache($name, self::encode($value), $ttl);
+            return Extension::cache($name, self::encode($value), $ttl, $this->kind);
         } catch (\Exception $exception) {
             Extension::log("cannot serialize a value: {$exception->getMessage()}");
-            Extension::delete($name);
+            $this->kind === 'keep' || Extension::delete($name);
             return false;
         }
     }

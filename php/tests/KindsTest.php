@@ -11,13 +11,14 @@ final class KindsTest extends TestCase
 {
     private const CACHE = ['cache' => 1];
     private const LOCK = ['locks' => 1];
+    private const MARKER = ['markers' => 1];
 
     public function testAWriteWithoutAKindGetsOneByItsFunctionAndValue(): void
     {
         $this->assertSame([
             'set' => self::CACHE, 'set of an integer' => ['integers' => 1], 'and an increment' => ['counters' => 1],
             'cached and incremented' => self::CACHE, 'incr' => ['counters' => 1], 'incr of a limit' => ['limits' => 1],
-            'setnx' => self::LOCK, 'long setnx' => self::CACHE, 'setnx of 0' => ['counters' => 1], 'setnx without a TTL' => self::CACHE,
+            'setnx' => self::MARKER, 'long setnx' => self::MARKER, 'setnx of 0' => self::MARKER, 'setnx without a TTL' => self::MARKER,
             'token' => self::LOCK, 'cas and append' => ['limits' => 1],
         ], $this->play('defaults'));
     }
@@ -32,8 +33,20 @@ final class KindsTest extends TestCase
     public function testLocksAreLocks(): void
     {
         $kinds = $this->play('locks');
-        $this->assertCount(8, $kinds);
+        $this->assertCount(5, $kinds);
         $this->assertSame(array_fill_keys(array_keys($kinds), self::LOCK), $kinds);
+    }
+
+    public function testAnAddIsAMarker(): void
+    {
+        $this->assertSame(array_fill(0, 5, self::MARKER), array_values($this->play('markers')));
+    }
+
+    public function testEachCacheCanKeepItsValues(): void
+    {
+        $this->assertSame(array_fill(0, 9, ['keep' => 1]), array_values($this->play('keep')));
+        $this->expectExceptionMessage('The kind must be "cache" or "keep", not "kept".');
+        new \Ephpm\Kv\SimpleCache(kind: 'kept');
     }
 
     public function testLimitersAreLimits(): void
@@ -48,7 +61,7 @@ final class KindsTest extends TestCase
     {
         $this->assertSame([
             'set' => self::CACHE, 'add' => self::CACHE, 'long add' => self::CACHE, 'count' => self::CACHE,
-            'count without an expiry' => self::CACHE, 'lock' => self::LOCK, 'cron' => self::LOCK, 'attachment' => self::LOCK,
+            'count without an expiry' => self::CACHE, 'lock' => self::MARKER, 'cron' => self::LOCK, 'attachment' => self::LOCK,
         ], $this->play('wordpress'));
     }
 
@@ -80,7 +93,7 @@ final class KindsTest extends TestCase
 
     public function testAnOlderExtensionGetsNoKind(): void
     {
-        foreach (['caches' => 10, 'locks' => 8, 'limits' => 5] as $scenario => $writes) {
+        foreach (['caches' => 10, 'locks' => 5, 'markers' => 5, 'keep' => 9, 'limits' => 5] as $scenario => $writes) {
             $said = Process::php(__DIR__ . '/kinds.php', $scenario, 'old');
             $this->assertCount($writes, array_filter(json_decode($said, true) ?? []), $said);
         }

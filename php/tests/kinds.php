@@ -20,9 +20,9 @@ require __DIR__ . '/autoload.php';
 
 const LIMIT = ['id' => 'api', 'policy' => 'fixed_window', 'limit' => 1, 'interval' => '1 hour'];
 
-function laravel(string $prefix = 'shop:'): Laravel\Repository
+function laravel(string $prefix = 'shop:', string $kind = 'cache'): Laravel\Repository
 {
-    return new Laravel\Repository(new Laravel\Store($prefix));
+    return new Laravel\Repository(new Laravel\Store($prefix, kind: $kind));
 }
 
 function wordpress(): void
@@ -102,18 +102,33 @@ $scenarios = [
         'increment' => fn() => laravel()->increment('k'),
         'increment of a float' => fn() => laravel()->put('k', 1.5, 60) && laravel()->increment('k'),
         'add of 0' => fn() => laravel()->add('k', 0, 60) && laravel()->increment('k'),
-        'long add' => fn() => laravel()->add('k', str_repeat('x', 300), 60),
+        'putMany' => fn() => laravel()->putMany(['k' => 'text'], 60),
         'add without a TTL' => fn() => laravel()->getStore()->add('k', true, 0),
     ]),
     'locks' => fn() => kinds_of([
         'Laravel' => fn() => laravel()->lock('k', 60)->get(),
         'without an end' => fn() => laravel()->lock('k')->get(),
         'refreshed' => fn() => ($lock = laravel()->lock('k', 60))->get() && $lock->refresh(0),
+        'Symfony' => fn() => (new LockFactory(new Symfony\LockStore()))->createLock('k', 60, false)->acquire(),
+        'computing' => fn() => (new SimpleCache())->remember('k', 60, entries(...)),
+    ]),
+    'markers' => fn() => kinds_of([
         'scheduler' => fn() => laravel()->add('k', true, 60),
         'named like a timer' => fn() => laravel()->add('k:timer', time(), 60),
         'in a limited callback' => fn() => (new RateLimiter(laravel()))->attempt('a', 1, fn() => laravel()->add('k', 1, 60) ? entries() : []),
-        'Symfony' => fn() => (new LockFactory(new Symfony\LockStore()))->createLock('k', 60, false)->acquire(),
-        'computing' => fn() => (new SimpleCache())->remember('k', 60, entries(...)),
+        'long add' => fn() => laravel()->add('k', str_repeat('x', 300), 60),
+        'with its result' => fn() => laravel()->add('k', 'pending', 60) && laravel()->put('k', str_repeat('x', 300), 60),
+    ]),
+    'keep' => fn() => kinds_of([
+        'PSR-16' => fn() => (new SimpleCache(kind: 'keep'))->set('k', 5),
+        'PSR-6' => fn() => (new Pool(kind: 'keep'))->save((new Pool())->getItem('k')->set(5)),
+        'Symfony' => fn() => (new Symfony\CacheAdapter(kind: 'keep'))->get('k', fn() => 5),
+        'put' => fn() => laravel(kind: 'keep')->put('k', 'text', 60),
+        'putMany' => fn() => laravel(kind: 'keep')->putMany(['k' => 'a', 'l' => 'b'], 60) && laravel()->forget('l'),
+        'forever' => fn() => laravel(kind: 'keep')->forever('k', 5),
+        'add' => fn() => laravel(kind: 'keep')->add('k', true, 60),
+        'increment' => fn() => laravel(kind: 'keep')->increment('k'),
+        'increment by a float' => fn() => laravel(kind: 'keep')->increment('k', 1.5),
     ]),
     'limits' => fn() => kinds_of([
         'ours' => fn() => (new Laravel\RateLimiter(laravel()))->hit('k'),

@@ -23,8 +23,8 @@ if (extension_loaded('ephpm_kv') && function_exists('ephpm_kv_get_fresh')) :
 class WP_Object_Cache
 {
     private const TTL_MAX = 315_576_000;
-    /** The longest value of an {@see add()} that counts as a lock, as with a plain `ephpm_kv_setnx()`. */
-    private const LOCK_BYTES_MAX = 256;
+    /** The longest value of an {@see add()} that is a marker. WordPress fills its cache with longer ones. */
+    private const MARKER_BYTES_MAX = 256;
     private const OPTION_GROUPS = ['options' => true, 'site-options' => true];
     /** 16 hexadecimal digits and a `#`, with which no serialized value ends. */
     private const STAMP_BYTES = 17;
@@ -89,7 +89,7 @@ class WP_Object_Cache
         } else {
             // WordPress keeps two of its own locks in transients without an expiry.
             $is_lock = $group === 'transient' && ($key === 'doing_cron' || str_starts_with((string)$key, 'wp_generating_att_'));
-            $is_done = $this->attempt($name, fn(): bool => ephpm_kv_set($name, ...self::entry(serialize($data), $expire, $is_lock)));
+            $is_done = $this->attempt($name, fn(): bool => ephpm_kv_set($name, ...self::entry(serialize($data), $expire, $is_lock ? 'lock' : null)));
         }
         // WordPress has changed its database, so the old value must not stay.
         $is_done || $this->remove($name);
@@ -110,10 +110,11 @@ class WP_Object_Cache
         if ($is_option ? $this->load($key, $group, false) : array_key_exists($id, $this->cache[$group] ?? [])) {
             return false;
         }
-        $is_lock = (int)$expire > 0 && $data !== 0;
+        // Without a kind, `setnx` makes a marker.
+        $kind = static fn(string $stored): ?string => (int)$expire > 0 && $data !== 0 && strlen($stored) <= self::MARKER_BYTES_MAX ? null : 'cache';
         $added = isset($this->non_persistent_groups[$group]) || $this->attempt($name, fn(): bool => $is_option
             ? $this->swap($name, $data, $expire)
-            : ephpm_kv_setnx($name, ...self::entry(serialize($data), $expire, $is_lock)));
+            : ephpm_kv_setnx($name, ...self::entry($stored = serialize($data), $expire, $kind($stored))));
         // WordPress expects to read what it has just added, also if the cluster could not store it.
         if ($added || $is_option || !@ephpm_kv_exists($name)) {
             $this->cache[$group][$id] = self::copy($data);
@@ -507,8 +508,8 @@ class WP_Object_Cache
         return $results;
     }
 
-    /** @return list<string> the last argument of a write; none for release 0.2.0, which throws for it */
-    private static function kind(string $kind): array
+    /** @return list<?string> the last argument of a write; none for release 0.2.0, which throws for it */
+    private static function kind(?string $kind): array
     {
         self::$has_kinds ??= (new ReflectionFunction('ephpm_kv_set'))->getNumberOfParameters() > 3;
         return self::$has_kinds ? [$kind] : [];
@@ -517,12 +518,11 @@ class WP_Object_Cache
     /**
      * Integers are serialized too. Release 0.2.0 evicts no bare integer, and WordPress caches many without an expiry.
      *
-     * @return list<int|string> the value, TTL and kind of a write
+     * @return list<int|string|null> the value, TTL and kind of a write
      */
-    private static function entry(string $stored, mixed $seconds, bool $is_lock = false): array
+    private static function entry(string $stored, mixed $seconds, ?string $kind = 'cache'): array
     {
-        $kind = self::kind($is_lock && strlen($stored) <= self::LOCK_BYTES_MAX ? 'lock' : 'cache');
-        return [$stored, max(0, min(self::TTL_MAX, (int)$seconds)), ...$kind];
+        return [$stored, max(0, min(self::TTL_MAX, (int)$seconds)), ...self::kind($kind)];
     }
 
     private static function stamp(): string

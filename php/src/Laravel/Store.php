@@ -19,8 +19,6 @@ use Illuminate\Contracts\Cache\LockProvider;
  */
 final class Store extends TaggableStore implements FlushesLocks, LockProvider
 {
-    /** The longest value of an {@see add()} that counts as a lock, as with a plain `ephpm_kv_setnx()`. */
-    private const LOCK_BYTES_MAX = 256;
     /** From here on, a float cannot hold every integer. */
     private const FLOAT_MAX = 2 ** 53;
 
@@ -29,8 +27,11 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     /** @var \WeakMap<object, list<string>> by task: the keys that it reads at their owner, during {@see once()} */
     private \WeakMap $fresh;
 
-    /** @param list<string>|bool|null $classes Laravel's `cache.serializable_classes`; null: all */
-    public function __construct(string $prefix = 'laravel:cache:', private readonly array|bool|null $classes = null)
+    /**
+     * @param list<string>|bool|null $classes Laravel's `cache.serializable_classes`; null: all
+     * @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones
+     */
+    public function __construct(string $prefix = 'laravel:cache:', private readonly array|bool|null $classes = null, private readonly string $kind = 'cache')
     {
         $this->fresh = new \WeakMap();
         $this->setPrefix($prefix);
@@ -91,7 +92,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function put($key, $value, $seconds)
     {
-        $kind = is_int($value) && self::isCalledByLimiter() ? 'limit' : 'cache';
+        $kind = is_int($value) && self::isCalledByLimiter() ? 'limit' : $this->kind;
         return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), max(1, $seconds), $kind);
     }
 
@@ -99,8 +100,8 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     {
         $names = array_map(fn($key): string => $this->nameToWrite((string)$key), array_keys($values));
         [$stored, $all] = [array_combine($names, array_map(Space::encode(...), $values)), true];
-        foreach (Extension::cacheAtOnce($stored, max(1, $seconds)) ? [] : $stored as $name => $value) {
-            $all = Extension::cache($name, $value, max(1, $seconds)) && $all;
+        foreach (Extension::cacheAtOnce($stored, max(1, $seconds), $this->kind) ? [] : $stored as $name => $value) {
+            $all = Extension::cache($name, $value, max(1, $seconds), $this->kind) && $all;
         }
         return $all;
     }
@@ -108,15 +109,15 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     /**
      * Sets the value unless the key is there: of all hosts that try, one does.
      *
-     * A short value with a TTL is a lock, as the scheduler's mutexes are. A 0 is the start of a count.
+     * A value with a TTL is a marker, as the scheduler's mutexes are. A 0 is the start of a count.
      */
     public function add($key, $value, $seconds)
     {
         $stored = Space::encode($value);
         $kind = match (true) {
             is_int($value) && self::isCalledByLimiter() => 'limit',
-            $seconds > 0 && $value !== 0 && strlen($stored) <= self::LOCK_BYTES_MAX => 'lock',
-            default => 'cache',
+            $seconds > 0 && $value !== 0 && $this->kind === 'cache' => 'marker',
+            default => $this->kind,
         };
         return Extension::claim($this->nameToWrite((string)$key), $stored, $seconds, $kind);
     }
@@ -155,7 +156,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         $stored = null;
         $agreed = Extension::change($this->nameToWrite($key), static function (?string $found) use (&$stored, $value): string {
             return $stored = $found ?? Space::encode($value);
-        });
+        }, $this->kind);
         return $agreed ? $this->space->decode($stored)[0] ?? null : null;
     }
 
@@ -166,7 +167,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function forever($key, $value)
     {
-        return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), 0);
+        return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), 0, $this->kind);
     }
 
     /** Gives a key that is there another time to live. */
@@ -204,7 +205,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function setPrefix($prefix)
     {
-        $this->space = new Space((string)$prefix, $this->classes ?? true);
+        $this->space = new Space((string)$prefix, $this->classes ?? true, $this->kind);
     }
 
     public function lock($name, $seconds = 0, $owner = null)
@@ -233,7 +234,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     private function count(string $key, int|float|null $amount): int|float|false
     {
         $name = $this->nameToWrite($key);
-        $sum = is_int($amount) ? @ephpm_kv_incr($name, $amount, ...Extension::kind('cache')) : false;
+        $sum = is_int($amount) ? @ephpm_kv_incr($name, $amount, ...Extension::kind($this->kind)) : false;
         if ($sum !== false || $amount === null) {
             return $sum;
         }
@@ -241,7 +242,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
             $number = $stored === null ? 0 : self::number($this->space->decode($stored)[0] ?? null);
             $sum = $number === null ? false : self::sum($number, $amount);
             return $sum === false ? false : Space::encode($sum);
-        });
+        }, $this->kind);
         return $changed ? $sum : false;
     }
 

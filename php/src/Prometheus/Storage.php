@@ -95,7 +95,7 @@ final class Storage implements Adapter
         $base = serialize([$value, ephpm_kv_exists($sum) ? Sum::freshParts($sum) : null]);
         // Each registry sets php_info, and such a gauge is constant. For any other, an equal copy may be out of date.
         if (!str_ends_with($name, '_info') || ephpm_kv_get($key) !== $base) {
-            ephpm_kv_set($key, $base, 0, ...Extension::kind('lock'));
+            ephpm_kv_set($key, $base, 0, ...Extension::kind('keep'));
         }
     }
 
@@ -119,8 +119,7 @@ final class Storage implements Adapter
             Space::announcePrefix($this->prefix);
             $description = ['id' => $id, 'labels' => $labels, 'bounds' => $bounds, 'created' => microtime(true)]
                 + array_intersect_key($data, ['type' => 0, 'name' => 0, 'help' => 0]);
-            // A set of this kind is never evicted. A setnx would also make the process read at the owners.
-            ephpm_kv_set($key, serialize($description), 0, ...Extension::kind('lock'));
+            ephpm_kv_set($key, serialize($description), 0, ...Extension::kind('keep'));
         }
         return $id;
     }

@@ -19,11 +19,14 @@ final class CacheAdapter extends AbstractAdapter
     /** Whether reads ask the owner. */
     private bool $fresh = false;
 
+    /** @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones */
     public function __construct(
         string $namespace = '',
         int $defaultLifetime = 0,
         private readonly MarshallerInterface $marshaller = new DefaultMarshaller(),
+        private readonly string $kind = 'cache',
     ) {
+        Extension::checkKind($kind);
         parent::__construct($namespace, $defaultLifetime);
         $this->setCallbackWrapper(self::computeOnce(...));
     }
@@ -54,10 +57,10 @@ final class CacheAdapter extends AbstractAdapter
     {
         $values = $this->marshaller->marshall($values, $failed);
         // The older values are out of date.
-        $this->doDelete(array_map(strval(...), $failed));
+        $this->kind === 'keep' || $this->doDelete(array_map(strval(...), $failed));
         $names = array_map(self::name(...), array_keys($values));
-        foreach (Extension::cacheAtOnce(array_combine($names, $values), $lifetime) ? [] : $values as $id => $value) {
-            Extension::cache(self::name((string)$id), $value, $lifetime) || $failed[] = $id;
+        foreach (Extension::cacheAtOnce(array_combine($names, $values), $lifetime, $this->kind) ? [] : $values as $id => $value) {
+            Extension::cache(self::name((string)$id), $value, $lifetime, $this->kind) || $failed[] = $id;
         }
         return $failed;
     }
