@@ -13,6 +13,7 @@ mod daemons;
 mod damaged_memory;
 mod early_start;
 mod examples;
+mod floods;
 mod frameworks;
 mod graceful_shutdown;
 mod kill_storm;
