@@ -39,6 +39,7 @@ use ext_php_rs::builders::ModuleBuilder;
 use ext_php_rs::ffi::{E_WARNING, ext_php_rs_sapi_module, php_error_docref};
 use ext_php_rs::zend::{ModuleEntry, StaticModuleEntry};
 use kv_store::log_throttle::LogThrottle;
+use kv_store::segment::stdio;
 use parking_lot::Mutex;
 use text::StackText;
 
@@ -87,6 +88,14 @@ fn guarded(body: impl FnOnce()) -> c_int {
 
 unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
     guarded(|| {
+        let reserved = stdio::reserve();
+        // A server may have threads, and one could free a number while another opens a file. So it keeps them occupied.
+        let _stdio = if sapi_name() == "cli" {
+            Some(reserved)
+        } else {
+            std::mem::forget(reserved);
+            None
+        };
         limit::init_result_template();
         request_limits::start();
         session::register();
@@ -125,6 +134,7 @@ extern "C" fn at_exit() {
 }
 
 unsafe extern "C" fn shutdown(module_type: c_int, module_number: c_int) -> c_int {
+    let _stdio = stdio::reserve();
     let code = guarded(|| host().shutdown());
     // SAFETY: PHP passes the number and type of this module.
     unsafe { ffi::zend_unregister_ini_entries_ex(module_number, module_type) };
@@ -138,7 +148,9 @@ unsafe extern "C" fn request_startup(_type: c_int, _module_number: c_int) -> c_i
     let is_info_request = sapi_name() == "fpm-fcgi" && !ini::in_request();
     let is_real = !preloads && !is_info_request;
     guarded(|| {
+        let reserved = (sapi_name() == "cli").then(stdio::reserve);
         host().request_start(is_real);
+        drop(reserved);
         request_limits::begin(is_real);
     })
 }

@@ -12,6 +12,7 @@ use kv_store::config::Runtime;
 use kv_store::segment::Segment;
 use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::descriptors::Notice;
+use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mm::{MapFlags, ProtFlags};
@@ -59,6 +60,7 @@ impl Family {
 
     /// Runs at a normal exit. The last process waits for the node, because a container ends with its first process.
     pub(crate) fn exit(&self, access: &SegmentAccess) {
+        let _stdio = stdio::reserve();
         let (segment, sapi) = (&access.segment, &access.sapi);
         let is_ending = if sapi.is_cli() {
             if pid() == 1 {

@@ -15,6 +15,7 @@ use kv_store::segment::Segment;
 use kv_store::segment::annex::Maker;
 use kv_store::segment::cgroup::memory_limit;
 use kv_store::segment::descriptors::{Descriptors, Notice};
+use kv_store::segment::stdio;
 use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
@@ -175,6 +176,7 @@ pub(crate) fn attach_to_node<'a>(
     sapi: &Sapi,
     addresses: impl Iterator<Item = &'a UnixAddr>,
 ) -> AttachResult {
+    let _stdio = stdio::reserve();
     let mut result = AttachResult::NoListener;
     for address in addresses {
         result = match attach(address, ATTACH_TIMEOUT) {

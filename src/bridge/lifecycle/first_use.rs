@@ -9,6 +9,7 @@ use kv_node::LogSink;
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::segment::annex::Maker;
+use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
 use kv_store::store::{Store, StoreOptions};
@@ -28,6 +29,7 @@ const NO_NODE: &str = "the host has no node: it starts one at its next request o
 impl Host {
     /// Returns the host's segment when its node has joined, or has had its time for that.
     pub(crate) fn wait_for_join<'a>(&'a self, mut access: &'a SegmentAccess) -> &'a SegmentAccess {
+        let _stdio = stdio::reserve();
         loop {
             // Read first: if the wait is over by this time, then `settle` has seen that too, and has marked a stand-in.
             let now_ms = access.store.clock().now_ms();
@@ -125,6 +127,7 @@ impl Host {
         if !access.sapi.may_become_server(config) || !sibling_listens && listeners::first().is_none() {
             return None;
         }
+        let _stdio = stdio::reserve();
         let sapi = access.sapi.clone().listening();
         let _here = access.log.as_ref().map(LogSink::install);
         let warn = &mut |text: &str| tracing::warn!("{text}");
@@ -199,6 +202,7 @@ impl SegmentAccess {
     }
 
     fn wait_for_node<'a, I: Iterator<Item = &'a UnixAddr>>(&self, addresses: impl Fn() -> I) -> AttachResult {
+        let _stdio = stdio::reserve();
         let deadline = Instant::now() + Duration::from_millis(self.config.join_wait_ms);
         loop {
             match attach_to_node(&self.config, &self.sapi, addresses()) {

@@ -11,6 +11,7 @@ use kv_node::{Job, LogSink, NodeRole, RunsAs, Start};
 use kv_store::config::{Config, Role, Runtime, SnapshotPath};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::{Maker, Usage};
+use kv_store::segment::stdio;
 use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
 use parking_lot::Mutex;
 
@@ -210,6 +211,7 @@ impl NodeLauncher {
         if !self.segment.table().may_start(now_ms, START_PAUSE_MS) && !is_successor {
             return;
         }
+        let _stdio = stdio::reserve();
         if self.guest.load(Ordering::Relaxed) && !self.sockets.first().is_some_and(is_served) {
             // The host socket is free, so this segment's node can take it.
             self.guest.store(false, Ordering::Relaxed);

@@ -6,6 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use kv_net::dataplane::UnixAddr;
+use kv_store::segment::stdio;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -23,6 +24,7 @@ fn names(host: &UnixAddr) -> impl Iterator<Item = SocketAddr> {
 pub(crate) fn show<'a>(addresses: impl IntoIterator<Item = &'a UnixAddr>) {
     let mut bound = BOUND.lock();
     if bound.is_empty() {
+        let _stdio = stdio::reserve();
         let bind = |address| names(address).find_map(|name| UnixDatagram::bind_addr(&name).ok());
         bound.extend(addresses.into_iter().filter_map(bind));
         bound.iter().for_each(|socket| _ = socket.shutdown(std::net::Shutdown::Read));

@@ -12,6 +12,7 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
 use kv_store::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
+use kv_store::segment::stdio;
 use kv_store::store::Op;
 
 use super::direct::OwnerConnection;
@@ -242,7 +243,10 @@ impl SegmentAccess {
 /// More threads than these that ask are many.
 fn processors() -> usize {
     static COUNT: OnceLock<usize> = OnceLock::new();
-    *COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
+    *COUNT.get_or_init(|| {
+        let _stdio = stdio::reserve();
+        std::thread::available_parallelism().map_or(1, usize::from)
+    })
 }
 
 /// Adds a call to a request of its group, or starts a new request.

@@ -19,6 +19,7 @@ use kv_store::error::{CallResult, Cause};
 use kv_store::placement;
 use kv_store::record::RequestId;
 use kv_store::segment::calls::CellGuard;
+use kv_store::segment::stdio;
 use kv_store::segment::table::{MemberCell, Table};
 use kv_store::store::Op;
 
@@ -301,6 +302,7 @@ impl SegmentAccess {
             settings: settings_of(&self.config),
             token: [0; 16],
         };
+        let _stdio = stdio::reserve();
         let connected = Blocking::connect_remote(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
             OPEN.fetch_add(1, Ordering::Relaxed);

@@ -9,6 +9,7 @@ use kv_net::dataplane::client_blocking::Blocking;
 use kv_net::dataplane::{Limits, UnixAddr};
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Request, Response};
+use kv_store::segment::stdio;
 
 use kv_node::{calls_address, settings_of};
 use kv_store::config::Config;
@@ -94,6 +95,7 @@ impl NodeSocket {
             if node_pid == 0 {
                 return Err(NotApplied(Cause::Disconnected));
             }
+            let _stdio = stdio::reserve();
             let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout);
             let Ok(blocking) = blocking else { return Err(NotApplied(Cause::Disconnected)) };
             *connection = Some(OfProcess::new(NodeConnection { origin, node_pid, blocking }));

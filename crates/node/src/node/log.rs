@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_store::config::LogTarget;
 use kv_store::error::SetupError;
+use kv_store::segment::stdio;
 use kv_store::snapshot::NOTICE;
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 
@@ -34,6 +36,10 @@ impl LogSink {
     pub fn open(target: &LogTarget, level: tracing::Level) -> Result<Self, SetupError> {
         let setup = |error: &dyn std::fmt::Display| SetupError::new(format!("ephpm_kv.log ({target:?})"), error);
         let descriptor = match target {
+            LogTarget::Stderr if !stdio::began_with_stderr() => {
+                // Writes to a directory fail, as those to the closed descriptor would.
+                rustix::fs::open(c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|e| setup(&e))?
+            }
             // Descriptor 2 as it is now: a worker's own may be /dev/null later.
             LogTarget::Stderr => rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stderr(), 3).map_err(|e| setup(&e))?,
             LogTarget::File(path) => {

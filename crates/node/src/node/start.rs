@@ -18,6 +18,7 @@ use kv_store::segment::Segment;
 use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::descriptors::Descriptors;
 use kv_store::segment::mutex::Guard;
+use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
 use kv_store::store::{Store, StoreOptions};
@@ -149,6 +150,7 @@ pub fn run(start: Start) {
         let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
         isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
     }
+    let _stdio = stdio::reserve();
     let table = segment.table();
     forget_predecessor(&segment);
     let in_cluster = start.config.starts_cluster();
@@ -285,12 +287,12 @@ fn run_runtime(
     Ok(reason)
 }
 
-/// Gives this thread a descriptor table of its own that holds 0 to 2 and `keep`.
+/// Gives this thread a descriptor table of its own that holds `keep`, and descriptor 2 for the message of a panic.
 fn isolate_descriptors(keep: &[RawFd]) {
-    let mut keep: Vec<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).collect();
+    let mut keep: Vec<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).chain([2]).collect();
     keep.sort_unstable();
     keep.dedup();
-    let mut first = 3;
+    let mut first = 0;
     for fd in keep.into_iter().chain([u32::MAX]) {
         if first < fd || fd == u32::MAX {
             let last = if fd == u32::MAX { u32::MAX } else { fd - 1 };
