@@ -4,14 +4,17 @@
 
 use std::ffi::{c_char, c_int, c_void};
 use std::io;
-use std::os::fd::{BorrowedFd, RawFd};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::RawFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kv_node::LogSink;
 use rustix::net::sockopt::{self, Timeout};
-use rustix::net::{SendFlags, SocketFlags, SocketType};
+use rustix::net::{SendFlags, SocketAddrAny, SocketFlags, SocketType};
 
+use super::family::has_had_request;
 use super::fork::with_signals_blocked;
 use super::listeners;
 use super::sapi::Sapi;
@@ -22,6 +25,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// If the pool's queue stays full for this long, visitors start the node.
 const SEND_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long a pool has to begin the request, before the next address is tried.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A FastCGI request without parameters. php-fpm starts and ends a request for it, and runs no script.
 const EMPTY_REQUEST: [[u8; 8]; 4] = [
@@ -34,8 +39,11 @@ const EMPTY_REQUEST: [[u8; 8]; 4] = [
 /// This process need not send php-fpm's request any more.
 static IS_DONE: AtomicBool = AtomicBool::new(false);
 
+static LOG: OnceLock<LogSink> = OnceLock::new();
+
 /// Has `begin_request` run soon, in a process that serves requests. Other servers start their node at the first one.
-pub(crate) fn arrange(sapi: &Sapi, begin_request: fn()) {
+pub(crate) fn arrange(sapi: &Sapi, log: &LogSink, begin_request: fn()) {
+    LOG.get_or_init(|| log.clone());
     match sapi.name.as_str() {
         "fpm-fcgi" => request_from_fpm(),
         "apache2handler" => run_in_apaches_children(begin_request),
@@ -44,7 +52,7 @@ pub(crate) fn arrange(sapi: &Sapi, begin_request: fn()) {
     }
 }
 
-/// php-fpm has no hook in its workers, and with `pm = ondemand` no workers. So the master sends its first pool a request.
+/// php-fpm has no hook in its workers, and with `pm = ondemand` no workers. So the master sends a pool a request.
 fn request_from_fpm() {
     extern "C" fn in_child() {
         // A child without a socket is the daemon, which has lost the thread. Workers are forked later.
@@ -58,35 +66,75 @@ fn request_from_fpm() {
     let kept = std::env::var("FPM_SOCKETS").unwrap_or_default();
     let kept: Vec<RawFd> = kept.split(',').filter_map(|socket| socket.rsplit('=').next()?.parse().ok()).collect();
     listeners::note_inherited(&kept);
-    if !request_if_listening() {
-        request_when_listening();
-        // SAFETY: the handler is a function of this module, which stays mapped. The only other thread holds no lock.
-        unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+    if listeners::first().is_some() {
+        // The reloaded master may fork itself into the background, and lose the thread.
+        let tried = addresses().position(|address| send_empty_request(&address).is_ok());
+        return in_background(move || {
+            if tried.is_none() || !wait_until(BEGIN_TIMEOUT, has_had_request) {
+                try_addresses();
+            }
+        });
     }
+    request_when_listening();
+    // SAFETY: the handler is a function of this module, which stays mapped. The only other thread holds no lock.
+    unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
 fn request_when_listening() {
-    let (builder, begun) = (std::thread::Builder::new().stack_size(64 << 10), Instant::now());
-    let look = move || {
-        while !request_if_listening() && begun.elapsed() < LISTEN_TIMEOUT {
-            std::thread::sleep(LOOK_EVERY);
-        }
-    };
-    // Without the thread, or if the request fails, the first visitor starts the node.
-    let _ = with_signals_blocked(|| builder.spawn(look));
+    in_background(|| {
+        IS_DONE.store(wait_until(LISTEN_TIMEOUT, || listeners::first().is_some()), Ordering::Relaxed);
+        try_addresses();
+    });
 }
 
-fn request_if_listening() -> bool {
-    let is_listening = listeners::first().map(send_empty_request).is_some();
-    IS_DONE.store(is_listening, Ordering::Relaxed);
-    is_listening
+fn in_background(work: impl FnOnce() + Send + 'static) {
+    if let Err(error) = with_signals_blocked(|| std::thread::Builder::new().stack_size(64 << 10).spawn(work)) {
+        report(&format!("no thread: {error}"));
+    }
 }
 
-fn send_empty_request(listener: BorrowedFd<'_>) -> io::Result<()> {
-    let address = rustix::net::getsockname(listener)?;
+fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
+    let begun = Instant::now();
+    while !is_done() && begun.elapsed() < timeout {
+        std::thread::sleep(LOOK_EVERY);
+    }
+    is_done()
+}
+
+/// Sends the request to one address after the other, until a worker begins a request.
+fn try_addresses() {
+    let mut why = "php-fpm has opened no socket".to_owned();
+    for address in addresses() {
+        why = match send_empty_request(&address) {
+            Ok(()) if wait_until(BEGIN_TIMEOUT, has_had_request) => return,
+            Ok(()) => format!("no worker has taken a request to {address:?} (listen.allowed_clients)"),
+            Err(error) => format!("cannot connect to {address:?}: {error}"),
+        };
+    }
+    if !has_had_request() {
+        report(&why);
+    }
+}
+
+fn report(why: &str) {
+    if let Some(log) = LOG.get() {
+        log.warn(&format!("the node starts only with the first visitor: {why}"));
+    }
+}
+
+/// The addresses of all pools. `listen = 9000` binds `[::]` even where IPv6 is switched off, and takes IPv4 too.
+fn addresses() -> impl Iterator<Item = SocketAddrAny> {
+    listeners::own().flat_map(rustix::net::getsockname).flat_map(|address| {
+        let dual = SocketAddr::try_from(address.clone()).ok().filter(|it| it.is_ipv6() && it.ip().is_unspecified());
+        let by_ipv4 = dual.map(|it| SocketAddr::from((Ipv4Addr::LOCALHOST, it.port())).into());
+        by_ipv4.into_iter().chain([address])
+    })
+}
+
+fn send_empty_request(address: &SocketAddrAny) -> io::Result<()> {
     let socket = rustix::net::socket_with(address.address_family(), SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     sockopt::set_socket_timeout(&socket, Timeout::Send, Some(SEND_TIMEOUT))?;
-    rustix::net::connect(&socket, &address)?;
+    rustix::net::connect(&socket, address)?;
     rustix::net::send(&socket, EMPTY_REQUEST.as_flattened(), SendFlags::NOSIGNAL)?;
     // The worker reads to the end. Closing is not enough if a fork has just copied the descriptor.
     Ok(rustix::net::shutdown(&socket, rustix::net::Shutdown::Write)?)

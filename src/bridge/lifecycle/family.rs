@@ -27,6 +27,14 @@ use crate::bridge::host::SegmentAccess;
 /// How long the last workers may take to end after their master.
 const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// See [`Family::master`]. If the module restarts in one process, that stays the master.
+static MASTER: OnceLock<&AtomicU32> = OnceLock::new();
+
+/// Whether a request has begun in any process of this family.
+pub(super) fn has_had_request() -> bool {
+    MASTER.get().is_some_and(|master| master.load(Ordering::Acquire) != 0)
+}
+
 /// The processes of one start of the module.
 pub(crate) struct Family {
     /// Process that started the module: not yet the master of a server that puts itself into the background.
@@ -44,8 +52,6 @@ pub(crate) struct Family {
 impl Family {
     /// Creates a family. Error: the kernel has no memory to share.
     pub(crate) fn found(segment: Arc<Segment>, sapi: &Sapi) -> std::io::Result<Self> {
-        // If the module restarts in one process, that stays the master.
-        static MASTER: OnceLock<&AtomicU32> = OnceLock::new();
         let handed_on = sapi.executes_itself() && segment.descriptors().describe().map(hand_on).is_ok();
         segment.descriptors().set_inherited(handed_on);
         let master = MASTER.get().copied().map_or_else(shared_word, Ok)?;

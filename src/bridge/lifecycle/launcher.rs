@@ -137,6 +137,11 @@ impl NodeLauncher {
         }
     }
 
+    /// Where the node logs.
+    pub(crate) fn log(&self) -> &LogSink {
+        &self.log
+    }
+
     /// Where the node listens.
     pub(crate) fn sockets(&self) -> &[UnixAddr] {
         &self.sockets

@@ -1,4 +1,4 @@
-//! The listening sockets that this process has opened since the start of the module. They show that it serves.
+//! The listening sockets that this process has opened since the start of the module.
 
 use std::os::fd::{BorrowedFd, RawFd};
 use std::sync::OnceLock;
@@ -15,8 +15,12 @@ pub(crate) fn note_inherited(own: &[RawFd]) {
 
 /// The first socket of this process's own that listens. It opens nothing, so another thread may fork meanwhile.
 pub(crate) fn first() -> Option<BorrowedFd<'static>> {
-    let inherited = INHERITED.get()?;
-    all().find(|number| !inherited.contains(number)).map(borrow)
+    own().next()
+}
+
+/// All sockets of this process's own that listen.
+pub(crate) fn own() -> impl Iterator<Item = BorrowedFd<'static>> {
+    all().filter(|number| INHERITED.get().is_some_and(|inherited| !inherited.contains(number))).map(borrow)
 }
 
 fn all() -> impl Iterator<Item = RawFd> {

@@ -15,6 +15,8 @@ use kv_store::snapshot::NOTICE;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 
 /// The descriptor of the module's last start in this process.
@@ -76,6 +78,15 @@ impl LogSink {
     /// The descriptor to keep open for it.
     pub fn descriptor(&self) -> RawFd {
         self.descriptor.as_raw_fd()
+    }
+
+    /// Writes a warning. Unlike `tracing` it takes no lock, so another thread may fork meanwhile.
+    pub fn warn(&self, text: &str) {
+        if self.level >= tracing::Level::WARN {
+            let mut time = String::new();
+            let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+            let _ = writeln!(self.make_writer(), "{time}  WARN {text}");
+        }
     }
 
     /// Makes it this thread's destination until the guard is dropped.
