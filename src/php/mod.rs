@@ -21,6 +21,7 @@ mod limit;
 mod locks;
 mod multi;
 mod request_limits;
+mod server_object;
 mod session;
 mod strings;
 mod text;
@@ -43,7 +44,7 @@ use kv_store::segment::stdio;
 use parking_lot::Mutex;
 use text::StackText;
 
-use crate::bridge::{FREE_HEAP, Host, Sapi};
+use crate::bridge::{FREE_HEAP, HAS_SERVER_OBJECT, Host, Sapi};
 
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
 static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
@@ -101,6 +102,7 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         session::register();
         // SAFETY: it runs in a forked child with one thread, which uses nothing of PHP afterwards.
         FREE_HEAP.get_or_init(|| || unsafe { ffi::shutdown_memory_manager(true, true) });
+        HAS_SERVER_OBJECT.get_or_init(|| server_object::exists);
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
         if alone && ini::request_limits().has_limit() {

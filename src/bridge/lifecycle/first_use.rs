@@ -17,7 +17,7 @@ use kv_store::store::{Store, StoreOptions};
 use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh};
 use super::launcher::{NodeLauncher, only_attaches};
 use super::snapshot::{open_file, open_servers_file};
-use super::{listeners, presence};
+use super::{presence, role};
 use crate::bridge::host::{Host, Parts, SegmentAccess, open_log};
 
 /// Time between two checks of whether a node listens, or has joined.
@@ -120,16 +120,20 @@ impl Host {
         self.current().unwrap_or(access)
     }
 
-    /// A script in a cluster that has begun to listen is a server, such as Swoole. Returns its access as one.
+    /// A script in a cluster that has begun to listen may be a server, such as Swoole. Returns its access as one.
     pub(crate) fn become_server<'a>(&'a self, access: &'a SegmentAccess) -> Option<&'a SegmentAccess> {
         let SegmentAccess { config, segment, .. } = access;
-        let sibling_listens = access.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
-        if !access.sapi.may_become_server(config) || !sibling_listens && listeners::first().is_none() {
+        let now_ms = access.store.clock().now_ms();
+        let sibling_serves = access.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
+        if !access.sapi.may_become_server(config) || !sibling_serves && !role::is_candidate(now_ms) {
             return None;
         }
         let _stdio = stdio::reserve();
         let sapi = access.sapi.clone().listening();
         let _here = access.log.as_ref().map(LogSink::install);
+        if !sibling_serves && !role::is_server(config, &sapi, now_ms) {
+            return None;
+        }
         let warn = &mut |text: &str| tracing::warn!("{text}");
         let file = open_file(config, &sapi, !segment.has_node(), warn);
         segment.annex().change_maker(Maker::Undecided, Maker::CliServer);

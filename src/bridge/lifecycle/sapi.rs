@@ -26,7 +26,7 @@ pub struct Sapi {
     is_managed: bool,
     /// It runs on the command line, and is a server.
     is_cli_server: bool,
-    /// It has begun as a script in a cluster, and then opened a listening socket.
+    /// It has begun as a script in a cluster, and has become a server since: see `role.rs`.
     pub(crate) is_listening: bool,
 }
 
@@ -43,12 +43,12 @@ impl Sapi {
         Self { is_cli_server: self.is_managed || self.is_cli() && config.role == Role::Member, ..self }
     }
 
-    /// The same script as a server, because it listens.
+    /// The same script as a server.
     pub(crate) fn listening(self) -> Self {
         Self { is_cli_server: true, is_listening: true, ..self }
     }
 
-    /// Whether it is a script that becomes a server when it listens.
+    /// Whether it is a script that may become a server when it listens.
     pub(crate) fn may_become_server(&self, config: &Config) -> bool {
         self.is_script() && config.role == Role::Auto && config.starts_cluster()
     }

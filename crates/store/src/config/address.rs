@@ -50,6 +50,20 @@ pub fn plan(
     Ok((bind, advertise))
 }
 
+/// Whether `ephpm_kv.join` names this host, or no host at all. Looks its names up, which may block.
+pub fn is_seed(config: &Config, network: &dyn Network) -> bool {
+    let Some(bind) = config.bind else { return false };
+    let is_own_ip = |ip: IpAddr| {
+        // Debian resolves a machine's own name to 127.0.1.1.
+        ip == bind.ip()
+            || ip.is_loopback() && !bind.ip().is_loopback()
+            || bind.ip().is_unspecified() && network.addresses().contains(&ip)
+    };
+    let is_own =
+        |seed: SocketAddr| Some(seed) == config.advertise || seed.port() == bind.port() && is_own_ip(seed.ip());
+    config.join.is_empty() || config.join.iter().flat_map(|seed| network.resolve(seed)).flatten().any(is_own)
+}
+
 /// The first address, IPv4 before IPv6, so that all processes of a host choose alike.
 fn resolve(name: &str, target: &HostPort, network: &dyn Network) -> Result<SocketAddr, String> {
     let HostPort { host, port } = target;
@@ -175,6 +189,29 @@ mod tests {
         let advertise = advertise.map(|text| host_port(text).unwrap());
         plan(&bind, advertise.as_ref(), &mut Config { insecure, ..Config::default() }, &machine)
             .map(|(b, a)| (b.to_string(), a.to_string()))
+    }
+
+    #[test]
+    fn a_host_is_a_seed_by_any_of_its_addresses_with_its_port() {
+        let machine = Machine(vec!["10.0.0.7".parse().unwrap()]);
+        for (bind, join, expected) in [
+            ("0.0.0.0:7", "", true),
+            ("0.0.0.0:7", "unknown:7 10.0.0.7:7", true),
+            ("0.0.0.0:7", "192.0.2.1:9", true),
+            ("10.0.0.7:7", "127.0.1.1:7", true),
+            ("127.0.0.1:7", "localhost:7", true),
+            ("127.0.0.2:7", "localhost:7", false),
+            ("0.0.0.0:7", "10.0.0.7:8 10.0.0.8:7 unknown:7", false),
+        ] {
+            let seeds = join.split_whitespace().map(|seed| host_port(seed).unwrap()).collect();
+            let config = Config {
+                bind: bind.parse().ok(),
+                advertise: "192.0.2.1:9".parse().ok(),
+                join: seeds,
+                ..Config::default()
+            };
+            assert_eq!(is_seed(&config, &machine), expected, "{bind} in {join}");
+        }
     }
 
     #[test]

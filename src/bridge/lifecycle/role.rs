@@ -1,0 +1,78 @@
+//! Decides whether a script that listens is its host's server, and so a member of the cluster.
+//!
+//! The socket alone does not tell: a queue worker has one for its health check. If such workers voted, their end would
+//! take the quorum from the web hosts.
+
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use kv_store::config::address::{System, is_seed};
+use kv_store::config::{Config, SnapshotPath};
+use kv_store::snapshot::{self, NOTICE, SnapshotFile};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::identity::server_name;
+use super::listeners;
+use super::sapi::Sapi;
+
+/// Whether the running script has made a server of Swoole or Workerman.
+pub static HAS_SERVER_OBJECT: OnceLock<fn() -> bool> = OnceLock::new();
+
+/// The pause after the first check, in milliseconds. DNS may get this host later, but a lookup blocks the script. So
+/// each pause is twice as long as the last.
+const FIRST_PAUSE_MS: u64 = 500;
+
+static CHECKS: AtomicU32 = AtomicU32::new(0);
+static NEXT_CHECK_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Whether this script listens, and a check is due. `now_ms`: the coarse monotonic time.
+pub(super) fn is_candidate(now_ms: u64) -> bool {
+    now_ms >= NEXT_CHECK_MS.load(Ordering::Relaxed) && listeners::first().is_some()
+}
+
+/// Whether a candidate is a server. `as_server` is what it would become.
+pub(super) fn is_server(config: &Config, as_server: &Sapi, now_ms: u64) -> bool {
+    let why = if HAS_SERVER_OBJECT.get().is_some_and(|has_one| has_one()) {
+        return true;
+    } else if has_master(config) {
+        "this host's snapshot belongs to another server"
+    } else if has_snapshot(config, as_server) || is_seed(config, &System) {
+        return true;
+    } else {
+        "ephpm_kv.join does not name this host"
+    };
+    let checks = CHECKS.fetch_add(1, Ordering::Relaxed);
+    NEXT_CHECK_MS.store(now_ms + (FIRST_PAUSE_MS << checks.min(32)), Ordering::Relaxed);
+    // Not at the first check: a worker may fork a process for each job.
+    if checks == 1 {
+        tracing::info!(target: NOTICE, "this script listens, but stays a client: {why}; a server can set ephpm_kv.role=member");
+    }
+    false
+}
+
+/// Tells scripts that a master, such as php-fpm, keeps this host's keys in `file`. After a reboot they may run first.
+pub(crate) fn note_master(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) {
+    if config.starts_cluster() && !sapi.is_cli() {
+        snapshot::link::set(link_name(config), file.map(SnapshotFile::path));
+    }
+}
+
+fn has_master(config: &Config) -> bool {
+    // Only the master's user can look into its directory.
+    let may_exist = |path: &Path| path.try_exists().unwrap_or(true);
+    snapshot::link::get(link_name(config)).ok().flatten().as_deref().is_some_and(may_exist)
+}
+
+fn link_name(config: &Config) -> u64 {
+    xxh3_64(format!("{} {:?}", config.cluster_id, config.advertise).as_bytes())
+}
+
+/// A former member stays one: the other hosts may wait for its vote and its keys.
+fn has_snapshot(config: &Config, as_server: &Sapi) -> bool {
+    match &config.snapshot {
+        SnapshotPath::Auto => snapshot::has_default_file(&server_name(config, as_server)),
+        SnapshotPath::Path(path) => path.exists(),
+        SnapshotPath::Off => false,
+    }
+}
