@@ -19,6 +19,7 @@ mod ini_entries;
 mod inspect;
 mod limit;
 mod locks;
+mod long_lists;
 mod multi;
 mod request_limits;
 mod server_object;

@@ -17,6 +17,12 @@ use super::thread_stats;
 use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 
+/// A part of a read ends with the value or the message that brings it to so many bytes.
+const PART_BYTES: usize = 4 << 20;
+
+/// The number of a key, its state, and whether that is degraded.
+type Numbered = (usize, Option<State>, bool);
+
 impl Host {
     /// The states of `keys`, in their order. The call is degraded if any read was. Errors: the store's refusals.
     pub fn states(&self, keys: &[KeyBuf], read: Read) -> Result<Vec<Option<State>>, Refusal> {
@@ -25,20 +31,56 @@ impl Host {
 
     /// Like [`Self::states`], and tells for each whether it is degraded.
     pub(super) fn read_each(&self, keys: &[KeyBuf], read: Read) -> Result<Vec<(Option<State>, bool)>, Refusal> {
-        let (access, mut states, mut calls) = (self.access()?, Vec::with_capacity(keys.len()), Vec::new());
-        for (at, key) in keys.iter().enumerate() {
-            let local = access.local_state(key.as_key(), read)?;
-            calls.extend(local.is_none().then(|| (at, Call { key: key.clone(), op: Op::Get { bytes: read.bytes } })));
-            states.push((local.flatten(), self.degraded()));
-        }
-        let mut replies = access.ask_owners(&calls);
-        for (at, call) in calls {
-            states[at] = match replies.remove(&at).filter(|reply| !reply.degraded) {
-                Some(reply) => (reply.state, false),
-                None => (access.state(call.key.as_key(), read)?, self.degraded()),
+        let mut states = self.read_up_to(usize::MAX, keys.iter().cloned().enumerate(), read)?;
+        states.sort_unstable_by_key(|(at, ..)| *at);
+        Ok(states.into_iter().map(|(_, state, degraded)| (state, degraded)).collect())
+    }
+
+    /// The values of at least one of the numbered `keys`, in any order, and of no more than fit in a few MiB.
+    /// `is_degraded` carries the flag from one part of a call to the next. Errors: the store's refusals.
+    pub fn some_states(
+        &self,
+        keys: impl Iterator<Item = (usize, KeyBuf)>,
+        is_degraded: &mut bool,
+    ) -> Result<Vec<(usize, Option<State>)>, Refusal> {
+        let states = self.read_up_to(PART_BYTES, keys, Read::VALUE)?;
+        *is_degraded |= self.degraded();
+        thread_stats::set_degraded(*is_degraded);
+        Ok(states.into_iter().map(|(at, state, _)| (at, state)).collect())
+    }
+
+    /// Reads keys until their values have `room` bytes.
+    fn read_up_to(
+        &self,
+        mut room: usize,
+        keys: impl Iterator<Item = (usize, KeyBuf)>,
+        read: Read,
+    ) -> Result<Vec<Numbered>, Refusal> {
+        let (access, mut states, mut calls) = (self.access()?, Vec::new(), Vec::new());
+        for (at, key) in keys {
+            let Some(state) = access.local_state(key.as_key(), read)? else {
+                calls.push((at, Call { key, op: Op::Get { bytes: read.bytes } }));
+                continue;
             };
+            take_room(&mut room, state.as_ref());
+            states.push((at, state, self.degraded()));
+            if room == 0 {
+                break;
+            }
         }
-        thread_stats::set_degraded(states.iter().any(|(_, degraded)| *degraded));
+        let mut replies = access.ask_owners_up_to(&mut room, &calls);
+        for (at, call) in calls {
+            match replies.remove(&at) {
+                Some(reply) if !reply.degraded => states.push((at, reply.state, false)),
+                _ if room == 0 && !states.is_empty() => {}
+                _ => {
+                    let state = access.state(call.key.as_key(), read)?;
+                    take_room(&mut room, state.as_ref());
+                    states.push((at, state, self.degraded()));
+                }
+            }
+        }
+        thread_stats::set_degraded(states.iter().any(|(.., degraded)| *degraded));
         Ok(states)
     }
 
@@ -70,18 +112,25 @@ impl Host {
 impl SegmentAccess {
     /// Sends numbered reads or sets straight to their owners. A call without a reply must be made by itself.
     fn ask_owners(&self, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
+        let mut room = usize::MAX;
+        self.ask_owners_up_to(&mut room, calls)
+    }
+
+    /// The same, until the replies have used up `room` bytes.
+    fn ask_owners_up_to(&self, room: &mut usize, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
         let (mut by_owner, mut replies) = (BTreeMap::<u16, Vec<_>>::new(), BTreeMap::new());
         for (at, call) in calls.iter().filter(|(_, call)| self.clustered && direct::is_possible(&self.store, call)) {
             let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
             owner.inspect(|owner| by_owner.entry(*owner).or_default().push((*at, call)));
         }
         for mut rest in by_owner.values().map(Vec::as_slice) {
-            while !rest.is_empty() {
+            while !rest.is_empty() && *room != 0 {
                 let (direct, begun) = (message_of(rest.iter().map(|(_, call)| *call)), Instant::now());
                 let deadline = begun + Duration::from_millis(self.config.timeout_ms);
                 let Ok(answered) = self.ask_directly(direct, begun, deadline) else { break };
                 for (reply, (at, call)) in answered.into_iter().zip(rest) {
                     self.record_reply(call, &reply, deadline);
+                    take_room(room, reply.state.as_ref());
                     replies.insert(*at, reply);
                     rest = &rest[1..];
                 }
@@ -89,6 +138,10 @@ impl SegmentAccess {
         }
         replies
     }
+}
+
+fn take_room(room: &mut usize, state: Option<&State>) {
+    *room = room.saturating_sub(state.and_then(State::byte_len).unwrap_or(0) as usize);
 }
 
 /// The first of `calls` that fit in a message.

@@ -1,0 +1,57 @@
+//! Builds results of any size part by part in PHP's memory, so that `memory_limit` bounds them.
+//!
+//! PHP leaves by `longjmp` at that limit. So between two parts, all state lies on the stack or in PHP's memory.
+
+use ext_php_rs::boxed::ZBox;
+use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+use kv_store::error::Refusal;
+use kv_store::record::{Key, KeyBuf};
+use kv_store::store::text_of;
+
+use super::args::in_namespace;
+use super::functions::parked;
+use super::host;
+use crate::bridge::{Scope, Walk};
+
+/// The most keys that are read together.
+const WINDOW: usize = 4_096;
+
+/// The values of the keys in `names`, a list of strings. A missing key gives null. Errors: the store's refusals.
+pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
+    let mut values = ZendHashTable::with_capacity(names.len() as u32);
+    // `false` marks a key that is not read yet.
+    (0..names.len()).for_each(|_| _ = values.push(false));
+    let is_unread = |values: &ZendHashTable, at: usize| values.get_index(at as i64).is_some_and(Zval::is_false);
+    let key = |at: usize| Some((at, KeyBuf::new(in_namespace(names.get_index(at as i64)?.zend_str()?.as_bytes()))));
+    let (mut first, mut is_degraded) = (0, false);
+    loop {
+        let unread = (first..names.len().min(first + WINDOW)).filter(|at| is_unread(&values, *at));
+        let part = host().some_states(unread.filter_map(key), &mut is_degraded)?;
+        let part: Vec<_> = part.into_iter().map(|(at, state)| (at, state.as_ref().and_then(text_of))).collect();
+        parked(part, |part| {
+            for (at, text) in part {
+                _ = values.insert_at_index(*at as i64, text.as_deref().map_or_else(Zval::new, string));
+            }
+        });
+        let Some(next) = (first..names.len()).find(|at| is_unread(&values, *at)) else { return Ok(values) };
+        first = next;
+    }
+}
+
+/// The names of all keys that match `pattern`. Errors: the store's refusals.
+pub fn names(pattern: Key<'_>, scope: Scope) -> Result<ZBox<ZendHashTable>, Refusal> {
+    let (mut names, mut walk) = (ZendHashTable::new(), Walk::new(scope));
+    while !walk.is_done() {
+        match host().more_keys(pattern, &mut walk)? {
+            Some(found) => parked(found, |found| found.iter().for_each(|it| _ = names.push(string(&it.name)))),
+            None => names.clear(),
+        }
+    }
+    Ok(names)
+}
+
+fn string(bytes: &[u8]) -> Zval {
+    let mut value = Zval::new();
+    value.set_zend_string(ZendStr::new(bytes, false));
+    value
+}
