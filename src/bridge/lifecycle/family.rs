@@ -21,11 +21,14 @@ use super::find_segment::{AttachResult, SEGMENT_VARIABLE, attach_to_node};
 use super::fork::pid;
 use super::sapi::Sapi;
 use super::snapshot::{end_node, wait_for_node};
-use super::{presence, process};
+use super::{presence, process, reaper};
 use crate::bridge::host::SegmentAccess;
 
 /// How long the last workers may take to end after their master.
 const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a reaper may take to end after its node has finished.
+const REAPER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See [`Family::master`]. If the module restarts in one process, that stays the master.
 static MASTER: OnceLock<&AtomicU32> = OnceLock::new();
@@ -79,7 +82,7 @@ impl Family {
             sapi.runtime_for(&access.config) == Runtime::Process && self.may_be_master() && self.end_master(access)
         };
         if !is_ending {
-            return;
+            return reaper::reap(Duration::ZERO);
         }
         // A node that was just forked has not taken the node mutex yet.
         let is_starting =
@@ -94,6 +97,7 @@ impl Family {
         if let Some(snapshots) = access.snapshots.as_ref().filter(|_| !segment.has_node()) {
             snapshots.file.unlock();
         }
+        reaper::reap(if segment.has_node() { Duration::ZERO } else { REAPER_TIMEOUT });
     }
 
     /// The master's workers have exited by now. Returns whether the node leaves: other processes may use the segment.

@@ -16,10 +16,12 @@ use kv_store::segment::annex::Maker;
 use kv_store::segment::cgroup::memory_limit;
 use kv_store::segment::descriptors::{Descriptors, Notice};
 use kv_store::segment::stdio;
+use kv_store::segment::table::NodeState;
 use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
 use super::identity::settings_hash;
+use super::restraints;
 use super::sapi::Sapi;
 use super::snapshot::{end_node, move_entries, open_file};
 use super::sockets::Sockets;
@@ -193,11 +195,20 @@ pub(crate) fn attach_to_node<'a>(
     result
 }
 
-/// Ends a node that only waits for the next process, if this one has other settings. Returns whether it did.
+/// Ends a node that only waits for the next process, if this one has other settings or fewer restraints.
+/// Returns whether it did.
 fn replace_if_idle(segment: &Segment, config: &Config, sapi: &Sapi) -> bool {
     let annex = segment.annex();
+    // Only a node that has reached its cluster is sure to have delivered its counts.
+    let is_restrained = || {
+        let table = segment.table();
+        annex.maker() == Maker::Script
+            && table.state() == NodeState::Ready
+            && table.shares_pending.load(Ordering::Relaxed) == 0
+            && restraints::are_tighter_in(table.node_pid.load(Ordering::Acquire))
+    };
     let is_replaced = annex.is_idle.swap(0, Ordering::AcqRel) != 0
-        && annex.settings_hash.load(Ordering::Acquire) != settings_hash(config)
+        && (annex.settings_hash.load(Ordering::Acquire) != settings_hash(config) || is_restrained())
         && (!sapi.is_script() || annex.maker() == Maker::Script);
     if is_replaced {
         end_node(segment, config, Notice::Abandoned);

@@ -19,7 +19,7 @@ use super::fork::{OfProcess, pid, with_signals_blocked};
 use super::identity::config_hash;
 use super::sapi::Sapi;
 use super::sockets::Sockets;
-use super::{presence, process};
+use super::{presence, process, restraints};
 use crate::bridge::transport::channel::NodeQueue;
 
 /// Time between two checks of whether the segment's node is gone.
@@ -252,7 +252,18 @@ impl NodeLauncher {
         }
         let keep = [vec![descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd()], start.files()].concat();
         let title = format!("ephpm_kv: node {}", start.node_id);
-        if let Err(error) = process::detach(&title, &keep, || kv_node::run(start)) {
+        let run = || {
+            // The limits of a master are those that the operator has given the whole service.
+            if self.sapi.is_cli() {
+                restraints::lift();
+            }
+            let here = start.log.install();
+            restraints::leave_before_cpu_limit();
+            drop(here);
+            kv_node::run(start);
+        };
+        let detach = if self.sapi.is_cli() { process::detach_and_reap } else { process::detach };
+        if let Err(error) = detach(&title, &keep, run) {
             let effect = if self.config.starts_cluster() {
                 "counting alone (degraded)"
             } else {

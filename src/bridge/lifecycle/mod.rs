@@ -11,6 +11,8 @@ pub(super) mod launcher;
 pub(super) mod listeners;
 pub(super) mod presence;
 pub(super) mod process;
+pub(super) mod reaper;
+pub(super) mod restraints;
 pub(super) mod role;
 pub(super) mod sapi;
 pub(super) mod snapshot;

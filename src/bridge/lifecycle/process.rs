@@ -7,10 +7,12 @@
 //!   resources and runs. It never returns to PHP, and runs none of its exit handlers.
 
 use std::ffi::{CString, c_char, c_int};
-use std::io;
+use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
+
+use super::reaper;
 
 /// Name of the process, as `ps -o comm` shows it.
 const NAME: &std::ffi::CStr = c"ephpm_kv";
@@ -22,12 +24,33 @@ pub static FREE_HEAP: OnceLock<fn()> = OnceLock::new();
 /// has started. Error: a fork failed.
 pub(crate) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
     super::fork::with_signals_blocked(|| {
-        // SAFETY: the child runs `middle`, which does not return. It uses only functions that the C library makes safe
+        // SAFETY: the child exits, and does not return. It uses only functions that the C library makes safe
         // after a fork. Threaded servers have no node process by default.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
-            0 => middle(title, keep, main),
+            0 => exit(fork_main(title, keep, main).is_none().into()),
             child => wait(child),
+        }
+    })
+}
+
+/// Like [`detach`], but gives the process a [reaper] if process 1 would leave it as a zombie.
+pub(crate) fn detach_and_reap(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
+    let (mut failures, mut report) = io::pipe()?;
+    super::fork::with_signals_blocked(|| match reaper::fork() {
+        None => detach(title, keep, main),
+        Some(0) => {
+            let Some(child) = fork_main(title, keep, main) else {
+                let _ = report.write(&[1]);
+                exit(1)
+            };
+            let _ = catch_unwind(|| leave_php(c"ephpm_kv_reaper", "ephpm_kv: reaper", &[]));
+            exit(wait(child).is_err().into())
+        }
+        Some(_) => {
+            drop(report);
+            // The pipe ends when both new processes have closed PHP's descriptors.
+            if failures.read(&mut [0])? == 0 { Ok(()) } else { Err(io::Error::other("the second fork failed")) }
         }
     })
 }
@@ -54,7 +77,8 @@ fn exit(code: c_int) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-fn middle(title: &str, keep: &[RawFd], main: impl FnOnce()) -> ! {
+/// The second fork. Returns the id of the process that runs `main`; `None`: the fork failed.
+fn fork_main(title: &str, keep: &[RawFd], main: impl FnOnce()) -> Option<libc::pid_t> {
     // Signals to PHP's process group do not reach it. A session of its own would do that too, but where no cgroup
     // shares the processor out, Linux does by session (autogroup): workers that take all they can get then starve a
     // node that has just started, for seconds.
@@ -62,25 +86,30 @@ fn middle(title: &str, keep: &[RawFd], main: impl FnOnce()) -> ! {
     unsafe { libc::setpgid(0, 0) };
     // SAFETY: as in `detach`.
     match unsafe { libc::fork() } {
-        -1 => exit(1),
+        -1 => return None,
         0 => {}
-        _ => exit(0),
+        child => return Some(child),
     }
     let ended = catch_unwind(AssertUnwindSafe(|| {
-        drop_descriptors(keep);
-        drop_signals();
-        drop_memory();
-        // SAFETY: strings that end with NUL; no memory is written.
-        unsafe {
-            libc::prctl(libc::PR_SET_NAME, NAME.as_ptr());
-            libc::chdir(c"/".as_ptr());
-        }
-        raise_descriptor_limit();
-        show(title);
-        FREE_HEAP.get().inspect(|free| free());
+        leave_php(NAME, title, keep);
         main();
     }));
     exit(c_int::from(ended.is_err()))
+}
+
+/// Drops what this process has inherited, except the descriptors `keep`.
+fn leave_php(name: &std::ffi::CStr, title: &str, keep: &[RawFd]) {
+    drop_descriptors(keep);
+    drop_signals();
+    drop_memory();
+    // SAFETY: strings that end with NUL; no memory is written.
+    unsafe {
+        libc::prctl(libc::PR_SET_NAME, name.as_ptr());
+        libc::chdir(c"/".as_ptr());
+    }
+    raise_descriptor_limit();
+    show(title);
+    FREE_HEAP.get().inspect(|free| free());
 }
 
 /// Closes everything but `keep`; 0 to 2 become the null device.
