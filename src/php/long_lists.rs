@@ -1,6 +1,6 @@
 //! Builds results of any size part by part in PHP's memory, so that `memory_limit` bounds them.
 //!
-//! PHP leaves by `longjmp` at that limit. So between two parts, all state lies on the stack or in PHP's memory.
+//! PHP may leave by `longjmp` at that limit. So between two parts, all state lies on the stack or in PHP's memory.
 
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
@@ -11,6 +11,7 @@ use kv_store::store::text_of;
 use super::args::in_namespace;
 use super::functions::parked;
 use super::host;
+use super::memory_limit::{bounded, is_exceeded};
 use crate::bridge::{Scope, Walk};
 
 /// The most keys that are read together.
@@ -29,21 +30,23 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
         let part = host().some_states(unread.filter_map(key), &mut is_degraded)?;
         let part: Vec<_> = part.into_iter().map(|(at, state)| (at, state.as_ref().and_then(text_of))).collect();
         parked(part, |part| {
-            for (at, text) in part {
+            for (at, text) in bounded(part) {
                 _ = values.insert_at_index(*at as i64, text.as_deref().map_or_else(Zval::new, string));
             }
         });
-        let Some(next) = (first..names.len()).find(|at| is_unread(&values, *at)) else { return Ok(values) };
-        first = next;
+        match (first..names.len()).find(|at| is_unread(&values, *at)) {
+            Some(next) if !is_exceeded() => first = next,
+            _ => return Ok(values),
+        }
     }
 }
 
 /// The names of all keys that match `pattern`. Errors: the store's refusals.
 pub fn names(pattern: Key<'_>, scope: Scope) -> Result<ZBox<ZendHashTable>, Refusal> {
     let (mut names, mut walk) = (ZendHashTable::new(), Walk::new(scope));
-    while !walk.is_done() {
+    while !walk.is_done() && !is_exceeded() {
         match host().more_keys(pattern, &mut walk)? {
-            Some(found) => parked(found, |found| found.iter().for_each(|it| _ = names.push(string(&it.name)))),
+            Some(found) => parked(found, |found| bounded(found).for_each(|it| _ = names.push(string(&it.name)))),
             None => names.clear(),
         }
     }

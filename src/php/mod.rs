@@ -20,6 +20,7 @@ mod inspect;
 mod limit;
 mod locks;
 mod long_lists;
+mod memory_limit;
 mod multi;
 mod request_limits;
 mod server_object;

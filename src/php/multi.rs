@@ -13,7 +13,7 @@ use ext_php_rs::zend::ExecuteData;
 use super::args::{Args, Parsed, Thrown, in_namespace, key_error};
 use super::ffi::bytes_of;
 use super::text::{Shown, StackText};
-use super::{ffi, handler, host};
+use super::{ffi, handler, host, memory_limit};
 
 /// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string $kind = null): array`
 ///
@@ -103,7 +103,8 @@ pub(super) fn check_name(name: &[u8]) -> Parsed<()> {
     Err(Thrown)
 }
 
-/// Calls `body` with every element until it fails. The table is an argument of the running call.
+/// Calls `body` with every element until it fails or exceeds `memory_limit`.
+/// The table is an argument of the running call.
 pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(ArrayElement<'_>) -> Parsed<()>) -> Parsed<()> {
     let mut position = 0u32;
     loop {
@@ -123,6 +124,9 @@ pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(ArrayElement<'_>)
         };
         let Some(value) = element else { return Ok(()) };
         body(ArrayElement { string, number, value })?;
+        if memory_limit::is_exceeded() {
+            return Err(Thrown);
+        }
         // SAFETY: as above.
         unsafe { zend_hash_move_forward_ex(table, &mut position) };
     }
