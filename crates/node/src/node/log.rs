@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 
 /// The descriptor of the module's last start in this process.
@@ -84,7 +84,8 @@ impl LogSink {
     pub fn warn(&self, text: &str) {
         if self.level >= tracing::Level::WARN {
             let mut time = String::new();
-            let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+            // The timer of all other lines.
+            let _ = tracing_subscriber::fmt::time().format_time(&mut Writer::new(&mut time));
             let _ = writeln!(self.make_writer(), "{time}  WARN {text}");
         }
     }
