@@ -7,6 +7,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
 use rustix::io::{Errno, FdFlags};
 use rustix::pipe::PipeFlags;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::error::SetupError;
 
@@ -62,7 +63,7 @@ impl Descriptors {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let memory = rustix::fs::memfd_create("ephpm_kv", flags).map_err(at("memfd"))?;
         rustix::fs::fchmod(&memory, Mode::RUSR | Mode::WUSR).map_err(at("mode of the memfd"))?;
-        rustix::fs::ftruncate(&memory, size as u64).map_err(at("size of the memfd"))?;
+        set_size(&memory, size as u64).map_err(|error| SetupError::new("host segment: size of the memfd", error))?;
         rustix::fs::fcntl_add_seals(&memory, SEALS).map_err(at("seals of the memfd"))?;
         let (hangup, alive) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC).map_err(at("pipe"))?;
         // The node makes a new write end out of the read end (see `revive`), perhaps as another user. The pipe can do
@@ -159,6 +160,16 @@ impl Descriptors {
         let own = |number| unsafe { OwnedFd::from_raw_fd(number) };
         Ok(Self { memory: own(memory), hangup: own(hangup), alive: own(alive) })
     }
+}
+
+/// The limit of file size applies to a memfd too, and the kernel kills a process that exceeds it.
+fn set_size(memory: &OwnedFd, size: u64) -> io::Result<()> {
+    let limit = getrlimit(Resource::Fsize);
+    let Some(most) = limit.current.filter(|most| *most < size) else { return Ok(rustix::fs::ftruncate(memory, size)?) };
+    setrlimit(Resource::Fsize, Rlimit { current: Some(size), ..limit })
+        .map_err(|_| io::Error::other(format!("ephpm_kv.memory needs {size} bytes, and ulimit -f allows {most}")))?;
+    let sized = rustix::fs::ftruncate(memory, size);
+    Ok(setrlimit(Resource::Fsize, limit).and(sized)?)
 }
 
 #[cfg(test)]
