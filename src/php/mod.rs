@@ -152,9 +152,7 @@ unsafe extern "C" fn request_startup(_type: c_int, _module_number: c_int) -> c_i
     let is_info_request = sapi_name() == "fpm-fcgi" && !ini::in_request();
     let is_real = !preloads && !is_info_request;
     guarded(|| {
-        let reserved = (sapi_name() == "cli").then(stdio::reserve);
         host().request_start(is_real);
-        drop(reserved);
         request_limits::begin(is_real);
     })
 }

@@ -54,6 +54,8 @@ impl Host {
 
     /// Starts the node of a segment that has never had one. If the host has a node by now, moves to its segment instead.
     pub(crate) fn settle<'a>(&'a self, mut access: &'a SegmentAccess) -> &'a SegmentAccess {
+        // A server has reserved them for good, and comes here in each request.
+        let _stdio = access.sapi.is_cli().then(stdio::reserve);
         if access.is_undecided.swap(false, Ordering::Relaxed) {
             access = self.decide(access);
         }
