@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan, Pool, php, php_fpm};
-use support::fpm::{is_root, plans, proc, ready, standalone};
+use support::fpm::{is_root, need_own_namespaces, plans, proc, ready, standalone};
 use support::poll;
 use tempfile::TempDir;
 
@@ -48,4 +48,37 @@ fn a_daemon_on_a_tcp_port_starts_its_node() {
     proc::signal(std::fs::read_to_string(pid_file).expect("its id").trim().parse().expect("a number"), libc::SIGQUIT);
     assert_eq!(String::from_utf8_lossy(&output.stdout), node.to_string());
     plan.leaves_nothing();
+}
+
+#[test]
+fn a_port_without_ipv6_starts_the_node_in_namespaces() {
+    need_own_namespaces();
+    // A kernel without IPv6 has no such file.
+    let switch = std::path::Path::new("/proc/sys/net/ipv6/conf/all/disable_ipv6");
+    if switch.exists() {
+        std::fs::write(switch, "1").expect("this test's own network");
+    }
+    a_daemon_on_a_tcp_port_starts_its_node();
+}
+
+#[test]
+fn a_pool_that_refuses_its_master_is_passed_over_or_logged() {
+    for has_open_pool in [true, false] {
+        let (dir, mut plan) = (TempDir::new().expect("a directory"), standalone());
+        let log = dir.path().join("node.log");
+        plan.ini.insert("log".into(), log.display().to_string());
+        let closed = Pool::new("closed", 1, "www-data").line(&format!("listen = 127.0.0.1:{}", plan.port));
+        plan.pools = vec![closed.line("listen.allowed_clients = 127.0.0.9")];
+        plan.pools.extend(has_open_pool.then(|| Pool::new("www", 1, "www-data")));
+        plan.write(dir.path());
+        let mut master = php_fpm(dir.path()).arg("--nodaemonize").spawn().expect("php-fpm starts");
+        let seen = poll("a node or a warning", Duration::from_secs(20), || {
+            let log = std::fs::read_to_string(&log).unwrap_or_default();
+            let has_node = !proc::nodes(&plan.name).is_empty();
+            if has_node || log.contains("only with the first visitor: no worker") { Ok(has_node) } else { Err(log) }
+        });
+        proc::signal(master.id(), libc::SIGTERM);
+        master.wait().expect("its end");
+        assert_eq!(seen, has_open_pool);
+    }
 }

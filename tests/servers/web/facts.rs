@@ -1,9 +1,9 @@
 //! Reads the host state from CLI processes and makes them count.
 
-use std::process::Output;
+use std::process::{Command, Output};
 use std::time::Duration;
 
-use support::host::Host;
+use support::host::{Host, Spec, php};
 use support::poll;
 
 /// The part of `ephpm_kv_info()` that tests look at.
@@ -60,6 +60,13 @@ pub fn another(host: &Host, name: &str) -> Host {
     let mut spec = host.spec.clone();
     spec.name = name.to_owned();
     Host::start(&spec)
+}
+
+/// Like [`php`], as the last arguments of the program `wrapper`.
+pub fn php_under(wrapper: &[&str], spec: &Spec) -> Command {
+    let (php, mut command) = (php(spec), Command::new(wrapper[0]));
+    command.args(&wrapper[1..]).arg(php.get_program()).args(php.get_args()).envs(&spec.env);
+    command
 }
 
 /// The results of [`count_for`].
