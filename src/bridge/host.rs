@@ -27,7 +27,7 @@ use super::lifecycle::launcher::NodeLauncher;
 use super::lifecycle::sapi::Sapi;
 use super::lifecycle::snapshot::{link_file, open_file};
 use super::lifecycle::sockets::Sockets;
-use super::lifecycle::{early_start, listeners, presence};
+use super::lifecycle::{early_start, listeners, presence, role};
 use super::transport::socket::NodeSocket;
 
 /// The extension in this process.
@@ -111,6 +111,7 @@ impl Host {
         must_load.store((will_load && (file.is_some() || may_become_server)).into(), Ordering::Release);
         if source != SegmentSource::Node {
             link_file(&config, &sapi, file.as_deref());
+            role::note_master(&config, &sapi, file.as_deref());
         }
         let is_found = || sapi.is_server() && config.socket != SocketName::Off;
         let has_node = config.starts_cluster() || file.is_some() || is_found();
@@ -133,7 +134,7 @@ impl Host {
         presence::hide();
         if let Some(launcher) = access.any_launcher().filter(|_| access.sapi.is_server() && !access.sapi.is_cli()) {
             presence::show(launcher.sockets());
-            early_start::arrange(&access.sapi, begin_request);
+            early_start::arrange(&access.sapi, launcher.log(), begin_request);
         }
     }
 

@@ -15,14 +15,17 @@ use super::handler::{emit, run, warn_without_key};
 use super::text::StackText;
 use super::ttl::ArgError;
 use super::value::PhpValue::{self, Int, List, Map, Text};
-use super::{host, ini, session};
+use super::{host, ini, long_lists, session};
 use crate::bridge::{Cursor, HostReport, Scope, USER_LEN_MAX};
 
 functions! {
     /// `ephpm_kv_keys(string $pattern = "*", bool $local = false): array`
     fn keys(args, result) {
         let given = args.by_spec(c"|Sb")?;
-        give(result, host().keys(part_of_key(1, given.text(0).unwrap_or(b"*"))?, scope(given.flag(1))), names);
+        match long_lists::names(part_of_key(1, given.text(0).unwrap_or(b"*"))?, scope(given.flag(1))) {
+            Ok(names) => result.set_hashtable(names),
+            Err(refusal) => give(result, Err(refusal), names),
+        }
     }
 
     /// `ephpm_kv_scan(string|int $cursor = "0", ?string $pattern = "*", int $count = 1000, bool $local = false): array`

@@ -17,17 +17,16 @@ use super::multi::{check_name, each};
 use super::text::{Shown, StackText};
 use super::ttl::{ArgError, Number};
 use super::value::PhpValue;
-use super::{ffi, host, ini};
-use crate::bridge::{Read, Taken};
+use super::{ffi, host, ini, long_lists};
+use crate::bridge::Taken;
 
 functions! {
     /// `ephpm_kv_mget(array $keys): array|false`
     fn mget(args, result) {
         let names = as_strings(args.table()?)?;
         texts(&names).try_for_each(check_name)?;
-        let states = host().states(&texts(&names).map(key_of).collect::<Vec<_>>(), Read::VALUE);
-        match states {
-            Ok(states) => PhpValue::list(states, as_value).return_in(result),
+        match long_lists::values(&names) {
+            Ok(values) => result.set_hashtable(values),
             Err(refusal) => {
                 result.set_bool(false);
                 warn_without_key(refusal);

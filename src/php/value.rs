@@ -5,6 +5,7 @@ use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use kv_store::record::canonical_integer;
 
 use super::functions::parked;
+use super::memory_limit::bounded;
 
 /// A PHP value.
 pub enum PhpValue {
@@ -56,7 +57,7 @@ impl PhpValue {
             Self::Text(text) => to.set_zend_string(ZendStr::new(text, false)),
             Self::List(items) => {
                 let mut array = ZendHashTable::with_capacity(items.len() as u32);
-                items.iter().for_each(|item| _ = array.push(zval(item)));
+                bounded(items).for_each(|item| _ = array.push(zval(item)));
                 to.set_hashtable(array);
             }
             Self::Map(fields) => {
@@ -66,7 +67,7 @@ impl PhpValue {
             }
             Self::Table(fields) => {
                 let mut array = ZendHashTable::with_capacity(fields.len() as u32);
-                for (name, value) in fields {
+                for (name, value) in bounded(fields) {
                     let mut value = std::mem::ManuallyDrop::new(zval(value));
                     // SAFETY: the array is new. It copies the name, and takes the value over.
                     unsafe {

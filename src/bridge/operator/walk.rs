@@ -64,6 +64,26 @@ impl std::fmt::Display for Cursor {
     }
 }
 
+/// The progress of a walk over all keys.
+pub struct Walk {
+    scope: Scope,
+    cursor: Option<Cursor>,
+    restarts: u32,
+    is_done: bool,
+}
+
+impl Walk {
+    /// A walk that has not begun.
+    pub fn new(scope: Scope) -> Self {
+        Self { scope, cursor: None, restarts: 0, is_done: false }
+    }
+
+    /// Whether it has given its last page.
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+}
+
 pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection, action: Action) -> PageQuery {
     PageQuery {
         namespace: namespace.map(<[u8]>::to_vec),
@@ -118,9 +138,9 @@ impl Host {
         Ok((found, next.map_or(0, Cursor::number)))
     }
 
-    /// All keys that match `pattern`.
-    pub fn keys(&self, pattern: Key<'_>, scope: Scope) -> Result<Vec<Found>, Refusal> {
-        Ok(self.access()?.walk(&listing(pattern), scope)?.found)
+    /// The next keys that match `pattern`. `None`: the walk starts again, so drop the earlier ones.
+    pub fn more_keys(&self, pattern: Key<'_>, walk: &mut Walk) -> Result<Option<Vec<Found>>, Refusal> {
+        Ok(self.access()?.step(&listing(pattern), walk)?.map(|page| page.found))
     }
 
     /// The number of keys with this prefix.
@@ -184,20 +204,32 @@ impl SegmentAccess {
 
     /// All pages as one.
     pub(crate) fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
-        let (mut cursor, mut all, mut restarts) = (self.start(scope), Page::default(), 0);
-        loop {
-            let Some((mut page, next)) = self.page(query, cursor)? else {
-                (all, restarts) = (Page::default(), restarts + 1);
-                cursor = self.restart(cursor, if restarts > RESTARTS_MAX { Scope::Local } else { scope });
+        let (mut walk, mut all) = (Walk::new(scope), Page::default());
+        while !walk.is_done {
+            let Some(mut page) = self.step(query, &mut walk)? else {
+                all = Page::default();
                 continue;
             };
             all.found.append(&mut page.found);
             all.count += page.count;
-            let Some(next) = next else { break };
-            cursor = next;
         }
-        self.record_walk(cursor, scope);
         Ok(all)
+    }
+
+    /// The next page of `walk`; `None`: it starts again.
+    fn step(&self, query: &PageQuery, walk: &mut Walk) -> Result<Option<Page>, Refusal> {
+        let cursor = walk.cursor.unwrap_or_else(|| self.start(walk.scope));
+        let Some((page, next)) = self.page(query, cursor)? else {
+            walk.restarts += 1;
+            walk.cursor =
+                Some(self.restart(cursor, if walk.restarts > RESTARTS_MAX { Scope::Local } else { walk.scope }));
+            return Ok(None);
+        };
+        (walk.cursor, walk.is_done) = (next, next.is_none());
+        if walk.is_done {
+            self.record_walk(cursor, walk.scope);
+        }
+        Ok(Some(page))
     }
 
     fn record_walk(&self, cursor: Cursor, scope: Scope) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_store::segment::Segment;
+use kv_store::segment::{Segment, init};
 use tokio::sync::Notify;
 
 /// Makes sure that a kill of the node loses nothing. Returns whether the node has a reason to stay.
@@ -29,6 +29,10 @@ impl Idle {
             }
             segment.annex().is_idle.store(segment.descriptors().is_hung_up().into(), Ordering::Release);
             tokio::time::sleep(self.timeout).await;
+            // No script is left to reap this node. If it stays for the next one, zombies cannot pile up.
+            while segment.annex().script_node.load(Ordering::Acquire) != 0 && init::leaves_zombies() {
+                tokio::time::sleep(self.timeout).await;
+            }
         };
         tokio::select! {
             biased;

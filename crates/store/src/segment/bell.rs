@@ -118,6 +118,7 @@ impl Segment {
 }
 
 fn open_socket() -> io::Result<UnixDatagram> {
+    let _stdio = super::stdio::reserve();
     let socket = UnixDatagram::unbound()?;
     socket.set_nonblocking(true)?;
     Ok(socket)

@@ -105,6 +105,7 @@ pub(super) fn has_ended(thread: u32) -> bool {
 
 /// The state of a thread or a process, and when it began.
 pub(super) fn stat(thread: u32) -> std::io::Result<(u8, u64)> {
+    let _stdio = super::stdio::reserve();
     // QEMU's user mode makes up the `/proc/ID/stat` of the process that reads it.
     let text = std::fs::read(format!("/proc/{thread}/task/{thread}/stat"))?;
     // They follow the name, which is in parentheses and may contain anything.

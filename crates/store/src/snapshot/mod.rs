@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 pub use content::{Loaded, load, write, write_layout_7};
 pub use file::{Keep, SnapshotFile};
 pub use format::{Encoder, LoadError};
-pub use place::{DefaultPath, default_path};
+pub use place::{DefaultPath, default_path, has_default_file};
 
 use crate::clock::show_time;
 use crate::config::Config;

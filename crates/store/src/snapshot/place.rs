@@ -46,6 +46,13 @@ pub fn default_path(server: &str) -> io::Result<DefaultPath> {
     Ok(DefaultPath { path, fallback: Some(why) })
 }
 
+/// Whether the server with this name has written its default file. Creates nothing.
+pub fn has_default_file(server: &str) -> bool {
+    let places = [state_directory().join(server), Path::new(FALLBACK_DIRECTORY).join(format!("ephpm_kv-{server}"))];
+    let is_own = |private: &Path| private.symlink_metadata().is_ok_and(|found| is_own_directory(&found));
+    places.iter().any(|private| is_own(private) && private.join("data/snapshot").exists())
+}
+
 fn is_own_directory(found: &fs::Metadata) -> bool {
     found.is_dir() && found.uid() == geteuid().as_raw()
 }
