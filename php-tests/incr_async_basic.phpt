@@ -18,7 +18,7 @@ echo ephpm_kv_get("timed"), " ", ephpm_kv_ttl("timed"), " ", ephpm_kv_get("7"), 
 ephpm_kv_set("text", "abc");
 ephpm_kv_incr_async("text");
 
-foreach ([[], [""], ["n", 1, -1], ["n", "x"], ["n", 1, 0, 0]] as $arguments) {
+foreach ([[], [""], ["n", 1, -1], ["n", "x"], ["n", 1, 0, null, 0]] as $arguments) {
     try {
         ephpm_kv_incr_async(...$arguments);
     } catch (Error $e) {

@@ -29,3 +29,4 @@ bool(false)
 bool(true)
 bool(true)
 ephpm_kv: memory is full: evicted %d limits, so some clients get more hits than their limit; raise ephpm_kv.memory
+ephpm_kv: memory is full: the kind limits takes %d% of it, and grows by the keys "bot:*"

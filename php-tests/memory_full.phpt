@@ -33,3 +33,4 @@ bool(true)
 int(1)
 int(1)
 ephpm_kv: memory is full: refused 2 writes of counters, which take %d bytes; raise ephpm_kv.memory, or give them a shorter TTL
+ephpm_kv: memory is full: the kind counters takes %d% of it, and grows by the keys "counter*"

@@ -8,7 +8,7 @@ ephpm_kv.memory=4M
 <?php
 $full = false;
 for ($n = 0; $n < 1000000 && !$full; $n++) {
-    $full = @ephpm_kv_incr_ttl("short$n", 1, 3) === false;
+    $full = @ephpm_kv_incr_within("short$n", 1, 0, 1, 3) === false;
 }
 var_dump($full);
 for ($until = microtime(true) + 15; microtime(true) < $until && ephpm_kv_exists("short0"); usleep(10000));
@@ -21,3 +21,4 @@ bool(true)
 bool(false)
 string(1) "1"
 ephpm_kv: memory is full: refused %d writes of counters, which take %d bytes; raise ephpm_kv.memory, or give them a shorter TTL
+ephpm_kv: memory is full: the kind counters takes %d% of it, and grows by the keys "short*"

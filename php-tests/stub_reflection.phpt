@@ -37,5 +37,5 @@ echo describe("ephpm_kv_incr_multi", "multi"), "\n", describe("ephpm_kv_incr", "
 --EXPECT--
 not in the extension: 
 not in the stub: 
-multi(array $deltas, int|float|null $ttl = NULL): array [1]
+multi(array $deltas, int|float|null $ttl = NULL, ?string $kind = NULL): array [1]
 incr(string $key, int $by = 1, ?string $kind = NULL): int|false [1]

@@ -37,6 +37,7 @@ mod ratelimit;
 mod reads_under_a_lock;
 mod rejoin_after_isolation;
 mod released;
+mod released_kinds;
 mod released_owner;
 mod remote_calls;
 mod rest;
