@@ -12,6 +12,7 @@ use kv_store::segment::table::Owner;
 use kv_store::store::Versioned;
 
 use super::session::bytes_of;
+use super::sleep::Sleeper;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::operator::walk::NoAnswer;
 
@@ -23,14 +24,13 @@ const POLL: Duration = Duration::from_millis(20);
 impl Host {
     /// The first state of the key after the version `last`. `None`: `timeout` has passed, or a signal has arrived.
     pub fn wait(&self, key: Key<'_>, last: u64, timeout: Duration) -> Result<Option<Versioned>, Refusal> {
-        let (begun, mut unchanged) = (Instant::now(), None);
+        let (begun, mut unchanged, mut sleeper) = (Instant::now(), None, Sleeper::default());
         loop {
             let access = self.access()?;
             let wakeup = access.store.wakeup(key);
             let armed = wakeup.arm();
             let copy = access.store.versioned(key, last, false)?;
-            let (fingerprint, ttl_ms, table) = (copy.fingerprint, copy.ttl_ms, access.segment.table());
-            let gets_changes = !access.clustered || table.is_complete() || table.owns(placement::slot(key.name));
+            let (fingerprint, ttl_ms, gets_changes) = (copy.fingerprint, copy.ttl_ms, access.gets_changes(key));
             if !gets_changes || unchanged != Some(fingerprint) {
                 let suffices = gets_changes && last != 0 && copy.value.is_some();
                 let (mut state, is_authoritative) = access.owners_state(key, last, suffices.then_some(copy))?;
@@ -48,7 +48,9 @@ impl Host {
             }
             let most = if gets_changes && unchanged == Some(fingerprint) { SLEEP_MAX } else { POLL };
             let left = timeout.saturating_sub(begun.elapsed());
-            if left.is_zero() || !wakeup.sleep(armed, left.min(most).min(ttl_ms.map_or(most, Duration::from_millis))) {
+            if left.is_zero()
+                || !sleeper.sleep(wakeup, armed, left.min(most).min(ttl_ms.map_or(most, Duration::from_millis)))
+            {
                 return Ok(None);
             }
         }
@@ -56,6 +58,12 @@ impl Host {
 }
 
 impl SegmentAccess {
+    /// Whether every change of `key` reaches this host's copy.
+    pub(super) fn gets_changes(&self, key: Key<'_>) -> bool {
+        let table = self.segment.table();
+        !self.clustered || table.is_complete() || table.owns(placement::slot(key.name))
+    }
+
     /// The state with the owner's version, or else with this host's; and whether it is authoritative. A `copy` saves the
     /// call.
     fn owners_state(&self, key: Key<'_>, last: u64, copy: Option<Versioned>) -> Result<(Versioned, bool), Refusal> {

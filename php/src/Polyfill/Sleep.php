@@ -1,0 +1,23 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Polyfill;
+
+/** Sleeps as the extension does (src/bridge/calls/sleep.rs): a handled signal ends the sleep, except SIGCHLD. */
+final class Sleep
+{
+    /** False if a signal has ended it. */
+    public static function nanoseconds(int $time): bool
+    {
+        $before = [];
+        $isBlocked = function_exists('pcntl_sigprocmask') && pcntl_sigprocmask(SIG_BLOCK, [SIGCHLD], $before);
+        try {
+            return time_nanosleep(intdiv($time, 1_000_000_000), $time % 1_000_000_000) === true;
+        } finally {
+            if ($isBlocked && !in_array(SIGCHLD, $before, true)) {
+                pcntl_sigprocmask(SIG_UNBLOCK, [SIGCHLD]);
+            }
+        }
+    }
+}
