@@ -3,41 +3,34 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Request};
 use kv_node::caller::leave_for_node;
+use kv_node::inspect::{Answer, Query};
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::metrics::Dropped;
-use kv_store::outcomes::CallOutcome;
 use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
+use kv_store::segment::table::Owner;
+pub use kv_store::segment::widths::HOLDERS_MAX;
 use kv_store::store::{Op, Ttl, text_of};
 
-use super::held_locks;
 use super::values::Read;
+use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::fork::pid;
-
-/// Most places of a semaphore. One message reads them all.
-pub const HOLDERS_MAX: u32 = 1_000;
 
 /// Longest key of a semaphore, in bytes. The keys of its places are longer.
 pub const SEMAPHORE_KEY_LEN_MAX: usize = 1_000;
 
 /// A token ends with this and the number of its place, unless that is 0.
 const PLACE: &[u8] = b" place:";
-
-/// A waiter tries again after this time although it has seen no release. That finds a holder that no node watches.
-const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// The same without a cluster, where no node watches any holder.
-const RETRY_ALONE_EVERY: Duration = Duration::from_millis(100);
-/// The same while the lock has no owner, or this host does not get its changes.
-const POLL: Duration = Duration::from_millis(20);
 
 /// What a script asks of a lock.
 #[derive(Clone, Copy, Debug)]
@@ -87,45 +80,48 @@ fn expiry(ttl_ms: Option<u64>) -> u64 {
 }
 
 impl Host {
-    /// Takes a place, and returns its token. `None`: all stayed taken, until the end of the wait or a signal. Errors, which
-    /// make the call degraded: those of [`Self::set_nx`].
-    pub fn lock(&self, key: Key<'_>, request: &LockRequest<'_>) -> Result<Option<Bytes>, Refusal> {
-        let deadline = Instant::now() + request.wait;
-        let taken = loop {
-            let taken = self.try_lock(key, request);
-            let may_change = matches!(taken, Ok(None) | Err(Refusal::NoOwner | Refusal::Busy));
-            if !may_change || !self.access()?.await_place(key, request.holders, taken.is_ok(), deadline) {
-                break taken;
-            }
-        };
-        self.count(match taken {
-            Ok(Some(_)) => CallOutcome::LockGranted,
-            Ok(None) => CallOutcome::LockTaken,
-            Err(_) => CallOutcome::LockUndecided,
-        });
-        taken.inspect_err(|refusal| self.flag_undecided(*refusal))
+    /// Like [`Self::lock`], but it does not wait, knows no waiters, and is not counted.
+    pub(crate) fn try_lock(&self, key: Key<'_>, request: &LockRequest<'_>) -> Result<Option<Bytes>, Refusal> {
+        self.try_lock_leaving(0, key, request)
     }
 
-    /// Like [`Self::lock`], but it does not wait, and is not counted.
-    pub(crate) fn try_lock(&self, key: Key<'_>, request: &LockRequest<'_>) -> Result<Option<Bytes>, Refusal> {
-        if request.holders == 1 {
-            return self.take_place(key, 0, request);
+    /// Like [`Self::try_lock`], and leaves `reserved` places free for waiters.
+    pub(super) fn try_lock_leaving(
+        &self,
+        reserved: u32,
+        key: Key<'_>,
+        request: &LockRequest<'_>,
+    ) -> Result<Option<Bytes>, Refusal> {
+        let (access, limit) = (self.access()?, request.holders);
+        if reserved >= limit {
+            thread_stats::set_degraded(false);
+            return Ok(None);
         }
-        // Callers that began with the same place would all collide.
-        let (access, first) = (self.access()?, RandomState::new().hash_one(pid()) as u32 % request.holders);
-        let places = || (first..request.holders).chain(0..first);
+        let width = access.width(key, limit);
         let looks_free = |place: &u32| access.store.ttl(key.place(*place).as_key()) == Ok(Ttl::NoKey);
-        // An attempt at a taken place has the node check its holder.
-        if let Some(token) = self.take_place(key, places().find(looks_free).unwrap_or(first), request)? {
-            return Ok(Some(token));
+        // Callers that began with the same place would all collide.
+        let first = if limit == 1 { 0 } else { RandomState::new().hash_one(pid()) as u32 % limit };
+        if reserved == 0 && (limit..width).all(|place| access.gets_changes(key) && looks_free(&place)) {
+            if limit == 1 {
+                return self.take_place(key, 0, request);
+            }
+            // An attempt at a taken place has the node check its holder.
+            let place = (first..limit).chain(0..first).find(looks_free).unwrap_or(first);
+            if let Some(token) = self.take_place(key, place, request)? {
+                return Ok(Some(token));
+            }
         }
-        let states = self.states(&places().map(|place| key.place(place)).collect::<Vec<_>>(), Read::FRESH_VALUE)?;
+        let states = self.states(&(0..width).map(|place| key.place(place)).collect::<Vec<_>>(), Read::FRESH_VALUE)?;
         if self.degraded() {
             return Err(Refusal::NoOwner);
         }
         let is_dead = |value: Bytes| !access.clustered && Holder::parse(&value).is_some_and(|it| it.process.is_gone());
-        let mut free = places().zip(states).filter(|(_, state)| state.as_ref().and_then(text_of).is_none_or(is_dead));
-        free.find_map(|(place, _)| self.take_place(key, place, request).transpose()).transpose()
+        let is_free = |place: &u32| states[*place as usize].as_ref().and_then(text_of).is_none_or(is_dead);
+        // Each holder from a higher limit keeps one of the lowest free places empty. All callers leave the same ones.
+        let above = (limit..width).filter(|place| !is_free(place)).count();
+        let mut free: Vec<u32> = (0..limit).filter(is_free).skip(above + reserved as usize).collect();
+        free.sort_by_key(|place| *place < first);
+        free.into_iter().find_map(|place| self.take_place(key, place, request).transpose()).transpose()
     }
 
     fn take_place(&self, key: Key<'_>, place: u32, request: &LockRequest<'_>) -> Result<Option<Bytes>, Refusal> {
@@ -160,6 +156,7 @@ impl Host {
         let place = key_of(key, token);
         let released = self.cas(place.as_key(), Some(token), None, None);
         if released.is_ok() {
+            self.current().iter().for_each(|access| access.note_use(key));
             REQUEST_LOCKS.with_borrow_mut(|locks| {
                 if locks.get(token).is_some_and(|lock| lock.key.as_key() == key) {
                     locks.remove(token);
@@ -192,37 +189,28 @@ impl Host {
 }
 
 impl SegmentAccess {
-    /// Sleeps until another attempt is worth it. `false`: `deadline` had passed, or a signal has arrived.
-    fn await_place(&self, key: Key<'_>, holders: u32, has_owner: bool, deadline: Instant) -> bool {
-        let (begun, table, wakeup) = (Instant::now(), self.segment.table(), self.store.wakeup(key));
-        if begun >= deadline {
-            return false;
-        }
-        // The time until the first place expires in this host's copies; zero if one is free.
-        let held_for = || {
-            let left = |place| match self.store.ttl(key.place(place).as_key()) {
-                Ok(Ttl::NoKey) => Duration::ZERO,
-                Ok(Ttl::Ms(ms)) => Duration::from_millis(ms.max(1)),
-                Ok(Ttl::NoExpiry) | Err(_) => Duration::MAX,
-            };
-            (0..holders).map(left).min().unwrap_or_default()
+    /// How many places of `key` may have a holder: `limit`, or more if it was higher before.
+    pub(super) fn width(&self, key: Key<'_>, limit: u32) -> u32 {
+        let seen = match () {
+            // The key of a request limit has its size, and a long key has no further places.
+            () if key.is_limit() || key.name.len() > SEMAPHORE_KEY_LEN_MAX => None,
+            () if self.gets_changes(key) => Some(self.store.semaphore_width(key)),
+            // A plain lock does not pay a round trip for this.
+            () if limit == 1 => None,
+            () => Some(self.owners_width(key).unwrap_or_else(|| self.store.semaphore_width(key))),
         };
-        let gets_changes = !self.clustered || table.is_complete() || table.owns(placement::slot(key.name));
-        let is_watched = has_owner && gets_changes;
-        let most = match is_watched {
-            true if self.clustered => RETRY_EVERY,
-            true => RETRY_ALONE_EVERY,
-            false => POLL,
-        };
-        // A copy that lags behind the owner's "taken" must not cause a loop without a pause.
-        let mut least = Duration::from_millis(1);
-        loop {
-            let armed = wakeup.arm();
-            let left = deadline.min(begun + most).saturating_duration_since(Instant::now());
-            let sleep = if is_watched { left.min(held_for().max(std::mem::take(&mut least))) } else { left };
-            if sleep.is_zero() || !wakeup.sleep(armed, sleep) {
-                return sleep.is_zero();
-            }
+        seen.unwrap_or(limit).clamp(limit, HOLDERS_MAX)
+    }
+
+    /// `None`: the owner is unreachable, or of a release before 0.4.0.
+    fn owners_width(&self, key: Key<'_>) -> Option<u32> {
+        let table = self.segment.table();
+        let Owner::Member(index) = table.owner(placement::slot(key.place(1).as_key().name)) else { return None };
+        let origin = table.member(index).origin.load(Ordering::Relaxed);
+        let query = Query::Width(key.namespace.to_vec(), key.name.to_vec());
+        match self.inspect_within(origin, &query, Duration::from_millis(self.config.conditional_timeout_ms)) {
+            Ok(Answer::Width(width)) => Some(width),
+            _ => None,
         }
     }
 }

@@ -35,6 +35,8 @@ pub enum Query {
     Report,
     /// The version of a key that it owns: namespace, name, and the version that the caller knows.
     Version(Vec<u8>, Vec<u8>, u64),
+    /// How many places of a semaphore may have a holder: namespace and name.
+    Width(Vec<u8>, Vec<u8>),
 }
 
 /// The answer to the [`Query`] of the same name.
@@ -45,6 +47,7 @@ pub enum Answer {
     Refusals(Vec<Refused>),
     Report(Report),
     Version(Versioned),
+    Width(u32),
 }
 
 /// A host's account of itself.
@@ -73,6 +76,7 @@ pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
         Query::Version(namespace, name, last) => {
             Answer::Version(store.versioned(Key { namespace, name }, *last, true)?)
         }
+        Query::Width(namespace, name) => Answer::Width(store.semaphore_width(Key { namespace, name })),
         Query::Report => {
             let stats = store.stats();
             Answer::Report(Report {
