@@ -9,13 +9,17 @@ use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::metrics::Dropped;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
-use kv_store::store::{Op, Outcome};
+use kv_store::store::{Op, Outcome, Ttl};
 
 use super::SessionHost;
 use crate::caller::leave_for_node;
+use crate::turn::{self, Turn, Waiter};
 
 /// First and longest pause between attempts, in milliseconds. The pause doubles each time.
 const PAUSE_MS: (u64, u64) = (2, 25);
+
+/// A request claims the turn after so many milliseconds. The parallel requests of a page are mostly served before.
+const CLAIM_AFTER_MS: u64 = 100;
 
 /// How long a host's requests wait for an unreachable owner, in milliseconds from the first failure on the host. So
 /// requests still get their locks after a short pause, and a long fault does not block every worker.
@@ -34,6 +38,7 @@ const READER_WAIT_MS: u64 = 100;
 #[derive(Debug)]
 pub(super) struct Lock {
     key: KeyBuf,
+    turn_key: KeyBuf,
     state: LockState,
     /// The lock values of unanswered attempts. The node deletes such locks, so each attempt needs a new value.
     unanswered: Vec<Bytes>,
@@ -50,8 +55,8 @@ enum LockState {
 }
 
 impl Lock {
-    pub fn new(key: KeyBuf) -> Self {
-        Self { key, state: LockState::Unused, unanswered: Vec::new() }
+    pub fn new(key: KeyBuf, turn_key: KeyBuf) -> Self {
+        Self { key, turn_key, state: LockState::Unused, unanswered: Vec::new() }
     }
 
     pub fn is_held(&self) -> bool {
@@ -67,20 +72,66 @@ impl Lock {
         if self.is_held() || ttl_ms(host) == 0 {
             return Ok(());
         }
+        let mut waiter = None;
+        let taken = self.wait(host, &mut waiter).await;
+        // If this fails, or the lock has no owner, the turn expires.
+        if let Some(claimed) = waiter.and_then(|waiter| waiter.claimed).filter(|_| !host.degraded()) {
+            _ = host.cas(self.turn_key.as_key(), Some(&claimed), None, turn::TTL_MS).await;
+        }
+        taken
+    }
+
+    async fn wait(&mut self, host: &impl SessionHost, waiter: &mut Option<Waiter>) -> Result<(), SessionRefusal> {
         // The coarse clock lags by up to 10 ms, which must not shorten the wait.
         let wait_ms = host.config().session_lock_wait_s * 1_000;
         let give_up_ms = host.now_ms() + if wait_ms == 0 { 0 } else { wait_ms + 10 };
-        let mut pause_ms = PAUSE_MS.0;
+        let (since_ms, mut pause_ms) = (host.now_ms(), PAUSE_MS.0);
         loop {
-            match self.attempt(host).await {
+            let turn = if waiter.is_some() || self.looks_wanted(host) { self.turn(host).await } else { None };
+            let now_ms = host.now_ms();
+            let is_ahead = |turn: &Turn| waiter.as_ref().is_none_or(|waiter| waiter.yields_to(turn, now_ms));
+            // A request would fail after its last attempt, so that one ignores the turn.
+            let yields = now_ms < give_up_ms && turn.as_ref().is_some_and(is_ahead);
+            match if yields { Ok(false) } else { self.attempt(host).await } {
                 Ok(true) => return Ok(()),
-                Ok(false) if host.now_ms() >= give_up_ms => return Err(SessionRefusal::Locked),
-                Ok(false) => host.sleep(pause_ms).await,
+                Ok(false) if !yields && host.now_ms() >= give_up_ms => return Err(SessionRefusal::Locked),
+                Ok(false) if now_ms < since_ms + CLAIM_AFTER_MS => host.sleep(pause_ms).await,
+                Ok(false) => {
+                    let waiter = waiter.get_or_insert_with(|| Waiter::new(host.lock_token(), since_ms));
+                    if let Some(claim) = waiter.claim(turn.as_ref(), now_ms) {
+                        let seen = turn.as_ref().map(|turn| &turn.value[..]);
+                        let written = host.cas(self.turn_key.as_key(), seen, Some(&claim), turn::TTL_MS).await;
+                        waiter.note(claim, written.ok(), host.now_ms());
+                    }
+                    if yields { host.sleep(pause_ms).await } else { self.await_release(host, pause_ms).await }
+                }
                 Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host).await => {}
                 Err(Refusal::NoOwner) => return Ok(()),
                 Err(refusal) => return Err(refusal.into()),
             }
             pause_ms = (pause_ms * 2).min(PAUSE_MS.1);
+        }
+    }
+
+    /// Whether a waiter has the turn in this host's copies.
+    fn looks_wanted(&self, host: &impl SessionHost) -> bool {
+        matches!(host.store().ttl(self.turn_key.as_key()), Ok(Ttl::Ms(_)))
+    }
+
+    /// Without an owner no request gets the lock, so none is next.
+    async fn turn(&self, host: &impl SessionHost) -> Option<Turn> {
+        Turn::of(host.get_state(self.turn_key.as_key()).await.ok()?).filter(|_| !host.degraded())
+    }
+
+    /// Sleeps until this host's copy of the lock ends, or for `most_ms`. The other requests leave the lock free meanwhile.
+    async fn await_release(&self, host: &impl SessionHost, most_ms: u64) {
+        let looks_free = || host.store().ttl(self.key.as_key()) == Ok(Ttl::NoKey);
+        let step_ms = if looks_free() { most_ms } else { PAUSE_MS.0 };
+        for _ in 0..most_ms / step_ms {
+            host.sleep(step_ms).await;
+            if looks_free() {
+                break;
+            }
         }
     }
 
@@ -91,7 +142,7 @@ impl Lock {
 
     /// Tries once to take the lock, in one message with `direct`. Returns the reply to that call, if it has run.
     pub async fn take_before(&mut self, host: &impl SessionHost, mut direct: DirectCalls) -> Option<Reply> {
-        if self.is_held() || ttl_ms(host) == 0 {
+        if self.is_held() || ttl_ms(host) == 0 || self.looks_wanted(host) {
             return None;
         }
         let (value, since_ms) = (Bytes::from(host.lock_token()), host.now_ms());

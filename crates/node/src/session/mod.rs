@@ -150,7 +150,8 @@ impl Session {
         let key = |end: &[u8]| KeyBuf::new(Key { namespace, name: &[SESSION_PREFIX, id, end].concat() });
         Ok(Self {
             key: key(b"}"),
-            lock: Lock::new(key(b"}:lock")),
+            // The turn is named like a session's lock. So it has that kind and timeout, also at an older owner.
+            lock: Lock::new(key(b"}:lock"), key(b"}:{next}:lock")),
             data: None,
             degraded: false,
             version: None,
