@@ -38,12 +38,15 @@ final class Locks
     public static function take(string $key, string $holder, float $ttl, float $wait = 0): ?bool
     {
         [$ttl, $until] = [Extension::ttl($ttl), hrtime(true) + $wait * 1e9];
+        $sleepsInExtension = self::accepts($holder) && ($wait <= 0 || !Task::isConcurrent());
+        $turn = $sleepsInExtension ? null : new Turn($key, $holder);
         $attempt = static fn(): bool => self::accepts($holder)
             ? ephpm_kv_lock($key, $ttl, self::blockingTime($until), 1, $holder) !== false
-            : ephpm_kv_setnx($key, $holder, $ttl, ...Extension::kind('lock'));
+            : !$turn->isTaken() && ephpm_kv_setnx($key, $holder, $ttl, ...Extension::kind('lock'));
         while (!($taken = Extension::logged($attempt)) && hrtime(true) < $until) {
-            self::awaitChange($key, @ephpm_kv_get($key), self::secondsUntil($until));
+            $turn?->awaitOthers(self::secondsUntil($until)) || self::awaitChange($key, @ephpm_kv_get($key), self::secondsUntil($until));
         }
+        $turn?->end();
         return $taken;
     }
 

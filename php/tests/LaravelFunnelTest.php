@@ -31,6 +31,12 @@ final class LaravelFunnelTest extends TestCase
         $this->assertFalse($this->funnel(1)->then(fn() => $this->cache->lock('export1')->get()));
     }
 
+    public function testALoweredLimitCountsTheHoldersFromBefore(): void
+    {
+        $rooms = fn(): array => array_map($this->room(...), [1, 2, 3]);
+        $this->assertSame([0, 0, 1], $this->funnel(50)->then(fn() => $this->funnel(50)->then($rooms)));
+    }
+
     public function testAnExceptionFreesThePlace(): void
     {
         try {

@@ -23,6 +23,15 @@ final class SymfonySemaphoreTest extends TestCase
         $this->assertSame([false, true], [$three->isAcquired(), $other->acquire()]);
     }
 
+    public function testALoweredLimitCountsTheHoldersFromBefore(): void
+    {
+        $semaphores = new SemaphoreFactory(new SemaphoreStore());
+        [$early, $late] = [$semaphores->createSemaphore('lowered', 9, 7), $semaphores->createSemaphore('lowered', 9, 2)];
+        [$early->acquire(), $late->acquire(), $early->release()];
+        $fits = fn(int $limit, int $weight): bool => $semaphores->createSemaphore('lowered', $limit, $weight)->acquire();
+        $this->assertSame([false, false, false, true], [$fits(1, 1), $fits(2, 1), $fits(3, 2), $fits(3, 1)]);
+    }
+
     public function testASerializedKeyRefreshesItsPlacesUntilTheyExpire(): void
     {
         $store = new SemaphoreStore();

@@ -4,9 +4,11 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Cleanup;
 use Ephpm\Kv\Extension;
 use Ephpm\Kv\Locks;
 use Ephpm\Kv\Task;
+use Ephpm\Kv\Turn;
 use Illuminate\Cache\Limiters\ConcurrencyLimiterBuilder;
 use Illuminate\Cache\Limiters\LimiterTimeoutException;
 
@@ -20,6 +22,8 @@ final class Funnel extends ConcurrencyLimiterBuilder
 {
     /** The first pause between attempts, in microseconds. It doubles up to the funnel's `sleep()`. */
     private const PAUSE_MIN = 1_000;
+    /** The longest pause of a task that waits for a place. In its turn the others leave that place free. */
+    private const TURN_PAUSE_MAX = 20_000;
 
     public function then(callable $callback, ?callable $failure = null)
     {
@@ -38,14 +42,17 @@ final class Funnel extends ConcurrencyLimiterBuilder
             return $work();
         }
         $key = Extension::key($store->lockName("$this->name#funnel"), Locks::SEMAPHORE_KEY_MAX);
-        $take = fn(): string|false => ephpm_kv_lock($key, Extension::ttl($this->releaseAfter), Locks::blockingTime($until), $limit);
-        // Without an owner of the semaphore, the numbered locks decide. They have other owners, and a command awaits their takeover.
-        $token = $this->retry($until, static fn(): string|bool => Extension::logged($take) ?: ephpm_kv_degraded());
+        // A task cannot sleep in the extension. It claims its turn under a name.
+        $holder = Task::isConcurrent() ? ephpm_kv_lock_token() : null;
+        $turn = $holder === null ? null : new Turn($key, $holder);
+        $take = fn(): string|false => ephpm_kv_lock($key, Extension::ttl($this->releaseAfter), Locks::blockingTime($until), $limit, $holder);
         try {
-            return $work();
+            // Without an owner of the semaphore, the numbered locks decide. They have other owners, and a command awaits their takeover.
+            $token = $this->retry($until, static fn(): string|bool => Extension::logged($take) ?: ephpm_kv_degraded(), $turn);
         } finally {
-            is_string($token) && Extension::logged(static fn(): bool => ephpm_kv_unlock($key, $token));
+            $turn?->end();
         }
+        return Cleanup::after($work, static fn() => is_string($token) && Extension::logged(static fn(): bool => ephpm_kv_unlock($key, $token)));
     }
 
     /** @return array{mixed}|false the callback's result in a list; false if all locks are taken */
@@ -76,11 +83,12 @@ final class Funnel extends ConcurrencyLimiterBuilder
      * @param \Closure(): (T|false) $attempt
      * @return T
      */
-    private function retry(float $until, \Closure $attempt): mixed
+    private function retry(float $until, \Closure $attempt, ?Turn $turn = null): mixed
     {
         for ($pause = self::PAUSE_MIN; ($result = $attempt()) === false; $pause = max(self::PAUSE_MIN, min(2 * $pause, 1000 * $this->sleep))) {
             hrtime(true) < $until || throw new LimiterTimeoutException();
-            Task::sleep((int)min($pause, 1e6 * Locks::secondsUntil($until)));
+            $turn?->claim();
+            Task::sleep((int)min($pause, $turn === null ? INF : self::TURN_PAUSE_MAX, 1e6 * Locks::secondsUntil($until)));
         }
         return $result;
     }

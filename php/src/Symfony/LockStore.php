@@ -8,6 +8,7 @@ use Ephpm\Kv\Extension;
 use Ephpm\Kv\Locks;
 use Ephpm\Kv\Space;
 use Ephpm\Kv\Task;
+use Ephpm\Kv\Turn;
 use Symfony\Component\Lock\BlockingSharedLockStoreInterface;
 use Symfony\Component\Lock\BlockingStoreInterface;
 use Symfony\Component\Lock\Exception\InvalidTtlException;
@@ -21,8 +22,6 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
 {
     /** How long a blocking acquire waits for a quorum, in seconds. A takeover takes about 2. */
     private const DEGRADED_MAX = 5;
-    /** A waiting writer checks after so many seconds whether readers have got the lock meanwhile. */
-    private const WAIT_MAX = 0.5;
 
     /**
      * @param float $initialTtl seconds that a lock lasts until its first refresh
@@ -48,12 +47,8 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
     /** @throws LockStorageException if the lock has had no owner or no memory for some seconds */
     public function waitAndSave(Key $key): void
     {
-        // The attempt after a successful wait extends the lock, so the wait does not count against its lifetime.
         $this->retry($key, $this->write(...), function () use ($key): void {
-            if (!$this->readers($key)->awaitEnd($this->reader($key))
-                && Locks::take($this->name($key), $this->token($key), $this->initialTtl, self::WAIT_MAX)) {
-                $this->becomeWriter($key);
-            }
+            $this->readers($key)->awaitEnd($this->reader($key)) || $this->readers($key)->awaitWriter();
         });
     }
 
@@ -138,11 +133,17 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
     /** @param \Closure(Key, float): ?bool $attempt */
     private function retry(Key $key, \Closure $attempt, \Closure $wait): void
     {
-        for ($answered = hrtime(true); !$taken = $attempt($key, $this->initialTtl); $wait()) {
-            $answered = $taken === null ? $answered : hrtime(true);
-            if (hrtime(true) - $answered > self::DEGRADED_MAX * 1e9) {
-                throw new LockStorageException("The lock \"$key\" has no reachable owner, or memory is full: see `ephpm-kv why`.");
+        $turn = new Turn($this->name($key), $this->token($key));
+        try {
+            for ($answered = hrtime(true); !$taken = $attempt($key, $this->initialTtl);) {
+                $answered = $taken === null ? $answered : hrtime(true);
+                if (hrtime(true) - $answered > self::DEGRADED_MAX * 1e9) {
+                    throw new LockStorageException("The lock \"$key\" has no reachable owner, or memory is full: see `ephpm-kv why`.");
+                }
+                $taken === false && $turn->awaitOthers() || $wait();
             }
+        } finally {
+            $turn->end();
         }
     }
 

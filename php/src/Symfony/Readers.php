@@ -7,6 +7,7 @@ namespace Ephpm\Kv\Symfony;
 use Ephpm\Kv\Extension;
 use Ephpm\Kv\Locks;
 use Ephpm\Kv\Task;
+use Ephpm\Kv\Turn;
 
 /**
  * The readers of one lock. In place of a writer's token, the lock's key lists them, so writers of any release find it taken.
@@ -40,11 +41,14 @@ final class Readers
         return isset(self::parse(Extension::fresh($this->key))[self::id($reader)]) && Extension::fresh($this->lockOf($reader)) === $reader;
     }
 
-    /** Whether another writer than `$token` has the lock. */
+    /** Whether another writer than `$token` has the lock, or it is free and another waiter is next. */
     public function areExcluded(string $token): bool
     {
         $stored = Extension::fresh($this->key);
-        return $stored !== null && $stored !== $token && self::parse($stored) === null && !Locks::freeIfDead($this->key, $stored);
+        // A reader does not yield while others read: its process may be one of them, and would wait for itself.
+        return $stored === null
+            ? (new Turn($this->key, $token))->isTaken()
+            : $stored !== $token && self::parse($stored) === null && !Locks::freeIfDead($this->key, $stored);
     }
 
     /** Lists a reader that has just taken or extended its own lock. It replaces the writer `$token`, and no other. */
@@ -65,10 +69,13 @@ final class Readers
         });
     }
 
-    /** Gives the lock to the writer `$token`, unless it has another writer, or a live reader other than `$reader`. */
+    /** Gives the lock to the writer `$token`, unless it has another writer, a live reader other than `$reader`, or a longer waiter. */
     public function replaceBy(string $token, float $ttl, ?string $reader): bool
     {
         return $this->change(function (?string $stored) use ($token, $ttl, $reader): ?array {
+            if ($stored === null && (new Turn($this->key, $token))->isTaken()) {
+                return null;
+            }
             $listed = $stored === $token ? [] : self::parse($stored);
             return $listed !== null && $this->firstLive($listed, $reader) === null ? [$token, $ttl] : null;
         });
