@@ -226,7 +226,7 @@ final class CommandLineTest extends TestCase
         $pid = $server->run('ephpm_kv_lock("7", 0, holder: ephpm_kv_lock_token()); ephpm_kv_lock("job", 600, holder: "cron");
             ephpm_kv_lock("ex*", 600, holder: "anne"); ephpm_kv_lock("ex*", 600, 0, 2, "ben"); ephpm_kv_set("text", "x"); return getmypid();');
         $this->assertMatchesRegularExpression(
-            "/^KEY +PLACE +HOLDER +TTL +TOKEN\n7 +0 +process $pid on this host +none +holder:\S+\nex\* +0 +anne +\d{3}s +anne\nex\* +1 +ben +\d{3}s +ben place:1$/",
+            "/^KEY +PLACE +HOLDER +TTL +TOKEN\n7 +0 +process $pid on this host +none +holder:\S+\nex\* +0 +anne +\d{3}s +anne\nex\* +1 +ben +\d{3}s +ben place:1\njob +0 +cron +\d{3}s +cron$/",
             $server->command('locks')[1],
         );
         $tokens = static fn(string $key): array => array_column(json_decode($server->command('locks', $key, '--json')[1], true), 'token');
@@ -234,6 +234,24 @@ final class CommandLineTest extends TestCase
         $this->assertSame([0, "OK\n", ''], $server->command('unlock', 'ex*', 'ben place:1'));
         $this->assertSame(['anne'], $tokens('ex*'));
         $this->assertSame(["(integer) 1\n", -1], [$server->command('persist', 'job')[1], $server->run('return ephpm_kv_ttl("job");')]);
+    }
+
+    public function testItListsAndReleasesTheLocksOfFrameworks(): void
+    {
+        $server = new Server();
+        $server->run('require "' . __DIR__ . '/ours.php"; require "Illuminate/autoload.php"; require "Symfony/Component/Lock/autoload.php";
+            foreach ([null, "first place:1", str_repeat("o", 300)] as $name => $owner) (new Ephpm\Kv\Laravel\Store())->lock("job$name", 0, $owner)->get();
+            (new Ephpm\Kv\Symfony\LockStore())->save(new Symfony\Component\Lock\Key("written"));
+            (new Ephpm\Kv\Symfony\LockStore())->saveRead(new Symfony\Component\Lock\Key("read"));
+            return ephpm_kv_set("page", "holder:anne", 600, "cache");');
+        $locks = json_decode($server->command('locks', '--json')[1], true);
+        $this->assertStringMatchesFormat('%sjob0 %sjob1 %sjob2 reader:%s symfony:lock:read symfony:lock:written', implode(' ', array_column($locks, 'key')));
+        foreach ($locks as ['key' => $key, 'token' => $token]) {
+            $this->assertSame([0, "OK\n", ''], $server->command('unlock', $key, $token));
+        }
+        $this->assertSame("no lock found\n", $server->command('locks')[1]);
+        $server->run('return ephpm_kv_lock("session:" . str_repeat("a", 26), 600, holder: "anne");');
+        $this->assertStringMatchesFormat("KEY%s\nsession:***%spass the whole key to see it\n", $server->command('locks')[1]);
     }
 
     public function testItBlocksANetworkUntilItIsUnblocked(): void

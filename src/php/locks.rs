@@ -9,6 +9,7 @@ use super::args::{Given, Parsed, in_namespace, value_error};
 use super::functions::{decide, functions};
 use super::handler::run;
 use super::host;
+use super::inspect::give;
 use super::ttl::ArgError;
 use super::value::PhpValue;
 use crate::bridge::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holder_name};
@@ -35,6 +36,13 @@ functions! {
         let given = args.by_spec(c"SSn")?;
         let key = given.key()?;
         decide(result, key, host().extend_lock(in_namespace(key), given.value(1)?, given.milliseconds(2)?));
+    }
+
+    /// `ephpm_kv_locks(): array`
+    fn list(args, result) {
+        args.none()?;
+        let found = host().locks(in_namespace(b"").namespace);
+        give(result, found, |found| PhpValue::list(found, |lock| PhpValue::Text(lock.name)));
     }
 }
 

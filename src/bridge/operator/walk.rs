@@ -143,6 +143,11 @@ impl Host {
         Ok(self.access()?.step(&listing(pattern), walk)?.map(|page| page.found))
     }
 
+    /// The keys of all locks and places in `namespace`.
+    pub fn locks(&self, namespace: &[u8]) -> Result<Vec<Found>, Refusal> {
+        Ok(self.access()?.walk(&query(Some(namespace), Selection::Locks, Action::List), Scope::Cluster)?.found)
+    }
+
     /// The number of keys with this prefix.
     pub fn count_prefix(&self, prefix: Key<'_>, scope: Scope) -> Result<u64, Refusal> {
         Ok(self

@@ -1,8 +1,10 @@
 //! One page of a walk: selects keys, and lists, counts or deletes them.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use kv_store::error::Refusal;
+use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END};
 use kv_store::store::{Store, Ttl, Value, Walk, WriteRole};
@@ -10,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::client::Client;
 use super::pattern::Pattern;
-use super::redact::redact;
+use super::redact::{LOOKUP_WORK, redact};
+use crate::turn;
 
 /// The work of one page, in entries. It takes about a millisecond, and its keys fit in a frame.
 const BUDGET: usize = 8_192;
@@ -28,6 +31,8 @@ pub enum Selection {
     Sessions,
     /// The keys that name the user of an existing session, with their values.
     SessionUsers,
+    /// Scripts' keys of the kind lock, without the turns of waiters. Session ids are masked.
+    Locks,
 }
 
 /// What happens to the selected keys.
@@ -106,6 +111,16 @@ pub(super) fn page(store: &Store, query: &PageQuery) -> Result<Page, Refusal> {
         Selection::Sessions => walk(store, query, SESSION_PREFIX, |key, _| key.is_session().then(Cow::default)),
         Selection::SessionUsers => {
             walk(store, query, SESSION_PREFIX, |key, _| key.is_session_user().then(|| key.name.into()))
+        }
+        Selection::Locks => {
+            let refusal = Cell::new(None);
+            let page = walk(store, query, b"", |key, work| {
+                *work += LOOKUP_WORK;
+                let kind = || store.state_up_to(key, 0).inspect_err(|it| refusal.set(Some(*it))).ok()??.kind;
+                let is_lock = is_scripts(key) && !turn::is_key(key) && kind() == Some(Kind::Lock);
+                is_lock.then(|| redact(Some(store), key, work))
+            });
+            refusal.get().map_or(page, Err)
         }
     }?;
     let namespace = query.namespace.as_deref().unwrap_or_default();

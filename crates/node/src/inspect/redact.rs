@@ -16,7 +16,7 @@ const LARAVEL_ID_LEN: usize = 40;
 /// The lengths of MD5, SHA-1, SHA-256 and SHA-512 in hexadecimal. In such a word only the ends are checked.
 const HASH_LENS: [usize; 4] = [32, 40, 64, 128];
 /// A look-up of an id takes about as long as a walk over so many entries.
-const LOOKUP_WORK: usize = 6;
+pub(super) const LOOKUP_WORK: usize = 6;
 
 fn is_id_byte(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b',' | b'-')
