@@ -161,7 +161,7 @@ function ephpm_kv_get_fresh(string $key): ?string {}
  * @param int $last_version the version of the previous result; 0 or less returns the current state at once
  * @param int $timeout_ms the longest wait in milliseconds; 0 or less does not wait
  * @return array{value: string|null, version: int}|false the value is null if there is no such key. False after the timeout, after
- *     a signal with a handler, and on a refusal
+ *     a signal with a handler (except SIGCHLD), and on a refusal
  * @throws ValueError if the key is empty or too long
  */
 function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false {}
@@ -646,7 +646,7 @@ function ephpm_kv_type(string $key): string {}
  * @param int|float $wait seconds; 0: one attempt
  * @param int $holders 1 to 1000; with several, the key has at most 1000 bytes
  * @param string|null $holder null: this request
- * @return string|false a token, or false if the lock is taken or a signal has ended the wait. Errors: false with
+ * @return string|false a token, or false if the lock is taken or a signal (not SIGCHLD) has ended the wait. Errors: false with
  *     ephpm_kv_degraded() true if it could not decide: without an owner, or on a refusal.
  * @throws ValueError if an argument is out of range
  */
@@ -673,6 +673,13 @@ function ephpm_kv_unlock(string $key, string $token): bool {}
  * @throws ValueError if an argument is out of range
  */
 function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool {}
+
+/**
+ * The keys of {@see ephpm_kv_keys()} that have the kind `lock`: locks, and the places of semaphores.
+ *
+ * @return list<string> in no order; empty on a refusal
+ */
+function ephpm_kv_locks(): array {}
 
 /**
  * Replaces $expected with $value, as ephpm_kv_cas() does. A $ttl of -1 keeps the expiry.

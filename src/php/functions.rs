@@ -122,6 +122,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_lock", locks::lock, [KEY, TTL, WAIT, HOLDERS, HOLDER], STRING | FALSE;
     c"ephpm_kv_unlock", locks::unlock, [KEY, TOKEN], BOOL;
     c"ephpm_kv_extend_lock", locks::extend, [KEY, TOKEN, TTL], BOOL;
+    c"ephpm_kv_locks", locks::list, [], ARRAY;
     c"ephpm_kv_incr_within", counters::incr_within, [KEY, BY, MIN, MAX, TTL_NONE, KIND], INT | FALSE;
     c"ephpm_kv_drain", counters::drain, [PREFIX, COMMITTED], ARRAY | FALSE;
     c"ephpm_kv_mget", strings::mget, [KEYS], ARRAY | FALSE;

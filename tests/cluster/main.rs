@@ -25,6 +25,7 @@ mod fork_and_exit;
 mod gossip_partition;
 mod injected_faults;
 mod join_and_handover;
+mod lock_turns;
 mod locks;
 mod many_nodes;
 mod node_faults;

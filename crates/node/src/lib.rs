@@ -20,6 +20,7 @@ mod router;
 pub mod session;
 #[cfg(test)]
 mod tests;
+pub mod turn;
 
 pub use node::{
     FLUSH_TIMEOUTS, INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address,

@@ -68,7 +68,7 @@ final class Store
             return ['value' => $value === null ? null : (string)$value, 'version' => $version];
         }
         $sleep = min($milliseconds, $expiry === null ? PHP_INT_MAX : self::until($expiry));
-        $slept = $sleep > 0 && time_nanosleep(intdiv($sleep, 1000), $sleep % 1000 * 1_000_000) === true;
+        $slept = $sleep > 0 && Sleep::nanoseconds(min($sleep, intdiv(PHP_INT_MAX, 1_000_000)) * 1_000_000);
         return $slept ? $this->wait($key, $last, $milliseconds - $sleep) : false;
     }
 
@@ -174,6 +174,12 @@ final class Store
                 yield (string)$key => [is_int($entry[0]), $entry[2]];
             }
         }
+    }
+
+    /** @return list<string> the live keys of a kind */
+    public function keysOf(Kind $kind): array
+    {
+        return array_map(strval(...), array_keys(array_filter($this->entries, static fn(array $entry): bool => $entry[4] === $kind && !self::ended($entry))));
     }
 
     public function count(): int

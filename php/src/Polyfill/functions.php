@@ -334,6 +334,12 @@ function ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool
     return $call->decide('cas', static fn(Store $keys) => $keys->replace(Locks::keyOf($key, $token), $token, $token, $ttl, 'lock'));
 }
 
+function ephpm_kv_locks(): array
+{
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', [], static fn(Store $keys) => Locks::all($keys));
+}
+
 function ephpm_kv_incr_within(string $key, int $by, int $min, int $max, int|float $ttl = 0, ?string $kind = null): int|false
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());

@@ -14,6 +14,7 @@ use super::refusals::Refusals;
 use super::samples::Samples;
 use super::table::{MEMBERS_MAX, SLOTS};
 use super::waits::Waits;
+use super::widths::Widths;
 use crate::metrics::Dropped;
 use crate::outcomes::CallOutcome;
 use crate::reason::ReasonCell;
@@ -62,7 +63,9 @@ pub struct Annex {
     /// The wanted config hash at the start of the latest node, unless that was a script's.
     pub started_for_hash: AtomicU64,
     /// Layout 7 has its vote here.
-    _unused: Text<2_800>,
+    _unused: Text<1_776>,
+    /// How many places of each semaphore were in use.
+    pub widths: Widths,
     /// The state of the increment buffer.
     pub buffer: BufferStatus,
     /// 1 while the node rests and no thread has rung.

@@ -22,6 +22,7 @@ pub mod stdio;
 pub mod table;
 pub(crate) mod tallies;
 pub mod waits;
+pub mod widths;
 pub mod witness;
 
 use std::os::fd::AsRawFd;

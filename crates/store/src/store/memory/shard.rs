@@ -258,7 +258,10 @@ impl Locked<'_> {
 
     /// Wakes the threads that wait for `key` or its semaphore, at the latest when the lock is released.
     pub fn wake_later(&mut self, key: Key<'_>, hash: u64) {
-        key.semaphore().inspect(|semaphore| self.inner.wakeup(self.area.hash(*semaphore)).wake());
+        if let Some(semaphore) = key.semaphore().map(|semaphore| self.area.hash(semaphore)) {
+            self.area.segment().annex().widths.note(semaphore, key);
+            self.inner.wakeup(semaphore).wake();
+        }
         self.changed = Some(WakeOnDrop(self.inner.wakeup(hash)));
     }
 

@@ -48,6 +48,11 @@ impl StoreCore {
 }
 
 impl Store {
+    /// From this number on, this host has no place of the semaphore `key`.
+    pub fn semaphore_width(&self, key: Key<'_>) -> u32 {
+        self.segment().annex().widths.get(self.inner.area.hash(key))
+    }
+
     /// The futex that each change of the key wakes.
     pub fn wakeup(&self, key: Key<'_>) -> &Wakeup {
         self.inner.wakeup(self.inner.area.hash(key))
