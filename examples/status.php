@@ -171,7 +171,7 @@ function graph(string $title, array $history, string $field, float $span, ?int $
 /** Whether evictions of this kind lose something that the application cannot compute again. */
 function is_precious(string $kind): bool
 {
-    return in_array($kind, ['sessions', 'limits', 'integers'], true);
+    return in_array($kind, ['sessions', 'limits', 'integers', 'markers'], true);
 }
 
 // The command ephpm-kv and examples/status.php are single files, so both have the lines from here to "End of the shared lines".
@@ -332,7 +332,8 @@ function memory_troubles(array $info): iterable
 {
     $advice = static fn(string $kind): string => 'Raise ephpm_kv.memory' . match ($kind) {
         'sessions', 'new_sessions' => ', or lower session.gc_maxlifetime.',
-        'counters', 'integers', 'locks', 'counters and locks' => ", or give $kind shorter TTLs.",
+        'counters', 'integers', 'locks', 'markers', 'counters and locks' => ", or give $kind shorter TTLs.",
+        'keep' => ', or give kept values shorter TTLs.',
         'limits' => ', or shorten the windows.',
         default => '.',
     };
@@ -340,6 +341,7 @@ function memory_troubles(array $info): iterable
         'sessions' => ['session', 'Their visitors were logged out.'],
         'limits' => ['limit', 'Their clients started again at zero, so more requests passed.'],
         'integers' => ['integer', 'The application no longer finds them.'],
+        'markers' => ['marker', 'A setnx of their keys succeeds again.'],
     ];
     // The numbers are totals. While half of the memory is free, they do not grow.
     $level = $info['memory_used'] > $info['memory_total'] / 2 ? Trouble::HARM : Trouble::PAST;
@@ -353,9 +355,9 @@ function memory_troubles(array $info): iterable
             yield new Trouble($level, 'Full memory has evicted ' . counted($evictions, $losses[$kind][0]), "{$losses[$kind][1]} $since", $advice($kind));
         }
     }
-    $share = (int)(100 * (($kinds['counters']['bytes'] ?? 0) + ($kinds['locks']['bytes'] ?? 0)) / max(1, $info['memory_total']));
+    $share = (int)(100 * array_sum(array_map(static fn(string $kind): int => $kinds[$kind]['bytes'] ?? 0, ['counters', 'locks', 'keep', 'markers'])) / max(1, $info['memory_total']));
     if ($share >= 80) {
-        $detail = 'They are never evicted. New ones are refused when they take about 90% together.';
+        $detail = 'That includes kept values and markers. At about 90% together, new ones are refused, and markers replace older ones.';
         yield new Trouble(Trouble::WARNING, "Counters and locks take $share% of the memory", $detail, $advice('counters and locks'));
     }
 }
