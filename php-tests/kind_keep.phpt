@@ -52,6 +52,10 @@ ephpm_kv_flush_all();
 ephpm_kv_setnx('k', '0', 60);
 ephpm_kv_incr('k');
 echo $kinds(), "\n";
+ephpm_kv_flush_all();
+ephpm_kv_setnx('k', ephpm_kv_lock_token(), 60);
+ephpm_kv_set('k', $long);
+echo $kinds(), "\n";
 ?>
 --EXPECT--
 keep ephpm_kv_incr(): Argument #3 ($kind)
@@ -75,3 +79,4 @@ cache
 cache
 cache
 counters
+markers

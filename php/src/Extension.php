@@ -30,13 +30,13 @@ final class Extension
     private static int|float $silenceEnd = 0;
     /** Whether the extension's writes take a kind. */
     private static bool $hasKinds;
-    /** Whether it has the kinds `keep` and `marker`. */
+    /** Whether it has the kind `keep`. */
     private static bool $hasKeep;
 
     /**
      * The last argument of a write, to be unpacked. It is empty for releases before 0.3.0, which throw for it.
      *
-     * @param 'cache'|'keep'|'limit'|'lock'|'marker'|null $kind
+     * @param 'cache'|'keep'|'limit'|'lock'|null $kind
      * @return list<?string>
      */
     public static function kind(?string $kind): array
@@ -46,7 +46,6 @@ final class Extension
         return match (true) {
             !self::$hasKinds => [],
             !self::$hasKeep && $kind === 'keep' => ['lock'],
-            !self::$hasKeep && $kind === 'marker' => [null],
             default => [$kind],
         };
     }
@@ -211,7 +210,7 @@ final class Extension
      * A `setnx` that waits for a takeover in a command, where a false makes a scheduler skip its task.
      * Web requests do not wait: without a quorum they would use up the server's workers.
      */
-    public static function claim(string $key, string $value, int|float|string|null $seconds, string $kind): bool
+    public static function claim(string $key, string $value, int|float|string|null $seconds, ?string $kind): bool
     {
         $write = static fn(): bool
             => self::logged(static fn(): bool => ephpm_kv_setnx($key, $value, self::ttl($seconds), ...self::kind($kind))) ?? false;

@@ -1,5 +1,8 @@
 //! The kinds of keys, and their claims on a full memory. See `docs/design/memory.md`.
 
+/// A longer value of `setnx` is a [`Kind::LooseMarker`], in bytes. Release 0.3.0 has it as a cached value.
+pub const MARKER_LEN_MAX: usize = 256;
+
 /// What a key is used for. It decides what gives way when memory is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
@@ -26,11 +29,13 @@ pub enum Kind {
     Keep,
     /// A value of `setnx`. It stays until markers have all the memory that they may have.
     Marker,
+    /// A marker that is long, or a text without a TTL. Programs fill caches with these, so they give way by weight.
+    LooseMarker,
 }
 
 impl Kind {
     /// Every kind, in the order of its numbers. Snapshots and the protocol have these numbers.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Cache,
         Self::Integer,
         Self::Counter,
@@ -42,9 +47,10 @@ impl Kind {
         Self::Evicted,
         Self::Keep,
         Self::Marker,
+        Self::LooseMarker,
     ];
 
-    /// The kinds that an operator sees. [`Self::Evicted`] counts as [`Self::Tombstone`].
+    /// The kinds that an operator sees.
     pub const SHOWN: &[Self] = &[
         Self::Cache,
         Self::Integer,
@@ -78,6 +84,20 @@ impl Kind {
         }
     }
 
+    /// The one of [`Self::SHOWN`] that it counts as.
+    pub fn shown(self) -> Self {
+        match self {
+            Self::Evicted => Self::Tombstone,
+            Self::LooseMarker => Self::Marker,
+            other => other,
+        }
+    }
+
+    /// Whether eviction ranks such keys by their recent reads.
+    pub(crate) fn is_cached(self) -> bool {
+        matches!(self, Self::Cache | Self::Integer | Self::LooseMarker)
+    }
+
     /// Its name in metrics and reports.
     pub fn label(self) -> &'static str {
         match self {
@@ -90,7 +110,7 @@ impl Kind {
             Self::Session => "sessions",
             Self::Tombstone | Self::Evicted => "tombstones",
             Self::Keep => "keep",
-            Self::Marker => "markers",
+            Self::Marker | Self::LooseMarker => "markers",
         }
     }
 
@@ -101,7 +121,7 @@ impl Kind {
 
     /// Whether an increment makes a counter of such a key.
     pub(crate) fn is_uncounted(self) -> bool {
-        matches!(self, Self::Integer | Self::Marker)
+        matches!(self, Self::Integer | Self::Marker | Self::LooseMarker)
     }
 
     /// Whether this is the kind of a tombstone.
@@ -115,13 +135,13 @@ impl Kind {
             Self::Counter => 100,
             Self::Cache | Self::Limit | Self::Session => 20,
             Self::Lock | Self::NewSession | Self::Evicted | Self::Keep | Self::Marker => 10,
-            Self::Integer | Self::Tombstone => 5,
+            Self::Integer | Self::Tombstone | Self::LooseMarker => 5,
         }
     }
 
     /// Whether its reserve is a part of other kinds' reserves. That leaves counters 90% of the memory.
     pub(crate) fn borrows_reserve(self) -> bool {
-        matches!(self, Self::Keep | Self::Marker)
+        matches!(self, Self::Keep | Self::Marker | Self::LooseMarker)
     }
 
     /// Whether its reserve gives way when no other memory is left for another kind's reserve.
@@ -136,7 +156,7 @@ impl Kind {
             Self::Tombstone => 1,
             Self::Cache | Self::NewSession => 2,
             Self::Limit => 4,
-            Self::Integer | Self::Counter | Self::Lock | Self::Keep | Self::Marker => 6,
+            Self::Integer | Self::Counter | Self::Lock | Self::Keep | Self::Marker | Self::LooseMarker => 6,
             Self::Session => 12,
         }
     }

@@ -116,7 +116,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         $stored = Space::encode($value);
         $kind = match (true) {
             is_int($value) && self::isCalledByLimiter() => 'limit',
-            $seconds > 0 && $value !== 0 && $this->kind === 'cache' => 'marker',
+            $seconds > 0 && $value !== 0 && $this->kind === 'cache' => null,
             default => $this->kind,
         };
         return Extension::claim($this->nameToWrite((string)$key), $stored, $seconds, $kind);

@@ -39,7 +39,7 @@ enum Kind: string
     {
         return match (true) {
             in_array($old, [self::Keep, self::Locks, self::Counters], true) => $old,
-            preg_match('/^' . self::TOKEN . '[0-9a-f]{16}( |$)/D', (string)$value) === 1 => self::Locks,
+            self::hasToken($value) => self::Locks,
             $old === self::Markers, $old === self::Limits => $old,
             is_int($value) => self::Integers,
             default => self::Cache,
@@ -77,5 +77,10 @@ enum Kind: string
     public function sample(string $event): string
     {
         return "ephpm_kv_kind_{$event}_total{kind=\"$this->value\"}";
+    }
+
+    public static function hasToken(int|string $value): bool
+    {
+        return preg_match('/^' . self::TOKEN . '[0-9a-f]{16}( |$)/D', (string)$value) === 1;
     }
 }

@@ -75,7 +75,7 @@ final class Store
     public function set(string $key, string $value, int|float|null $ttl, ?string $named): bool
     {
         $value = self::parse($value);
-        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->find($key)[4] ?? null)));
+        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->kindToKeep($key))));
         return true;
     }
 
@@ -97,7 +97,7 @@ final class Store
             return true;
         }
         $value = self::parse($new);
-        $default = Kind::ofChange($value, $this->find($key)[4] ?? null, $expected === null);
+        $default = Kind::ofChange($value, $this->kindToKeep($key), $expected === null);
         $this->put($key, $value, $expiry, Kind::of($key, $named, $default));
         return true;
     }
@@ -247,6 +247,13 @@ final class Store
         $this->remove($key);
         $this->entries[$key] = [$value, $expiry, $size, $this->version += 2, $kind, $incarnation ?? $this->version];
         $this->used += $size;
+    }
+
+    /** The kind that a key keeps with a new value. A lock that loses its token is a marker. */
+    private function kindToKeep(string $key): ?Kind
+    {
+        [$value, , , , $kind] = $this->find($key) ?? ['', 4 => null];
+        return $kind === Kind::Locks && Kind::hasToken($value) ? Kind::Markers : $kind;
     }
 
     private function remove(string $key): void

@@ -23,7 +23,7 @@ $writes = [
     'sessions' => fn ($key) => $visit($key) === 1 && $visit($key) === 2,
     'tombstones' => fn ($key) => ephpm_kv_set($key, 'gone') && ephpm_kv_del($key) === 1,
     'keep' => fn ($key) => ephpm_kv_set($key, $value, 3600, 'keep'),
-    'markers' => fn ($key) => ephpm_kv_setnx($key, $value, 3600),
+    'markers' => fn ($key) => ephpm_kv_setnx($key, 'seen', 3600),
 ];
 $isThere = fn (string $kind, string $key): bool => match ($kind) {
     'limits' => !ephpm_ratelimit_peek($key, 1, 3600)['allowed'],

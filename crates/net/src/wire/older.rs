@@ -1,25 +1,24 @@
 //! Turns messages into those of an earlier protocol.
 //!
 //! Protocol 2 adds the kinds of keys, a full host's request to evict, the stamp of an evicted tombstone, provisional
-//! announcements, and the version in the write of a session. Protocol 3 adds the kinds `Keep` and `Marker`, and a kind for
+//! announcements, and the version in the write of a session. Protocol 3 adds kept values and markers, and a kind for
 //! an append and a bounded increment. A message without these has the same bytes in all. So the decoder needs no version.
 
 use std::borrow::Cow;
 
-use kv_store::kind::Kind;
+use kv_store::kind::{Kind, MARKER_LEN_MAX};
 use kv_store::record::State;
 use kv_store::store::Op;
 
 use super::hello::PROTOCOL;
 use super::message::{Batch, HandoffResult, Reply, Request, Response};
 
-/// Release 0.3.0 has a longer value of `setnx` as a cached one, in bytes. As locks they would fill its memory.
-const LOCK_LEN_MAX: usize = 256;
-
 /// The kind that a peer has for a value of `len` bytes.
 fn kind_for(version: u16, kind: Option<Kind>, len: usize) -> Option<Kind> {
     match kind.filter(|_| version >= 2)? {
-        Kind::Marker if len > LOCK_LEN_MAX => None,
+        // As locks these would fill its memory.
+        Kind::LooseMarker => None,
+        Kind::Marker if len > MARKER_LEN_MAX => None,
         Kind::Keep | Kind::Marker => Some(Kind::Lock),
         kind => Some(kind),
     }

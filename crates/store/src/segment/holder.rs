@@ -65,7 +65,7 @@ impl Holder {
     /// The same as the value of a lock. Where the kernel does not name the process, the value is only random.
     pub fn token(segment: u64) -> String {
         Self::new(segment).map_or_else(
-            || format!("held:{:x}", RandomState::new().hash_one(std::process::id())),
+            || format!("held:{:016x}", RandomState::new().hash_one(std::process::id())),
             |holder| holder.to_string(),
         )
     }

@@ -116,7 +116,7 @@ fn keys_that_grow_or_become_counters_take_no_reserve() {
         host.write(Kind::Integer, &name).unwrap();
         assert_eq!(host.store.incr(key(&name), 1, None, OWNER).unwrap().value, 8);
     }
-    assert!(host.percent(Kind::Keep) <= 81 && host.percent(Kind::Counter) <= 11);
+    assert!(host.percent(Kind::Keep) <= 82 && host.percent(Kind::Counter) <= 11);
     fill(&host, Kind::Session, 2);
 }
 
@@ -179,4 +179,41 @@ fn a_marker_is_the_first_unless_a_holder_has_ended_lately() {
     host.flood(Kind::Tombstone);
     assert_eq!(host.store.state(key("job")), Ok(None));
     assert!(!is_first(), "after the eviction of its tombstone");
+}
+
+#[test]
+fn a_cache_that_setnx_fills_costs_no_lock_and_no_counter() {
+    for (page, ttl_ms) in [(&[b'p'; 900][..], HOUR), (b"a short text", None)] {
+        let host = Host::alone();
+        let names = |numbers: std::ops::Range<u32>| numbers.map(|number| format!("item {number}"));
+        names(0..100).for_each(|name| host.write(Kind::Marker, &name).unwrap());
+        host.store.set_nx(key("paid 1"), page, ttl_ms, OWNER).unwrap();
+        host.flood(Kind::Cache);
+        names(100..20_000).for_each(|name| assert_eq!(host.store.set_nx(key(&name), page, ttl_ms, OWNER), Ok(true)));
+        fill(&host, Kind::Counter, 65);
+        assert!(names(0..100).all(|name| host.has(&name)) && host.has("paid 1"));
+    }
+}
+
+#[test]
+fn keys_still_change_when_their_kind_is_full() {
+    let host = Host::alone();
+    host.write(Kind::Integer, "stock").unwrap();
+    host.write(Kind::Keep, "order").unwrap();
+    host.flood(Kind::Keep);
+    host.flood(Kind::Counter);
+    assert_eq!(host.store.set(key("order"), &[b'o'; 500], HOUR, OWNER), Ok(()));
+    host.store.incr(key("stock"), -1, None, OWNER).unwrap();
+    assert_eq!(host.usage(Kind::Integer).entries, 0);
+}
+
+#[test]
+fn a_flood_with_irregular_names_keeps_its_newest_markers() {
+    let host = Host::alone();
+    let mut dice = crate::one_key::Dice(5);
+    let mut word = || ["news", "shop", "tags", "help", "jobs", "sport"][dice.below(6)];
+    let names: Vec<_> = (0..30_000).map(|number| format!("seen:/{}/{}/{}/{number}", word(), word(), word())).collect();
+    host.write(Kind::Marker, "job:1").unwrap();
+    names.iter().for_each(|name| host.write(Kind::Marker, name).unwrap());
+    assert!(host.has("job:1") && names[29_000..].iter().all(|name| host.has(name)));
 }

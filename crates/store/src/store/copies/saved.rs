@@ -168,7 +168,8 @@ impl<'a> SavedEntry<'a> {
 
     /// Whether a full store would evict this entry before others: a cached value, a new session, or an eviction.
     pub fn is_evictable(&self) -> bool {
-        matches!(self.kind(), Kind::Cache | Kind::NewSession | Kind::Evicted) && self.diverged.is_none()
+        matches!(self.kind(), Kind::Cache | Kind::LooseMarker | Kind::NewSession | Kind::Evicted)
+            && self.diverged.is_none()
     }
 
     fn key(&self) -> Key<'_> {

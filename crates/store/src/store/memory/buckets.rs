@@ -35,7 +35,8 @@ impl Buckets {
     pub fn of(kind: Kind) -> Self {
         match kind {
             // A search for these begins only when they fill much of the memory, so they need no set.
-            Kind::Counter | Kind::Keep => Self::Used,
+            Kind::Counter | Kind::Keep | Kind::Lock => Self::Used,
+            Kind::LooseMarker => Self::Kind(Kind::Lock as u8),
             Kind::Marker => Self::Kind(Kind::Counter as u8),
             _ => Self::Kind(kind as u8),
         }

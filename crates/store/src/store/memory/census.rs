@@ -15,7 +15,7 @@ use crate::store::{Store, StoreCore};
 /// A census reads so many keys, in at most so many buckets.
 const KEYS: usize = 256;
 const BUCKETS_MAX: usize = 4_096;
-/// Its result holds for so many milliseconds and evictions, and until one part in this many of the kind is evicted.
+/// Its result holds for so many milliseconds and evictions, and until one part in this many of the others is evicted.
 const VALID_MS: u64 = 1_000;
 const VALID_EVICTIONS: u64 = 2_048;
 const VALID_PARTS: u64 = 16;
@@ -66,16 +66,14 @@ impl Locked<'_> {
 impl StoreCore {
     /// The entries of `kind` that the next eviction spares, if any. The caller holds no lock.
     pub(super) fn spared(&self, kind: Kind) -> Option<Spared> {
-        if !matches!(kind, Kind::Cache | Kind::Integer | Kind::Marker) {
+        if !kind.is_cached() && kind != Kind::Marker {
             return None;
         }
         let tally = self.area.tallies().of(kind);
         let now_ms = self.clock.now_ms();
         let is_used_up = tally.census_in.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err();
         if is_used_up || now_ms >= tally.census_due_ms.load(Relaxed) {
-            let [entries, _] = self.usage_of(kind);
-            tally.spared.store(self.census(kind, entries).map_or(0, Spared::to_bits), Relaxed);
-            tally.census_in.store(VALID_EVICTIONS.min(entries / VALID_PARTS), Relaxed);
+            self.census(kind);
             tally.census_due_ms.store(now_ms + VALID_MS, Relaxed);
         }
         Spared::from_bits(tally.spared.load(Relaxed))
@@ -87,8 +85,19 @@ impl StoreCore {
     }
 
     #[cold]
-    fn census(&self, kind: Kind, entries: u64) -> Option<Spared> {
-        let mut sample = self.sample_keys(kind);
+    fn census(&self, kind: Kind) {
+        let [entries, _] = self.usage_of(kind);
+        let sample = self.sample_keys(kind);
+        let spared = self.spared_by(sample.clone(), kind, entries);
+        let is_exposed = |it: &&Sampled| spared.is_none_or(|spared| !spared.has(it.expires, || it.key.as_key()));
+        let exposed =
+            entries.saturating_mul(sample.iter().filter(is_exposed).count() as u64) / sample.len().max(1) as u64;
+        let tally = self.area.tallies().of(kind);
+        tally.spared.store(spared.map_or(0, Spared::to_bits), Relaxed);
+        tally.census_in.store(VALID_EVICTIONS.min(exposed / VALID_PARTS), Relaxed);
+    }
+
+    fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Option<Spared> {
         if kind != Kind::Cache {
             return Some(Spared { only_endless: false, flood: flooding(&sample).map(|(prefix, _)| prefix) });
         }
@@ -127,6 +136,7 @@ impl StoreCore {
 impl Store {
     /// The namespace and the pattern of the keys that flood `kind`. `None`: the kind has no keys.
     pub fn flood_of(&self, kind: Kind) -> Option<KeyBuf> {
+        let kind = Kind::ALL.into_iter().filter(|it| it.shown() == kind).max_by_key(|it| self.inner.bytes_of(*it))?;
         let sample = guard(|| self.inner.sample_keys(kind)).ok()?;
         let (prefix, example) = flooding(&sample)?;
         Some(KeyBuf::new(Key { name: &prefix.pattern(example), ..example }))

@@ -319,14 +319,20 @@ impl Locked<'_> {
             Some(at) => size.saturating_sub(self.size_of(at)),
         };
         let inner = self.inner;
-        let may_grow = || if is_batch { inner.batches_may_grow(growth) } else { inner.may_grow(kind, growth) };
+        let is_change =
+            || old.is_some_and(|old| old.meta().has(Meta::LIVE) && !old.shape().expired(|| inner.clock.now_ms()));
+        let may_grow = || match () {
+            () if is_batch => inner.batches_may_grow(growth),
+            () if is_change() => inner.may_grow_by_change(kind, growth),
+            () => inner.may_grow(kind, growth),
+        };
         if growth != 0 && !may_grow() && !inner.replaces_markers(kind, growth) {
             return Err(Fail::Need(Need { kind, bytes: growth, size, is_capped: true }));
         }
         self.has_grown_markers |= growth != 0 && kind == Kind::Marker;
         // A drain must go on when counters may evict nothing more, so it makes room as a cached value does.
         let evicts_as = if is_batch || is_record && same.is_some() { Kind::Cache } else { kind };
-        let is_capped = || growth != 0 && !is_batch && !inner.may_grow_by_eviction(kind, growth);
+        let is_capped = || growth != 0 && !is_batch && !is_change() && !inner.may_grow_by_eviction(kind, growth);
         let need = |bytes| Fail::Need(Need { kind: evicts_as, bytes, size, is_capped: is_capped() });
         let (reference, shape) = match at {
             Some(reference) => (reference, shape),

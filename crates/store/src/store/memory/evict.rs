@@ -82,9 +82,9 @@ struct Sample {
 
 impl Sample {
     fn is_complete(&self, kind: Kind) -> bool {
-        let is_cache = matches!(kind, Kind::Cache | Kind::Integer);
+        let is_cache = kind.is_cached();
         let has_harmless = self.best.is_some_and(|best| best.rank.1 < 2);
-        self.unused >= if kind == Kind::Marker { MARKERS_ENOUGH } else { UNUSED_ENOUGH }
+        self.unused >= if kind == Kind::Marker && self.skipped < SAMPLE_MAX { MARKERS_ENOUGH } else { UNUSED_ENOUGH }
             || self.skipped >= SPARED_MAX
             || self.passed - self.skipped >= if is_cache && has_harmless { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
     }
@@ -111,7 +111,7 @@ impl Locked<'_> {
             return match kind {
                 _ if reach == Reach::Own || !kind.is_evictable() || self.is_session_part(reference, key) => None,
                 _ if kind == Kind::Limit || !has_base => Some(Eviction::DropCopy),
-                Kind::Cache if meta.has_bytes() => Some(Eviction::DeleteDiverged),
+                Kind::Cache | Kind::LooseMarker if meta.has_bytes() => Some(Eviction::DeleteDiverged),
                 _ => None,
             };
         }
@@ -165,7 +165,7 @@ impl Locked<'_> {
             Kind::Limit if meta.has(Meta::COUNTER) && meta.uses() != 0 => {
                 meta.uses().max(value.max(1).ilog2().min(COUNT_USES_MAX) as u8)
             }
-            Kind::Cache | Kind::Integer | Kind::Limit => meta.uses(),
+            kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
                 let lived = entry.words[STAMP].load(Relaxed).abs_diff(entry.incarnation().stamp);
@@ -290,7 +290,7 @@ impl StoreCore {
         let tally = area.tallies().of(kind);
         let hand = if reach == Reach::Expired { &tally.search_hand } else { &tally.hand };
         let (buckets, count) = (area.buckets(Buckets::of(kind)), area.bucket_count() as u64);
-        let is_cache = matches!(kind, Kind::Cache | Kind::Integer);
+        let is_cache = kind.is_cached();
         let start = hand.load(Relaxed) & (u64::MAX >> 1);
         let (mut at, mut held) = (start, None::<Locked<'_>>);
         while !sample.is_complete(kind) {

@@ -16,7 +16,11 @@ const WORD_LEN_MAX: usize = 15;
 /// One part in this many of a sample's bytes is *young*. A flood has at least such a part of those.
 const YOUNG_PARTS: usize = 4;
 
+/// A flood has at least one part in this many of all bytes. Eviction would search too long for a smaller one.
+const FLOOD_PARTS: usize = 24;
+
 /// A key of a sample.
+#[derive(Clone)]
 pub(crate) struct Sampled {
     pub key: KeyBuf,
     pub expires: bool,
@@ -116,6 +120,10 @@ impl Prefix {
 /// Keys of a sample, each with its bytes if it is young, and otherwise with 0.
 type Group<'a> = Vec<(&'a Sampled, usize)>;
 
+fn bytes_of(group: &Group<'_>) -> usize {
+    group.iter().map(|(sampled, _)| sampled.bytes).sum()
+}
+
 /// Splits `group` by a label. Returns the largest part among those that still grow.
 fn flooding_part<'a, L: Ord>(group: &Group<'a>, labels: impl IntoIterator<Item = L>) -> Option<(L, Group<'a>)> {
     let young_bytes = |group: &Group<'_>| group.iter().map(|(_, young)| young).sum::<usize>();
@@ -124,10 +132,7 @@ fn flooding_part<'a, L: Ord>(group: &Group<'a>, labels: impl IntoIterator<Item =
     for (member, label) in group.iter().zip(labels) {
         parts.entry(label).or_default().push(*member);
     }
-    parts.into_iter().max_by_key(|(_, part)| {
-        let bytes: usize = part.iter().map(|(sampled, _)| sampled.bytes).sum();
-        (young_bytes(part).min(enough), bytes)
-    })
+    parts.into_iter().max_by_key(|(_, part)| (young_bytes(part).min(enough), bytes_of(part)))
 }
 
 /// Word `index` of each key. A word that no other key has there is a name or a token, and stands for any word.
@@ -144,7 +149,8 @@ fn words_at<'a>(group: &Group<'a>, index: u8) -> Vec<Option<Word<'a>>> {
 pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
     let mut group: Group<'_> = sample.iter().map(|sampled| (sampled, 0)).collect();
     group.sort_unstable_by_key(|(sampled, _)| std::cmp::Reverse(sampled.stamp));
-    let mut left = sample.iter().map(|sampled| sampled.bytes).sum::<usize>() / YOUNG_PARTS;
+    let all_bytes = bytes_of(&group);
+    let mut left = all_bytes / YOUNG_PARTS;
     for (sampled, young) in &mut group {
         *young = sampled.bytes.min(left);
         left -= *young;
@@ -153,6 +159,9 @@ pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
     let mut prefix = Prefix { hash: 0, words: 0, is_open: false };
     while prefix.words < WORDS_MAX && !prefix.is_open {
         let (Some(word), part) = flooding_part(&group, words_at(&group, prefix.words))? else { break };
+        if bytes_of(&part) < all_bytes / FLOOD_PARTS {
+            break;
+        }
         group = part;
         prefix.words += 1;
         prefix.is_open = word.stem.is_none();

@@ -10,6 +10,8 @@ use crate::store::{Store, StoreCore};
 
 /// The batches of drains may exceed the share of counters by one part in this many of the memory.
 const BATCH_PARTS: u64 = 100;
+/// Keys that exist may exceed the share of their kind by one part in this many of the memory.
+const CHANGE_PARTS: u64 = 200;
 /// A lasting kind leaves each smaller kind the room to grow by one part in this many.
 const HEADROOM_PARTS: u64 = 16;
 /// Limits and markers count as a flood for so many milliseconds after one of them had to give way.
@@ -64,8 +66,17 @@ impl StoreCore {
 
     /// Whether a lasting kind may take `bytes` more.
     pub(crate) fn may_grow(&self, kind: Kind, bytes: usize) -> bool {
+        self.fits(kind, bytes, self.area.capacity())
+    }
+
+    /// Like [`Self::may_grow`], for a change of a key that exists. That still works when new keys are refused.
+    pub(crate) fn may_grow_by_change(&self, kind: Kind, bytes: usize) -> bool {
+        self.fits(kind, bytes, self.area.capacity() + self.area.capacity() / CHANGE_PARTS)
+    }
+
+    fn fits(&self, kind: Kind, bytes: usize, capacity: u64) -> bool {
         let is_in_reserve = self.bytes_of(kind) + bytes as u64 <= self.reserve_of(kind);
-        is_in_reserve || self.leaves_reserves(kind, bytes, self.area.capacity()) && self.leaves_loads(kind, bytes)
+        is_in_reserve || self.leaves_reserves(kind, bytes, capacity) && self.leaves_loads(kind, bytes, capacity)
     }
 
     /// Like [`Self::may_grow`], when no free block fits. The free memory is then in scraps, which hold no reserve.
@@ -80,19 +91,21 @@ impl StoreCore {
 
     fn leaves_reserves(&self, writer: Kind, bytes: usize, capacity: u64) -> bool {
         let wanted = self.bytes_of(writer) + bytes as u64;
+        // Smaller kinds may have used their headroom, and that must stop neither a change nor a drain.
+        let is_new_key = capacity <= self.area.capacity();
         let claim = |kind: Kind| {
+            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
             if kind.is_evictable() {
-                return self.reserve_of(kind);
+                return self.reserve_of(kind) - borrowed;
             }
             let held = if kind == writer { wanted } else { self.lasting_bytes(kind) };
-            let held = if held < wanted { with_headroom(held) } else { held };
-            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
+            let held = if is_new_key && held < wanted { with_headroom(held) } else { held };
             held.max(self.reserve_of(kind)) - borrowed
         };
         wanted <= self.reserve_of(writer) || Kind::ALL.map(claim).iter().sum::<u64>() <= capacity
     }
 
-    fn leaves_loads(&self, writer: Kind, bytes: usize) -> bool {
+    fn leaves_loads(&self, writer: Kind, bytes: usize, capacity: u64) -> bool {
         let load = self.load_left_by(writer);
         let claim = |kind: Kind| match kind {
             _ if kind == writer => self.bytes_of(kind) + bytes as u64,
@@ -101,7 +114,7 @@ impl StoreCore {
         };
         // A cluster evicts to keep its slack free.
         let slack = if self.options.clustered { self.slack() } else { 0 };
-        load == 0 || Kind::ALL.map(claim).iter().sum::<u64>() + slack <= self.area.capacity()
+        load == 0 || Kind::ALL.map(claim).iter().sum::<u64>() + slack <= capacity
     }
 
     /// The bytes of `kind` that `write` may evict.

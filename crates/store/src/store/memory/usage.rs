@@ -31,7 +31,7 @@ impl MemoryReport {
 impl StoreCore {
     fn count_trouble(&self, kind: Kind, trouble: usize) {
         let global = self.area.global();
-        self.area.tallies().of(kind).troubles[trouble].fetch_add(1, Relaxed);
+        self.area.tallies().of(kind.shown()).troubles[trouble].fetch_add(1, Relaxed);
         // Evictions from a cache are no news.
         if (kind, trouble) != (Kind::Cache, EVICTIONS) && global.has_news.load(Relaxed) == 0 {
             global.has_news.store(1, Relaxed);
@@ -49,7 +49,7 @@ impl StoreCore {
     }
 
     pub(crate) fn count_refusal(&self, kind: Kind) {
-        self.count_trouble(if kind == Kind::Evicted { Kind::Tombstone } else { kind }, REFUSALS);
+        self.count_trouble(kind, REFUSALS);
         self.area.segment().metrics().memory_full.fetch_add(1, Relaxed);
     }
 
@@ -98,8 +98,7 @@ impl Store {
 
     /// The use of memory by one of [`Kind::SHOWN`], with all evictions and refusals since the segment was made.
     pub fn usage_of(&self, kind: Kind) -> KindUsage {
-        let [entries, bytes] =
-            self.inner.usage_where(|other| other == kind || other.is_tombstone() && kind.is_tombstone());
+        let [entries, bytes] = self.inner.usage_where(|other| other.shown() == kind);
         let [evictions, refusals] = self.inner.area.tallies().of(kind).troubles.each_ref().map(|it| it.load(Relaxed));
         KindUsage { bytes, entries, evictions, refusals }
     }

@@ -113,12 +113,6 @@ impl Locked<'_> {
         }
     }
 
-    /// The kind of the `live` entry after an increment. It becomes a counter only while counters have room.
-    pub fn kind_after_count(&self, live: Option<u32>, kind: Kind) -> Kind {
-        let has_room = |reference| self.inner.may_grow(Kind::Counter, self.size_of(reference));
-        if kind.is_uncounted() && live.is_some_and(has_room) { Kind::Counter } else { kind }
-    }
-
     /// Applies or refuses each delta separately and passes its result to `each`. Errors (nothing changed): the value is
     /// not an integer, or memory is full.
     pub fn increment(
@@ -232,16 +226,10 @@ impl Locked<'_> {
         expires_at: u64,
     ) -> Result<u32, Fail> {
         let incarnation = self.next_version(change.key, found.as_ref(), value);
-        let old = found.as_ref().map(|(_, old)| old).filter(|old| old.is_live(self.inner.clock.now_ms()));
-        let kind = match old {
-            Some(old) if change.key.is_session() => session::kind_after_use(old),
-            _ => change.kind.unwrap_or_else(|| Kind::of_write(write, old.map(|old| old.kind), value)),
-        };
-        let kind = match old {
-            Some(old) if (old.kind, kind) == (Kind::Integer, Kind::Counter) => {
-                self.kind_after_count(found.as_ref().map(|(reference, _)| *reference), old.kind)
-            }
-            _ => kind,
+        let live = found.as_ref().filter(|(_, old)| old.is_live(self.inner.clock.now_ms()));
+        let kind = match live {
+            Some((_, old)) if change.key.is_session() => session::kind_after_use(old),
+            _ => change.kind.unwrap_or_else(|| self.kind_of_write(write, live, value)),
         };
         self.replace_in(&Change { kind: Some(kind), ..*change }, found, value, expires_at, incarnation)
     }
@@ -270,7 +258,9 @@ impl Locked<'_> {
         match (change.role, integer) {
             (WriteRole::Owner { term }, integer) if item.term == term => {
                 // See `State::is_first_marker`.
-                if item.kind == Kind::Marker && (found.is_some() || self.inner.may_have_ended_lately(change.hash)) {
+                if item.kind.shown() == Kind::Marker
+                    && (found.is_some() || self.inner.may_have_ended_lately(change.hash))
+                {
                     item.stamp = self.inner.hlc();
                 }
                 if let Some(integer) = integer {

@@ -71,7 +71,7 @@ impl Locked<'_> {
                     Some(KEEP_TTL) => live.map_or(0, |(_, item)| item.expires_at),
                     _ => self.inner.expiry_after(now_ms, ttl_ms),
                 };
-                let write = if there.is_some() { Write::Update } else { Write::Claim };
+                let write = if there.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
                 Ok((true, Some(self.replace_at(change, write, found, new, expires_at)?)))
             }
             None => {

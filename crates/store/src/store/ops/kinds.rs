@@ -1,23 +1,46 @@
 //! Decides the kind of a write that names none. `docs/FUNCTIONS.md` has the rule.
 
-use crate::kind::Kind;
+use crate::kind::{Kind, MARKER_LEN_MAX};
 use crate::record::{Key, canonical_integer};
 use crate::segment::holder::Holder;
+use crate::store::memory::item::Item;
+use crate::store::memory::shard::Locked;
 
 /// How a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
     /// Whatever the key holds.
     Set,
-    /// Only if the key is absent.
-    Claim,
+    /// Only if the key is absent. `expires`: with a TTL.
+    Claim { expires: bool },
     /// As a change of the value that the key holds.
     Update,
 }
 
 /// Whether `value` begins with a whole result of `ephpm_kv_lock_token()`.
 fn has_token(value: &[u8]) -> bool {
-    Holder::parse(value).is_some_and(|holder| value.starts_with(holder.to_string().as_bytes()))
+    let is_random = |rest: &[u8]| rest.len() == 16 && rest.iter().all(u8::is_ascii_hexdigit);
+    value.strip_prefix(b"held:").and_then(|rest| rest.split(|byte| *byte == b' ').next()).is_some_and(is_random)
+        || Holder::parse(value).is_some_and(|holder| value.starts_with(holder.to_string().as_bytes()))
+}
+
+impl Locked<'_> {
+    /// The kind of the `live` entry after an increment. It becomes a counter only while counters have room.
+    pub fn kind_after_count(&self, live: Option<u32>, kind: Kind) -> Kind {
+        let has_room = |reference| self.inner.may_grow_by_change(Kind::Counter, self.size_of(reference));
+        if kind.is_uncounted() && live.is_some_and(has_room) { Kind::Counter } else { kind }
+    }
+
+    /// Like [`Kind::of_write`], for a write over the `live` entry.
+    pub fn kind_of_write(&self, write: Write, live: Option<&(u32, Item)>, value: &[u8]) -> Kind {
+        let Some((reference, old)) = live else { return Kind::of_write(write, None, value) };
+        match Kind::of_write(write, Some(old.kind), value) {
+            Kind::Counter => self.kind_after_count(Some(*reference), old.kind),
+            // Its token has made it a lock. Results that replace tokens must not fill the room of locks.
+            Kind::Lock if !has_token(value) && has_token(&self.load_bytes(*reference, old)) => Kind::Marker,
+            kind => kind,
+        }
+    }
 }
 
 impl Kind {
@@ -26,8 +49,9 @@ impl Kind {
         match (write, old) {
             (_, Some(old @ (Self::Keep | Self::Lock | Self::Counter))) => old,
             _ if has_token(value) => Self::Lock,
-            (_, Some(old @ (Self::Marker | Self::Limit))) => old,
-            (Write::Claim, _) => Self::Marker,
+            (_, Some(old @ (Self::Marker | Self::LooseMarker | Self::Limit))) => old,
+            (Write::Claim { expires: true }, _) if value.len() <= MARKER_LEN_MAX => Self::Marker,
+            (Write::Claim { .. }, _) => canonical_integer(value).map_or(Self::LooseMarker, |_| Self::Marker),
             (Write::Update, Some(Self::Cache)) => Self::Cache,
             _ if canonical_integer(value).is_none() => Self::Cache,
             (Write::Set, _) => Self::Integer,
@@ -38,7 +62,7 @@ impl Kind {
     /// The kind of a conditional write that names none, as far as its caller can tell. `claims` says that it needs the
     /// key to be absent.
     pub fn of_conditional(claims: bool, value: &[u8]) -> Self {
-        Self::of_write(if claims { Write::Claim } else { Write::Update }, None, value)
+        Self::of_write(if claims { Write::Claim { expires: true } } else { Write::Update }, None, value)
     }
 
     /// The kind of a live entry of `key` that is written as this kind. The names of limits and sessions decide.
@@ -69,9 +93,11 @@ mod tests {
             (Write::Set, "held:42", Kind::Cache),
             (Write::Set, "holder:1:2:3:4", Kind::Cache),
             (Write::Set, "7", Kind::Integer),
-            (Write::Claim, "0", Kind::Marker),
-            (Write::Claim, &"x".repeat(5_000), Kind::Marker),
-            (Write::Claim, &token, Kind::Lock),
+            (Write::Claim { expires: true }, "0", Kind::Marker),
+            (Write::Claim { expires: true }, &"x".repeat(5_000), Kind::LooseMarker),
+            (Write::Claim { expires: false }, "text", Kind::LooseMarker),
+            (Write::Set, "held:0123456789abcdef", Kind::Lock),
+            (Write::Claim { expires: true }, &token, Kind::Lock),
         ] {
             assert_eq!(Kind::of_write(write, None, value.as_bytes()), kind, "{write:?} of {value}");
         }

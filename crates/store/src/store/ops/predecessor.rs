@@ -20,8 +20,8 @@ impl StoreCore {
     /// Keeps the end of what may have been a lock, because its entry is about to be freed.
     pub(crate) fn note_end(&self, entry: EntryRef<'_>, hash: u64) {
         let expires_at = entry.shape().expires_at();
-        let ended_ms = match entry.meta().kind() {
-            _ if !self.options.clustered => return,
+        let ended_ms = match entry.meta().kind().shown() {
+            _ if !self.options.clustered || entry.meta().is_of(Kind::Evicted) => return,
             Kind::Tombstone => expires_at.saturating_sub(TOMBSTONE_GRACE_MS),
             Kind::Lock | Kind::Marker if expires_at == 0 => self.clock.now_ms(),
             Kind::Lock | Kind::Marker => expires_at.min(self.clock.now_ms()),
@@ -40,6 +40,6 @@ impl StoreCore {
 impl State {
     /// Whether this is a marker that follows no other holder. An owner gives any other one a later stamp.
     pub fn is_first_marker(&self) -> bool {
-        self.kind == Some(Kind::Marker) && self.stamp == self.incarnation.stamp
+        self.kind.map(Kind::shown) == Some(Kind::Marker) && self.stamp == self.incarnation.stamp
     }
 }
