@@ -97,6 +97,7 @@ test)
     zts
     # php/ is tested against the frameworks' own code.
     want phpunit has phpunit
+    want composer has composer
     want php-cache-integration-tests has_file /usr/share/php/Cache/IntegrationTests/autoload.php
     frameworks
     want wordpress has_file /usr/share/wordpress/wp-settings.php

@@ -13,6 +13,7 @@ final class Call
     /** @param array<string, mixed> $arguments all of them, by name */
     public function __construct(private readonly string $function, int $given, private readonly array $arguments)
     {
+        MissingExtension::report();
         $most = count($arguments);
         if ($given > $most) {
             $required = (new \ReflectionFunction($function))->getNumberOfRequiredParameters();
