@@ -15,7 +15,7 @@ use super::handler::{emit, run, warn_without_key};
 use super::text::StackText;
 use super::ttl::ArgError;
 use super::value::PhpValue::{self, Int, List, Map, Text};
-use super::{host, ini, long_lists, session};
+use super::{endless_scan, host, ini, long_lists, session};
 use crate::bridge::{Cursor, HostReport, Scope, USER_LEN_MAX};
 
 functions! {
@@ -41,9 +41,15 @@ functions! {
         let (pattern, scope) = (part_of_key(2, given.text(1).unwrap_or(b"*"))?, scope(given.flag(3)));
         let count = count(3, given.int(2).unwrap_or(1_000))?;
         match number {
-            Some(number) => give(result, host().scan_by_number(pattern, number as u64, count, scope), |(found, next)| {
-                List(vec![Int(next), names(found)])
-            }),
+            Some(number) => {
+                endless_scan::page_begins(pattern.name);
+                let page = host().scan_by_number(pattern, number as u64, count, scope);
+                let report = if let Ok((found, 0)) = &page { endless_scan::scan_ends(found) } else { None };
+                give(result, page, |(found, next)| List(vec![Int(next), names(found)]));
+                if let Some(report) = report {
+                    report.tell(pattern);
+                }
+            }
             None => give(result, host().scan(pattern, cursor, count, scope), |(found, next)| {
                 List(vec![PhpValue::text(next.map_or("0".to_owned(), |next| next.to_string())), names(found)])
             }),

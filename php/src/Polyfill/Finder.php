@@ -33,8 +33,12 @@ final class Finder
     /** @return array{int, list<string>} the cursor is the first 60 bits of that hash */
     public static function pageByNumber(Store $keys, int $cursor, string $pattern, int $count): array
     {
+        $series = EndlessScan::pageBegins($pattern);
         // The "g" sorts after every rest of the hash.
         [$next, $found] = self::page($keys, $cursor === 0 ? '0' : sprintf('0.%015xg', $cursor), $pattern, $count);
+        if ($next === '0') {
+            $series->scanEnds($found);
+        }
         return [intval(substr($next, 2, 15), 16), $found];
     }
 
