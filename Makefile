@@ -25,7 +25,7 @@ SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src crates -path '*/tests
 MODULE := modules/ephpm_kv.so
 
 .NOTPARALLEL:
-.PHONY: all setup setup-test setup-bench demo test check test-module install phpt library test-php php84 php85 zts chaos simulation \
+.PHONY: all setup setup-test setup-bench demo test check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
 	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-allowance bench-wait lint soak dist deb packages clean
 
@@ -72,6 +72,12 @@ phpt: $(MODULE)
 # Tests the PHP library against the frameworks' own code, and tests the polyfill.
 library: setup-test $(MODULE)
 	@scripts/library.sh
+
+# Runs the phpt suites and library tests of 0.2.0 and 0.3.0, from git, against today's module and library.
+# tests/compat/ lists each difference with its reason. EPHPM_KV_SO names another module; RELEASE=0.3.0 picks one release.
+RELEASE :=
+compat: setup-test $(if $(EPHPM_KV_SO),,$(MODULE))
+	@scripts/compat.sh $(RELEASE)
 
 # Runs php-tests/ with another PHP: PHP=8.4 (needs root), PHP=8.5, or PHP=zts (a thread-safe debug build, also tested in
 # a threaded server). The first run downloads or builds that PHP.
