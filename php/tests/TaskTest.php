@@ -9,6 +9,17 @@ use PHPUnit\Framework\TestCase;
 /** The library in a process that serves many requests. */
 final class TaskTest extends TestCase
 {
+    /** The scripts imitate servers, where the polyfill would log. */
+    protected function setUp(): void
+    {
+        putenv('EPHPM_KV_POLYFILL=1');
+    }
+
+    protected function tearDown(): void
+    {
+        putenv('EPHPM_KV_POLYFILL');
+    }
+
     /**
      * @testWith ["swoole"]
      *           ["revolt"]

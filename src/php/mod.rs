@@ -9,6 +9,7 @@ mod arg_info;
 mod args;
 mod bans;
 mod counters;
+mod endless_scan;
 mod ffi;
 mod functions;
 mod handler;
@@ -162,6 +163,7 @@ unsafe extern "C" fn request_shutdown(_type: c_int, _module_number: c_int) -> c_
         request_limits::end();
         host().request_end();
         session::request_end();
+        endless_scan::request_end();
         host().report_memory(|text| log(libc::LOG_WARNING, text));
     })
 }
