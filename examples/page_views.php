@@ -7,6 +7,7 @@
 //
 // The drain may be killed at any moment: one transaction stores a batch's amounts together with its number.
 // Counters are never evicted, so count only pages that exist, not every URL that a client sends.
+// They may have a TTL: a drain that runs at least every two days also gets the views of expired counters.
 
 declare(strict_types=1);
 

@@ -40,10 +40,13 @@ functions! {
         let warn = |why: std::fmt::Arguments<'_>| emit(&StackText::new(format_args!("prefix \"{}\": {why}", Shown(prefix))));
         result.set_bool(false);
         match host().drain(in_namespace(prefix), committed as u64) {
-            Ok(Drained { batch, last, lacks_room }) => {
+            Ok(Drained { batch, last, lacks_room, lacks_cover }) => {
                 as_value(batch).return_in(result);
                 if last < committed as u64 {
                     warn(format_args!("the store has lost the batches after {last}, so some amounts may come again"));
+                }
+                if lacks_cover {
+                    warn(format_args!("too many prefixes are drained, so its counters lose their last gains when they expire"));
                 }
                 if lacks_room {
                     warn(format_args!("new counters wait, because their marks have no room (ephpm_kv.memory)"));

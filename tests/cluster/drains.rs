@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use support::cluster::Cluster;
 use support::cut::{self, Cut};
+use support::host::{Host, MODULE_VARIABLE, Spec, released_module};
 use support::load::wait;
 use support::{number, poll};
 
@@ -147,4 +148,125 @@ fn counters_that_fill_the_memory_before_a_commit_stop_no_drain() {
         "[ephpm_kv_drain('views:', 4), ephpm_kv_degraded()]",
         r#"[{"batch":4,"amounts":[],"more":false},false]"#,
     );
+}
+
+/// No call runs into its timeout on a busy machine: a degraded increment may end with its counter.
+fn patient(spec: &mut Spec) {
+    spec.ini.insert("timeout_ms".into(), "2000".into());
+}
+
+/// Counts 1 in each of 60 counters.
+fn count(host: &mut Host) {
+    assert_eq!(host.run("for ($i = 0; $i < 60; $i++) ephpm_kv_incr(\"views:$i\");"), "");
+}
+
+/// Counts, and lets the counters expire after all hosts have their copies.
+fn count_and_expire(cluster: &mut Cluster) {
+    count(&mut cluster.hosts[0]);
+    cluster.hosts[0].run("for ($i = 0; $i < 60; $i++) ephpm_kv_expire(\"views:$i\", 0.1);");
+    cluster.hosts.iter_mut().for_each(|host| host.becomes("ephpm_kv_count_prefix('views:', local: true)", "0"));
+}
+
+/// Drains until a whole round is empty, and returns the sum.
+fn drain(host: &mut Host, committed: &mut i64) -> i64 {
+    let mut total = 0;
+    poll("an empty round", LIMIT, || {
+        let answer = host.run(&format!(
+            "$d = ephpm_kv_drain('views:', {committed});
+             if ($d) echo $d['batch'], ' ', array_sum($d['amounts']), ' ', (int)($d['amounts'] || ephpm_kv_degraded());"
+        ));
+        let numbers: Vec<i64> = answer.split(' ').map_while(|word| word.parse().ok()).collect();
+        let [batch, sum, goes_on] = numbers[..] else { return Err(answer) };
+        (*committed, total) = (batch, total + sum);
+        if goes_on == 0 { Ok(()) } else { Err(answer) }
+    });
+    total
+}
+
+#[test]
+fn counters_that_expire_come_once_with_killed_drainers_and_handovers() {
+    let mut cluster = Cluster::with(3, |spec| {
+        patient(spec);
+        spec.ini.insert("sweep_interval".into(), "1".into());
+    });
+    let dir = cluster.path().display().to_string();
+    drain(&mut cluster.hosts[0], &mut 0);
+    for host in &mut cluster.hosts[..2] {
+        host.require("drainers.php");
+        host.require("expiring_views.php");
+        for load in ["count_expiring_views", "kill_drainers"] {
+            assert_eq!(host.run(&format!("in_background(fn() => {load}('{dir}'));")), "");
+        }
+    }
+    for _ in 0..2 {
+        go_on(&mut cluster, 5);
+        let spec = cluster.hosts[2].spec.clone();
+        cluster.hosts.remove(2).quit();
+        cluster.wait_ready();
+        go_on(&mut cluster, 5);
+        cluster.hosts.push(Host::start(&spec));
+        cluster.wait_ready();
+    }
+    std::fs::write(cluster.path().join("stop"), "").expect("a file");
+    cluster.hosts[..2].iter_mut().for_each(|host| wait(host, LIMIT));
+    for host in &mut cluster.hosts[..2] {
+        host.becomes(&format!("[(new PageViews(database('{dir}')))->drain(), differences('{dir}')]"), "[true,[]]");
+    }
+}
+
+#[test]
+fn expired_counters_outlive_a_killed_owner_and_a_stop_of_all_hosts() {
+    let mut cluster = Cluster::with(3, |spec| {
+        patient(spec);
+        spec.ini.insert("snapshot".into(), spec.dir.join(format!("{}.snapshot", spec.name)).display().to_string());
+    });
+    let mut committed = 0;
+    count(&mut cluster.hosts[0]);
+    assert_eq!(drain(&mut cluster.hosts[0], &mut committed), 60);
+    (0..2).for_each(|_| count_and_expire(&mut cluster));
+    let specs: Vec<Spec> = cluster.hosts.iter().map(|host| host.spec.clone()).collect();
+    std::thread::scope(|scope| cluster.hosts.drain(..).for_each(|host| _ = scope.spawn(|| host.quit())));
+    cluster.hosts = specs.iter().map(Host::start).collect();
+    cluster.wait_ready();
+    assert_eq!(drain(&mut cluster.hosts[1], &mut committed), 120);
+
+    (0..2).for_each(|_| count_and_expire(&mut cluster));
+    cluster.hosts.remove(2).kill();
+    // Half of them begin again without their owner.
+    cluster.hosts[0].run("for ($i = 0; $i < 30; $i++) ephpm_kv_incr(\"views:$i\");");
+    cluster.wait_ready();
+    let mut total = 0;
+    poll("all amounts", LIMIT, || {
+        total += drain(&mut cluster.hosts[1], &mut committed);
+        let live: i64 = cluster.hosts[1].eval("count(ephpm_kv_keys('views:*'))").parse().expect("a number");
+        if total == 120 + live { Ok(()) } else { Err(format!("{total} with {live} live counters")) }
+    });
+}
+
+#[test]
+fn nothing_that_expires_comes_twice_beside_the_released_module() {
+    let mut cluster = Cluster::with(3, |spec| {
+        patient(spec);
+        if spec.name == "host2" {
+            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.3.0").display().to_string());
+        }
+    });
+    let at_new_owners = (0..60).filter(|at| cluster.hosts[0].owner(&format!("views:{at}")) != "host2").count() as i64;
+    let (mut committed, mut before) = (0, 2);
+    // The release drains more incarnations in a row than its marks remember.
+    for drainer in [0, 1, 0, 2, 0, 1, 2, 2, 2, 2, 2, 2, 0, 1] {
+        count(&mut cluster.hosts[0]);
+        let expired = if drainer == 2 || before == 2 { 0 } else { at_new_owners };
+        assert_eq!(
+            drain(&mut cluster.hosts[drainer], &mut committed),
+            60 + expired,
+            "host{drainer} after host{before}"
+        );
+        count_and_expire(&mut cluster);
+        before = drainer;
+    }
+    cluster.hosts.remove(2).quit();
+    cluster.wait_ready();
+    let last = drain(&mut cluster.hosts[0], &mut committed);
+    assert!((at_new_owners..=60).contains(&last), "{last}");
 }

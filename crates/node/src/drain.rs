@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_store::record::{Body, Incarnation, KEY_LEN_MAX, Key, KeyBuf, State};
-use kv_store::store::{counter_value, is_end_marker};
+use kv_store::record::{Body, KEY_LEN_MAX, Key, KeyBuf, State};
+use kv_store::store::{Account, Amount, amounts_of, counter_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
@@ -19,6 +19,9 @@ const KEPT_LEN: usize = KEY_LEN_MAX - 32;
 
 /// A mark remembers so many incarnations that its counter lacks. One may be on a host that is cut off.
 const ABSENT_MAX: usize = 4;
+
+/// No stamp has this bit. It tells a [`Position`] from the incarnations in a mark.
+const POSITION: u64 = 1 << 63;
 
 /// The bytes of one incarnation in a mark, with an amount of up to a million.
 const PART_BYTES: usize = 22;
@@ -37,6 +40,8 @@ pub struct Batch {
     pub cursor: Option<String>,
     /// The marks of earlier batches that have no room under their own keys. They count instead of those keys.
     pub carried: Marks,
+    /// From this stamp on, all callers have known ledgers. `None`: release 0.3.0 has written the batch.
+    pub since: Option<u64>,
 }
 
 /// Marks by the names of their counters.
@@ -77,7 +82,15 @@ pub struct Gain {
 
 /// What batches have handed out of a counter: the amount of each incarnation, by its stamp and origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark(Vec<((u64, u64), i64)>);
+pub struct Mark(Vec<Amount>);
+
+/// How much of an account's sum batches have handed out. A mark stores it like an incarnation, which release 0.3.0 can read.
+#[derive(Clone, Copy, Default)]
+struct Position {
+    account: u64,
+    until: u64,
+    sum: i64,
+}
 
 /// A record begins with a line that has the number of its batch, for operators.
 fn encode(number: u64, content: &impl Serialize) -> Bytes {
@@ -97,13 +110,15 @@ pub fn encoded_len(part: &impl Serialize) -> usize {
 impl Batch {
     /// The value of [its key](Key::drain_batch).
     pub fn encode(&self) -> Bytes {
-        encode(self.number, &(&self.gains, &self.cursor, &self.carried))
+        let content = (&self.gains, &self.cursor, &self.carried);
+        self.since.map_or_else(|| encode(self.number, &content), |since| encode(self.number, &(content, since)))
     }
 
     /// `None`: the value is no batch.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (number, (gains, cursor, carried)) = decode(bytes)?;
-        Some(Self { number, gains, cursor, carried })
+        let line_len = bytes.iter().position(|byte| *byte == b'\n')? + 1;
+        let ((gains, cursor, carried), rest) = postcard::take_from_bytes(&bytes[line_len..]).ok()?;
+        Some(Self { number: decode::<()>(bytes)?.0, gains, cursor, carried, since: crate::inspect::decode(rest) })
     }
 }
 
@@ -151,29 +166,70 @@ impl Mark {
         decode(bytes)
     }
 
-    /// What the counter `name` has gained since this mark. `None`: nothing, or `state` is no counter of an owner.
-    pub fn gain(&self, name: &[u8], state: &State) -> Option<Gain> {
-        let (Body::Counter(shares), None) = (&state.body, state.diverged) else { return None };
-        let (total, id) = (counter_value(state)?, |it: Incarnation| (it.stamp, it.origin));
-        // The current incarnation has all that is in no other, so also what compaction has moved.
-        let mut parts = vec![(id(state.incarnation), total)];
-        for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
-            parts[0].1 = parts[0].1.wrapping_sub(share.amount);
-            match parts.iter_mut().find(|(of, _)| *of == id(share.incarnation)) {
-                Some((_, amount)) => *amount = amount.wrapping_add(share.amount),
-                None => parts.push((id(share.incarnation), share.amount)),
+    fn incarnations(&self) -> impl Iterator<Item = Amount> {
+        self.0.iter().copied().filter(|((stamp, _), _)| stamp & POSITION == 0)
+    }
+
+    fn position(&self) -> Position {
+        let found = self.0.iter().find(|((stamp, _), _)| stamp & POSITION != 0);
+        found.map_or_else(Position::default, |&((id, until), sum)| Position { account: id & !POSITION, until, sum })
+    }
+
+    /// Whether this mark can tell how much of `account` was handed out. It cannot if an old copy has brought back
+    /// incarnations that it has forgotten.
+    pub fn can_read(&self, account: &Account) -> bool {
+        let position = self.position();
+        if position.account == account.id {
+            return position.until <= account.summed_until();
+        }
+        let oldest = self.incarnations().map(|(of, _)| of.0).min().filter(|_| self.0.len() > ABSENT_MAX).unwrap_or(0);
+        let mut stamps = account.spans.iter().map(|span| span.0).chain(account.latest.iter().map(|(of, _)| of.0));
+        stamps.all(|stamp| stamp > position.until && stamp >= oldest)
+    }
+
+    /// What the counter `name` has gained since this mark; `None`: nothing. `state` counts only if it is a counter of an
+    /// owner. `account` must be read after it, and be one that the mark [can read](Self::can_read).
+    pub fn gain(&self, name: &[u8], state: Option<&State>, account: Option<&Account>) -> Option<Gain> {
+        let drained = |id| self.incarnations().find(|(of, _)| *of == id).map_or(0, |(_, amount)| amount);
+        let (mut parts, mut position, mut amount) =
+            (state.and_then(live_amounts).unwrap_or_default(), self.position(), 0);
+        if let Some(account) = account {
+            if account.summed_until() > position.until {
+                let is_summed = |(of, _): &Amount| of.0 > position.until && account.has_summed(of.0);
+                let known = if position.account == account.id { position.sum } else { 0 };
+                amount += i128::from(account.sum.wrapping_sub(known));
+                amount -= self.incarnations().filter(is_summed).map(|(_, it)| i128::from(it)).sum::<i128>();
+                parts.retain(|part| !is_summed(part));
+                position = Position { account: account.id, until: account.summed_until(), sum: account.sum };
+            }
+            for &(id, last) in &account.latest {
+                let is_outdated = account.is_copy && last.unsigned_abs() < drained(id).unsigned_abs();
+                if parts.iter().all(|(of, _)| *of != id) {
+                    parts.push((id, if is_outdated { drained(id) } else { last }));
+                }
             }
         }
-        let (present, absent): (Vec<_>, Vec<_>) = self.0.iter().partition(|(of, _)| parts.iter().any(|it| it.0 == *of));
-        let amount = present.into_iter().fold(total, |rest, (_, drained)| rest.saturating_sub(drained));
-        parts.extend(absent.into_iter().take(ABSENT_MAX));
+        amount += parts.iter().map(|&(id, now)| i128::from(now) - i128::from(drained(id))).sum::<i128>();
+        let Position { account: id, until, sum } = position;
+        let absent: Vec<Amount> = self.incarnations().filter(|(of, _)| parts.iter().all(|it| it.0 != *of)).collect();
+        // What the account adds takes the place of absent incarnations, so that a carried mark keeps its size.
+        let added = usize::from(until != 0) + usize::from(account.is_some() && parts.len() > 1);
+        parts.extend(absent.into_iter().take(ABSENT_MAX - added));
+        parts.extend((until != 0).then_some(((id | POSITION, until), sum)));
+        let amount = amount.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
         (amount != 0).then(|| Gain { name: name.to_vec(), amount, mark: Self(parts) })
     }
 }
 
+/// `None`: `state` is no counter of an owner.
+fn live_amounts(state: &State) -> Option<Vec<Amount>> {
+    let (Body::Counter(shares), None) = (&state.body, state.diverged) else { return None };
+    Some(amounts_of(state.incarnation, counter_value(state)?, shares))
+}
+
 #[cfg(test)]
 mod tests {
-    use kv_store::record::Share;
+    use kv_store::record::{Incarnation, Share};
 
     use super::*;
 
@@ -191,11 +247,25 @@ mod tests {
         let states: [&[(u64, i64)]; 6] =
             [&[(1, 5)], &[(1, 5)], &[(2, 3)], &[(1, 6), (2, 4)], &[(2, 3), (1, 6)], &[(3, 9)]];
         let amounts = states.map(|amounts| {
-            let gain = mark.gain(b"views", &counter(amounts))?;
+            let gain = mark.gain(b"views", Some(&counter(amounts)), None)?;
             (_, mark) = Mark::decode(&gain.mark.encode(1, Key { namespace: b"", name: b"v" }, b"views"))?;
             Some(gain.amount)
         });
         assert_eq!(amounts, [Some(5), None, Some(3), Some(2), Some(-1), Some(9)]);
+    }
+
+    #[test]
+    fn an_old_copy_in_a_new_account_adds_nothing_and_takes_nothing_back() {
+        let account =
+            |id, stamp, amount| Account { id, latest: vec![((stamp, 1), amount)], is_copy: true, ..Account::default() };
+        let mut mark = Mark::default();
+        for stamp in 1..20 {
+            assert!(mark.can_read(&account(stamp, stamp, 9)));
+            mark = mark.gain(b"v", None, Some(&account(stamp, stamp, 9))).expect("a gain").mark;
+            for old in (1..=stamp).map(|old| account(99, old, 5)) {
+                assert!(!mark.can_read(&old) || mark.gain(b"v", None, Some(&old)).is_none(), "{old:?} after {mark:?}");
+            }
+        }
     }
 
     #[test]
@@ -208,11 +278,12 @@ mod tests {
 
     #[test]
     fn a_stored_batch_keeps_its_bytes() {
-        let gains = Mark::default().gain(b"v", &counter(&[(2, 3)])).into_iter().collect();
+        let gains = Mark::default().gain(b"v", Some(&counter(&[(2, 3)])), None).into_iter().collect();
         let batch = Batch {
             number: 7,
             gains,
             cursor: None,
+            since: None,
             carried: [(b"w".to_vec(), Carried { mark: Mark(vec![((1, 2), 4)]), ended_ms: None })].into(),
         };
         let bytes = b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00\x01\x01w\x01\x01\x02\x08\x00";

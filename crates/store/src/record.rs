@@ -24,7 +24,7 @@ pub const SESSION_PREFIX: &[u8] = b"session:{";
 /// How the name of a semaphore's place begins. Its tag gives all places one owner.
 const PLACE_PREFIX: &[u8] = b"place:{";
 
-const DRAIN_PREFIX: &[u8] = b"drain:";
+pub(crate) const DRAIN_PREFIX: &[u8] = b"drain:";
 
 /// The part after the session id, in the key that names the session's user.
 pub const SESSION_USER_END: &[u8] = b"}:user";
@@ -77,7 +77,7 @@ impl Key<'_> {
 
     /// Whether this is named like any record of a drain.
     pub(crate) fn is_drain_record(&self) -> bool {
-        self.is_drain_batch() || self.name.starts_with(b"drained:")
+        self.is_drain_batch() || self.name.starts_with(b"drained:") || self.is_ledger()
     }
 
     /// Whether this is the data of a PHP session.

@@ -26,11 +26,12 @@ final class Drain
     public function next(int $committed): array
     {
         [$last, $gains, $cursor] = $this->read("drain:$this->prefix") ?? [$committed, [], null];
+        $keys = $this->keys->cover($this->prefix);
         if ($last <= $committed) {
             foreach ($gains as $key => [, $incarnation, $value]) {
                 $this->write($this->markOf($key), $last, [$incarnation, $value], (string)$key);
             }
-            [$gains, $cursor] = $this->collect($committed, $cursor);
+            [$gains, $cursor] = $this->collect($keys, $committed, $cursor);
         } elseif ($last !== $committed + 1 || $gains === []) {
             throw self::outdated($last);
         }
@@ -43,30 +44,44 @@ final class Drain
         return ['batch' => $number, 'amounts' => array_map(static fn(array $gain): int => $gain[0], $gains), 'more' => $cursor !== null];
     }
 
-    /** @return array{array<array{int, int, int}>, ?string} amount, incarnation and value by key; the last key, if more wait */
-    private function collect(int $committed, ?string $after): array
+    /**
+     * @param list<string> $keys
+     * @return array{array<array{int, int, int}>, ?string} amount, incarnation and value by key; the last key, if more wait
+     */
+    private function collect(array $keys, int $committed, ?string $after): array
     {
-        $gains = [];
-        foreach ($this->keysWith($this->prefix) as $key) {
-            $counter = strcmp($key, $after ?? '') > 0 ? $this->keys->counter($key) : null;
-            if ($counter === null) {
+        [$gains, $read, $cursor] = [[], [], null];
+        sort($keys, SORT_STRING);
+        foreach (array_filter($keys, static fn(string $key): bool => strcmp($key, $after ?? '') > 0) as $key) {
+            // The read of an expired counter moves it into its account, so it comes first.
+            [$counter, $account] = [$this->keys->counter($key), $this->keys->ledgers->account($this->prefix, $key)];
+            if ($counter === null && $account === null) {
                 continue;
             }
             if (count($gains) === self::GAINS_MAX) {
-                return [$gains, (string)array_key_last($gains)];
+                $cursor = (string)array_key_last($gains);
+                break;
             }
             [$last, [$incarnation, $drained]] = $this->read($this->markOf($key)) ?? [0, [null, 0]];
             if ($last > $committed) {
                 throw self::outdated($last);
             }
-            $amount = $counter[1] - ($incarnation === $counter[0] ? $drained : 0);
+            [$counter, $account] = [$counter ?? [0, 0], $account ?? [0, 0]];
+            $amount = $counter[1] - (in_array($incarnation, [$counter[0], $account[0]], true) ? $drained : 0) + $account[1];
             if ($amount !== 0) {
                 // PHP makes a float of a difference that does not fit.
                 $gains[$key] = [is_int($amount) ? $amount : ($amount > 0 ? PHP_INT_MAX : PHP_INT_MIN), ...$counter];
             }
+            // An account that cancels the gain of the live counter must go on doing so.
+            if ($amount !== 0 || $counter[1] === 0) {
+                $read[] = $key;
+            }
         }
-        $this->expireMarks();
-        return [$gains, null];
+        if ($cursor === null) {
+            $this->expireMarks();
+        }
+        array_map(fn(string $key) => $this->keys->ledgers->close($this->prefix, $key), $read);
+        return [$gains, $cursor];
     }
 
     private function markOf(int|string $key): string
@@ -79,7 +94,7 @@ final class Drain
     {
         foreach ($this->keysWith(substr($this->marks . $this->prefix, 0, self::KEPT_LENGTH)) as $mark) {
             $key = strlen($mark) < self::KEPT_LENGTH + 32 ? substr($mark, strlen($this->marks)) : $this->read($mark)[2] ?? '';
-            $exists = $this->keys->left($key) !== -2;
+            $exists = $this->keys->holds($key) || $this->keys->ledgers->account($this->prefix, $key) !== null;
             if ($exists !== ($this->keys->left($mark) === -1)) {
                 $this->keys->expire($mark, $exists ? 0 : self::MARK_OUTLIVES);
             }

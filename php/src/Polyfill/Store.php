@@ -19,8 +19,11 @@ final class Store
     /** The version of the last write. It is even; that of an absent key is odd. */
     private int $version = 0;
 
+    public readonly Ledgers $ledgers;
+
     public function __construct(private readonly int $memory, private readonly int $valueMax, private readonly Metrics $metrics)
     {
+        $this->ledgers = new Ledgers($memory, $metrics);
     }
 
     /** The TTL and the kind are for a counter that begins here. */
@@ -51,7 +54,16 @@ final class Store
     public function counter(string $key): ?array
     {
         $found = $this->find($key);
+        if ($found === null) {
+            $this->remove($key);
+        }
         return is_int($found[0] ?? null) ? [$found[5], $found[0]] : null;
+    }
+
+    /** Whether the key has an entry, which may have expired since the last read. */
+    public function holds(string $key): bool
+    {
+        return isset($this->entries[$key]);
     }
 
     public function get(string $key): ?string
@@ -77,6 +89,17 @@ final class Store
         $value = self::parse($value);
         $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->kindToKeep($key))));
         return true;
+    }
+
+    /** @return list<string> the keys with `$prefix`, also those that have expired. Its drain covers them from now on. */
+    public function cover(string $prefix): array
+    {
+        if ($this->find("drain:$prefix") === null) {
+            $this->ledgers->uncover($prefix);
+        }
+        $this->ledgers->cover($prefix, self::now());
+        $keys = array_filter(array_map(strval(...), array_keys($this->entries)), static fn(string $key): bool => str_starts_with($key, $prefix));
+        return array_values(array_unique([...$keys, ...$this->ledgers->keys($prefix)]));
     }
 
     /** Stores a batch or a mark, also in full memory: the polyfill has no reserves for a drain to borrow from. */
@@ -133,6 +156,7 @@ final class Store
     public function clear(): bool
     {
         [$this->entries, $this->used] = [[], 0];
+        $this->ledgers->clear();
         return true;
     }
 
@@ -244,7 +268,7 @@ final class Store
             $this->metrics->count('ephpm_kv_memory_full_total');
             throw new Refusal(Refusal::MEMORY_FULL);
         }
-        $this->remove($key);
+        $this->remove($key, $incarnation);
         $this->entries[$key] = [$value, $expiry, $size, $this->version += 2, $kind, $incarnation ?? $this->version];
         $this->used += $size;
     }
@@ -256,8 +280,13 @@ final class Store
         return $kind === Kind::Locks && Kind::hasToken($value) ? Kind::Markers : $kind;
     }
 
-    private function remove(string $key): void
+    /** `$kept` is an incarnation that goes on, although it may have expired just now. */
+    private function remove(string $key, ?int $kept = null): void
     {
+        $entry = $this->entries[$key] ?? null;
+        if ($entry !== null && $entry[5] !== $kept && is_int($entry[0]) && $entry[4] !== Kind::Locks && self::ended($entry)) {
+            $this->ledgers->enter($key, $entry[5], $entry[0], $entry[1]);
+        }
         $this->used -= $this->entries[$key][2] ?? 0;
         unset($this->entries[$key]);
     }

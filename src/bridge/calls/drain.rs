@@ -1,13 +1,15 @@
 //! Hands out what the counters of a prefix have gained, exactly once. See `docs/design/drain.md`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kv_node::drain::{Batch, Carried, Gain, MARK_OUTLIVES_MS, Mark, Marks, encoded_len};
 use kv_node::inspect::{Action, PageQuery, Selection};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
-use kv_store::record::{Key, KeyBuf};
-use kv_store::store::{Op, Ttl, text_of};
+use kv_store::record::{Body, Key, KeyBuf, State};
+use kv_store::store::{Account, COVER_MS, Ledger, Op, Ttl, text_of};
 
 use super::thread_stats;
 use super::values::Read;
@@ -43,6 +45,20 @@ pub struct Drained {
     pub last: u64,
     /// Counters without a mark were left out, because the batch can carry no more marks.
     pub lacks_room: bool,
+    /// Some of its counters expire, and the host covers too many prefixes to keep their last gains.
+    pub lacks_cover: bool,
+}
+
+/// One attempt at a batch.
+struct Attempt<'a> {
+    prefix: Key<'a>,
+    committed: u64,
+    /// Its stamp.
+    call: u64,
+    /// See [`Batch::since`].
+    since: u64,
+    /// It has met a counter with a TTL.
+    has_met_ttl: bool,
 }
 
 /// Why a drain has no batch. No amount is lost.
@@ -85,15 +101,23 @@ impl Host {
     /// `None`: another caller has replaced the last batch meanwhile.
     fn try_drain(&self, prefix: Key<'_>, committed: u64) -> Result<Option<Drained>, DrainError> {
         let key = prefix.drain_batch();
-        let stored = self.get_at_owner(key.as_key())?;
+        let store = &self.access()?.store;
+        // The clock is read first. A caller that is paused must not take the accounts of later calls for outdated.
+        let now = store.segment().hlc(store.clock());
+        let state = self.state_at_owner(key.as_key())?;
+        let (stored, call) =
+            (state.as_ref().and_then(text_of), now.max(state.map_or(0, |it| it.stamp.saturating_add(1))));
         let none = Batch { number: committed, ..Batch::default() };
         let last = stored.as_deref().map_or(Some(none), Batch::decode).ok_or(DrainError::Overwritten)?;
+        let since = last.since.unwrap_or(call);
+        let mut attempt = Attempt { prefix, committed, call: call.max(since), since, has_met_ttl: false };
+        let is_covered = store.cover(prefix, attempt.call);
         let (batch, lacks_room) = if last.number <= committed {
             let cursor = last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes()));
-            self.collect(prefix, committed, cursor, self.write_marks(prefix, &last)?)?
+            self.collect(&mut attempt, cursor, self.write_marks(prefix, &last)?)?
         } else if last.number == committed + 1 && !last.gains.is_empty() {
             // It is written again, because its first write may still be undone.
-            (last.clone(), false)
+            (Batch { since: Some(since), ..last.clone() }, false)
         } else {
             return Err(DrainError::Outdated { last: last.number });
         };
@@ -103,7 +127,12 @@ impl Host {
         if lacks_room {
             self.flag_undecided(Refusal::MemoryFull);
         }
-        Ok(is_written.then_some(Drained { batch, last: last.number, lacks_room }))
+        Ok(is_written.then_some(Drained {
+            batch,
+            last: last.number,
+            lacks_room,
+            lacks_cover: attempt.has_met_ttl && !is_covered,
+        }))
     }
 
     /// Records count as counters: they are never evicted, and leave locks their room.
@@ -147,18 +176,18 @@ impl Host {
     /// has missed an owner.
     fn collect(
         &self,
-        prefix: Key<'_>,
-        committed: u64,
+        attempt: &mut Attempt<'_>,
         mut cursor: Option<Cursor>,
         mut carried: Marks,
     ) -> Result<(Batch, bool), DrainError> {
         let access = self.access()?;
+        let Attempt { prefix, committed, call, since, .. } = *attempt;
         let (value_part, memory) = (access.config.value_max as usize / VALUE_PARTS, access.config.memory as usize);
         let (bytes_max, carried_max) =
             (value_part.min(memory / MEMORY_PARTS), (2 * value_part).min(memory / CARRIED_PARTS));
         let page_keys = if access.store.batches_may_grow(2 * bytes_max) { PAGE_KEYS } else { TIGHT_PAGE_KEYS };
         let keys_max = (bytes_max / 2 / GAIN_BYTES_MAX).clamp(1, page_keys) as u32;
-        let counters = PageQuery { keys_max, ..keys_with(prefix) };
+        let counters = PageQuery { keys_max, drain_call: Some(call), ..keys_with(prefix) };
         let (mut gains, mut bytes, mut is_partial, mut lacks_room) = (Vec::new(), 0, false, false);
         // The next batch may have to carry every mark that has no key yet.
         let mut bytes_to_carry = carried.keys().map(|name| Carried::grown_len(name)).sum::<usize>();
@@ -166,8 +195,9 @@ impl Host {
             let (found, next) = access.next_page(&counters, cursor, Scope::Owners)?;
             is_partial |= self.degraded();
             let can_carry_more = bytes_to_carry <= carried_max && access.store.batches_may_grow(bytes);
-            let names = found.iter().map(|found| &found.name[..]);
-            for (gain, has_mark) in self.gains_of(prefix, names, committed, &carried)? {
+            // A counter with a ledger is found twice.
+            let names = found.iter().map(|found| &found.name[..]).collect();
+            for (gain, has_mark) in self.gains_of(attempt, names, &carried)? {
                 if !has_mark && !can_carry_more {
                     lacks_room = true;
                     continue;
@@ -194,24 +224,32 @@ impl Host {
         gains.iter().for_each(|gain| _ = carried.remove(&gain.name));
         thread_stats::set_degraded(is_partial);
         let number = committed + u64::from(!gains.is_empty());
-        Ok((Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()), carried }, lacks_room))
+        Ok((
+            Batch { number, gains, cursor: cursor.map(|cursor| cursor.to_string()), carried, since: Some(since) },
+            lacks_room,
+        ))
     }
 
     /// Reads the gains of counters at the owners, and whether each has a mark. The call is degraded if it has left any out.
-    fn gains_of<'n>(
+    fn gains_of(
         &self,
-        prefix: Key<'_>,
-        names: impl Iterator<Item = &'n [u8]>,
-        committed: u64,
+        attempt: &mut Attempt<'_>,
+        names: BTreeSet<&[u8]>,
         carried: &Marks,
     ) -> Result<Vec<(Gain, bool)>, DrainError> {
+        let Attempt { prefix, committed, since, .. } = *attempt;
         let (keys, marks): (Vec<KeyBuf>, Vec<KeyBuf>) =
-            names.map(|name| (KeyBuf::new(Key { name, ..prefix }), Mark::key(prefix, name))).unzip();
-        let (counters, marks) = (self.read_each(&keys, Read::FRESH_STATE)?, self.read_each(&marks, Read::FRESH_VALUE)?);
-        thread_stats::set_degraded(counters.iter().chain(&marks).any(|(_, degraded)| *degraded));
+            names.into_iter().map(|name| (KeyBuf::new(Key { name, ..prefix }), Mark::key(prefix, name))).unzip();
+        let ledgers: Vec<KeyBuf> = keys.iter().map(|key| key.as_key().ledger()).collect();
+        // The read of an expired counter moves it into its ledger, so it comes first.
+        let counters = self.read_each(&keys, Read::FRESH_STATE)?;
+        let (ledgers, marks) =
+            (self.read_each(&ledgers, Read::FRESH_VALUE)?, self.read_each(&marks, Read::FRESH_VALUE)?);
+        let is_partial = counters.iter().chain(&ledgers).chain(&marks).any(|(_, degraded)| *degraded);
         let mut gains = Vec::new();
-        for (key, read) in keys.iter().zip(counters.into_iter().zip(marks)) {
-            let ((Some(counter), false), (mark, false)) = read else { continue };
+        for (key, read) in keys.iter().zip(counters.into_iter().zip(ledgers).zip(marks)) {
+            let (((counter, false), (ledger, false)), (mark, false)) = read else { continue };
+            attempt.has_met_ttl |= matches!(counter, Some(State { body: Body::Counter(_), ttl_ms: Some(_), .. }));
             let mark = mark.as_ref().and_then(text_of).map_or(Some(Default::default()), |mark| Mark::decode(&mark));
             let (last, mark) = mark.ok_or(DrainError::Overwritten)?;
             if last > committed {
@@ -219,9 +257,40 @@ impl Host {
             }
             let name = key.as_key().name;
             let (mark, has_mark) = carried.get(name).map_or((&mark, last != 0), |carried| (&carried.mark, true));
-            gains.extend(mark.gain(name, &counter).map(|gain| (gain, has_mark)));
+            // Release 0.3.0 forgets in its marks what older accounts need.
+            let has_news = |account: &Account| {
+                account.first_call >= since && mark.can_read(account) && mark.gain(name, None, Some(account)).is_some()
+            };
+            let account = self.keep_account(prefix, key.as_key(), ledger, has_news);
+            gains.extend(mark.gain(name, counter.as_ref(), account.as_ref()).map(|gain| (gain, has_mark)));
         }
+        thread_stats::set_degraded(is_partial);
         Ok(gains)
+    }
+
+    /// The account of `prefix` in the `ledger` of `counter`, if it `has_news`. Otherwise it removes that account.
+    fn keep_account(
+        &self,
+        prefix: Key<'_>,
+        counter: Key<'_>,
+        ledger: Option<State>,
+        has_news: impl Fn(&Account) -> bool,
+    ) -> Option<Account> {
+        let state = ledger?;
+        let stored = text_of(&state)?;
+        let mut others = Ledger::decode(&stored)?;
+        let account = others.0.remove(others.0.iter().position(|account| account.prefix_len == prefix.name.len())?);
+        if has_news(&account) {
+            return Some(account);
+        }
+        let new = (!others.0.is_empty()).then(|| others.encode().into());
+        let ttl_ms = Some(state.ttl_ms.unwrap_or(COVER_MS).max(1));
+        // If this fails, the next round finds the account again.
+        self.call(
+            counter.ledger().as_key(),
+            Op::Cas { expected: Some(stored), new, ttl_ms, kind: Some(Kind::Counter) },
+        );
+        None
     }
 
     /// Drops the carried marks that have outlived their counters.
@@ -229,17 +298,27 @@ impl Host {
         let (wall_ms, mut kept) = (self.access()?.store.clock().wall_ms(), Marks::new());
         for (name, mut one) in carried {
             let counter = Key { name: &name, ..prefix };
-            if one.outlives(!self.exists(counter)?, wall_ms) || !self.has_ended(counter)? {
+            if one.outlives(!self.needs_mark(counter)?, wall_ms) || !self.has_ended(counter)? {
                 kept.insert(name, one);
             }
         }
         Ok(kept)
     }
 
-    /// Whether its owner says that `counter` has ended.
+    /// Whether `counter` or an expired incarnation of it exists, as far as this host knows.
+    fn needs_mark(&self, counter: Key<'_>) -> Result<bool, Refusal> {
+        Ok(self.exists(counter)? || self.access()?.store.owes(counter)? || self.exists(counter.ledger().as_key())?)
+    }
+
+    /// Whether its owner says that `counter` has ended, and nothing of it can come in a batch any more.
     fn has_ended(&self, counter: Key<'_>) -> Result<bool, Refusal> {
-        let state = self.access()?.state(counter, Read::FRESH_STATE)?;
-        Ok(state.is_none_or(|state| state.is_tombstone()) && !self.degraded())
+        let access = self.access()?;
+        for key in [counter, counter.ledger().as_key()] {
+            if access.state(key, Read::FRESH_STATE)?.is_some_and(|state| !state.is_tombstone()) || self.degraded() {
+                return Ok(false);
+            }
+        }
+        Ok(!access.store.owes(counter)?)
     }
 
     /// Lets the marks of ended counters expire, and keeps those of counters that are back.
@@ -255,7 +334,7 @@ impl Host {
             };
             let Some(name) = name else { continue };
             let counter = Key { name: &name, ..prefix };
-            if self.exists(counter)? != (self.ttl(mark)? == Ttl::NoExpiry) {
+            if self.needs_mark(counter)? != (self.ttl(mark)? == Ttl::NoExpiry) {
                 self.expire(mark, self.has_ended(counter)?.then_some(MARK_OUTLIVES_MS))?;
             }
         }

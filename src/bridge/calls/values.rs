@@ -42,10 +42,15 @@ pub enum Taken {
 impl Host {
     /// The owner's value. Errors: NoOwner if only a copy or a placeholder was read, and the store's refusals.
     pub(super) fn get_at_owner(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        Ok(self.state_at_owner(key)?.as_ref().and_then(text_of))
+    }
+
+    /// Like [`Self::get_at_owner`], with the whole state.
+    pub(super) fn state_at_owner(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         let state = self.access()?.state(key, Read::FRESH_VALUE)?;
         // A caller that took a placeholder for a missing key would repeat its `cas` without end.
         let lacks_bytes = matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
-        if self.degraded() || lacks_bytes { Err(Refusal::NoOwner) } else { Ok(state.as_ref().and_then(text_of)) }
+        if self.degraded() || lacks_bytes { Err(Refusal::NoOwner) } else { Ok(state) }
     }
 
     /// Deletes a value, and returns it. Errors: those of [`Self::cas`].

@@ -93,6 +93,7 @@ pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection, action: Acti
         position: 0,
         keys_max: PAGE_KEYS,
         whole_groups: false,
+        drain_call: None,
     }
 }
 

@@ -60,13 +60,16 @@ pub struct PageQuery {
     /// The page ends after so many keys.
     pub keys_max: u32,
     /// It may have more, so that the lower half of the next position is 0.
-    #[serde(deserialize_with = "false_if_missing")]
+    #[serde(deserialize_with = "default_if_missing")]
     pub whole_groups: bool,
+    /// The stamp of the drain's call that walks this prefix. The page then has the expired counters that it waits for.
+    #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Option::is_none")]
+    pub drain_call: Option<u64>,
 }
 
-/// A query of release 0.2.0 ends before this field.
-fn false_if_missing<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(deserializer).unwrap_or(false))
+/// A query of an earlier release ends before this field, and a host of that release ignores the field.
+fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Ok(T::deserialize(from).unwrap_or_default())
 }
 
 /// A listed key.
@@ -144,11 +147,14 @@ fn walk(
     prefix: &[u8],
     select: impl for<'k> Fn(Key<'k>, &mut usize) -> Option<Cow<'k, [u8]>>,
 ) -> Result<Page, Refusal> {
+    if let (Some(call), Some(namespace)) = (query.drain_call, &query.namespace) {
+        store.cover(Key { namespace, name: prefix }, call);
+    }
     let (mut found, mut count) = (Vec::new(), 0);
     let next = store.walk_keys(
         query.position,
         BUDGET,
-        Walk { measures: false, whole_groups: query.whole_groups },
+        Walk { measures: false, whole_groups: query.whole_groups, with_owed: query.drain_call.is_some() },
         |entry| {
             let (key, mut work) = (entry.key, entry.key.name.len() / 8);
             // For a few bytes, these loops are several times faster than a call of memcmp.

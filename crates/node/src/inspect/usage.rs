@@ -25,7 +25,7 @@ pub struct Group {
 /// The groups of this host's live entries, largest first. Errors: Busy, Damaged.
 pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
     let (mut groups, mut name) = (BTreeMap::<Vec<u8>, Group>::new(), Vec::new());
-    store.walk_keys(0, usize::MAX, Walk { measures: true, whole_groups: false }, |entry| {
+    store.walk_keys(0, usize::MAX, Walk { measures: true, whole_groups: false, with_owed: true }, |entry| {
         let key = entry.key;
         let kind = match () {
             () if key.is_limit() => "limits",

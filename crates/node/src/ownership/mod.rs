@@ -626,6 +626,7 @@ impl Ownership {
         if mine.is_empty() {
             return Response::Claimed { term, released: Vec::new(), owners };
         }
+        self.store.settle_all();
         for slot in &mine {
             table.set_owner(*slot, Owner::Frozen, table.term(*slot));
         }

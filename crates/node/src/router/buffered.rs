@@ -212,7 +212,7 @@ impl Router {
                 tokio::time::sleep(OWNER_POLL).await;
                 is_ours()?;
                 let has_expired = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
-                if self.store.has_ended(buffered) || has_expired {
+                if self.store.has_ended(buffered) || has_expired && !self.store.is_covered(buffered.key.as_key()) {
                     self.store.lose_buffered(buffered, Lost::IncarnationEnded);
                     return None;
                 }

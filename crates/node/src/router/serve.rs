@@ -94,8 +94,9 @@ impl Router {
         let is_final = !(0..SLOTS as u16).any(|slot| provisional.contains(slot) && table.owns(slot));
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let in_it =
-                |key: Key<'_>| key.namespace == namespace && table.own_term(placement::slot(key.name)).is_some();
+            let in_it = |key: Key<'_>| {
+                key.without_ledger().namespace == namespace && table.own_term(placement::slot(key.name)).is_some()
+            };
             let Ok((copies, next)) = self.store.scan_up_to(from, SCAN_BYTES, &|key| in_it(key).then_some(0)) else {
                 return false;
             };

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use super::allowances::Allowances;
+use super::covers::Covers;
 use super::lineage::LineageCell;
 use super::tallies::Tallies;
 use super::witness::Witness;
@@ -63,7 +64,9 @@ pub struct Annex {
     /// The wanted config hash at the start of the latest node, unless that was a script's.
     pub started_for_hash: AtomicU64,
     /// Layout 7 has its vote here.
-    _unused: Text<1_776>,
+    _unused: Text<{ 1_776 - size_of::<Tallies>() }>,
+    /// Layout 8 leaves this zero.
+    pub(crate) tallies: Tallies,
     /// How many places of each semaphore were in use.
     pub widths: Widths,
     /// The state of the increment buffer.
@@ -109,8 +112,8 @@ pub struct Annex {
     pub(super) has_rung_for_lock: AtomicU32,
     /// By index of the table: the highest protocol version of that member.
     pub protocols: [AtomicU16; MEMBERS_MAX],
-    /// Layout 8 leaves this and all later fields zero.
-    pub(crate) tallies: Tallies,
+    /// The prefixes that drains cover.
+    pub(crate) covers: Covers,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -5,6 +5,7 @@ pub mod annex;
 pub mod bell;
 pub mod calls;
 pub mod cgroup;
+mod covers;
 pub mod damage;
 pub mod descriptors;
 pub mod holder;

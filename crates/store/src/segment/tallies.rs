@@ -1,6 +1,6 @@
 //! What the store keeps count of for each kind of key. No transaction guards these words.
 
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::AtomicU64;
 
 use crate::kind::Kind;
 
@@ -12,8 +12,6 @@ pub(crate) struct Tallies {
     pub marker_flood_ms: AtomicU64,
     /// The new counters that were made as limits since the last report.
     pub counters_as_limits: AtomicU64,
-    /// By the hash of a key: the second in which a lock has ended whose entry is freed.
-    pub lock_ends: [AtomicU32; 1_024],
 }
 
 /// The part of one kind.

@@ -122,7 +122,10 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
         return Err(LoadError::OtherCluster(header.cluster_id.chars().take(64).collect()));
     }
     let mut passes = [false; 2];
-    decoder.entries(|entry| passes[usize::from(entry.is_evictable())] = true)?;
+    decoder.entries(|entry| {
+        passes[usize::from(entry.is_evictable())] = true;
+        store.import_cover(entry);
+    })?;
 
     let (segment, clock) = (store.segment(), store.clock());
     if store.stats().bytes_used == 0 {

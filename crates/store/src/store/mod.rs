@@ -9,6 +9,7 @@
 //! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
 
 mod copies;
+mod ledger;
 mod memory;
 mod ops;
 
@@ -22,6 +23,8 @@ pub use copies::merge::{counter_value, text_of};
 pub use copies::placeholders::Held;
 pub use copies::reset::Inherited;
 pub use copies::saved::{SavedEntry, Source};
+pub use ledger::account::{Account, Amount, Ledger, amounts_of};
+pub use ledger::covers::COVER_MS;
 pub use memory::item::is_end_marker;
 use memory::layout::Area;
 pub(crate) use memory::layout::SHARDS;

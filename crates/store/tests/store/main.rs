@@ -7,6 +7,7 @@ mod expiry;
 mod figures;
 mod floods;
 mod full_memory;
+mod ledger;
 mod model;
 mod one_key;
 mod ops;

@@ -82,7 +82,8 @@ impl StoreCore {
                 // Use the value from the swap that cleared the flag.
                 item.own = value;
             }
-            if let Some(copy) = locked.copy_of(reference, &item, now_ms) {
+            if let Some(copy) = locked.copy_of(reference, &item, now_ms).or_else(|| locked.owed_copy(reference, &item))
+            {
                 out.push(Drain { copy, pending: meta.has(Meta::PENDING) });
             }
         }

@@ -232,6 +232,7 @@ impl Locked<'_> {
     /// Decides a merge. The table in `docs/design/store.md` follows this function row by row: keep the two in step.
     fn verdict<'a>(
         &self,
+        key: Key<'_>,
         found: Option<(u32, &Item)>,
         state: &'a State,
         now_ms: u64,
@@ -242,7 +243,8 @@ impl Locked<'_> {
         // alone.
         let over = state.ttl_ms == Some(0) && !matches!(state.body, Body::Tombstone(_));
         let ends = |local: &Item| local.incarnation == state.incarnation || !local.has(Meta::PENDING);
-        if over && !local.is_some_and(ends) {
+        let is_owed = || sender_owns && matches!(state.body, Body::Counter(_)) && self.inner.is_covered(key);
+        if over && !local.map_or_else(is_owed, ends) {
             return Verdict::Stale;
         }
         let origin = self.inner.origin();
@@ -514,7 +516,7 @@ impl Locked<'_> {
         let now_ms = self.inner.clock.now_ms();
         let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
-        match self.verdict(found.zip(local.as_ref()), state, now_ms, sender_owns) {
+        match self.verdict(key, found.zip(local.as_ref()), state, now_ms, sender_owns) {
             Verdict::Stale => {
                 self.unpin();
                 Ok(Applied::Stale)

@@ -187,10 +187,16 @@ impl<'a> SavedEntry<'a> {
 impl Locked<'_> {
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
     fn export(&self, at: u32, times: (u64, u64), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
-        let (item, namespace_len) = (self.load(at), self.area.read_key(at, key));
+        let (mut item, namespace_len) = (self.load(at), self.area.read_key(at, key));
+        let is_owed = self.is_owed(at);
+        if is_owed {
+            item.expires_at = u64::MAX;
+        }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
         let ((namespace, name), bytes) = (key.split_at(namespace_len), self.load_bytes(at, &item));
-        SavedEntry::of(Key { namespace, name }, item, &bytes, shortened, times).inspect(|entry| each(entry));
+        if let Some(entry) = SavedEntry::of(Key { namespace, name }, item, &bytes, shortened, times) {
+            each(&SavedEntry { ttl_ms: if is_owed { Some(0) } else { entry.ttl_ms }, ..entry });
+        }
         bytes.len()
     }
 }
@@ -229,6 +235,11 @@ impl Store {
         self.inner.options.clustered || self.segment().table().has_had_node()
     }
 
+    /// Notes the drain whose batch this entry is, if any. Its counters can then be imported in any order.
+    pub(crate) fn import_cover(&self, entry: &SavedEntry<'_>) {
+        self.inner.follow_batch(entry.key(), entry.kind(), entry.body != SavedBody::Counter, entry.stamp);
+    }
+
     /// Stores a valid entry, unless its key has one. It evicts nothing. Returns whether the entry is a live key, also if
     /// it does not fit.
     pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
@@ -258,6 +269,12 @@ impl Store {
         let (clustered, now_ms) = (self.inner.options.clustered, self.clock().now_ms());
         let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Shape::EXPIRES_AT_MAX));
         let expired = ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms);
+        // A counter that a drain covers comes back as one that has just expired.
+        let is_owed = expired
+            && entry.body == SavedBody::Counter
+            && entry.diverged.is_none()
+            && self.inner.is_covered(entry.key());
+        let (ends_ms, expired) = if is_owed { (Some(now_ms), false) } else { (ends_ms, expired) };
         if expired && (!shortened || entry.diverged.is_some() && entry.stamp == 0) || entry.is_dead_lock(source) {
             return None;
         }

@@ -212,6 +212,9 @@ impl Locked<'_> {
         request: Option<RequestId>,
     ) -> Result<u32, Fail> {
         debug_assert_eq!(shard_of(hash), self.index);
+        if let Some(reference) = at.filter(|at| self.is_owed(*at)) {
+            self.before_reuse(key, hash, reference, item)?;
+        }
         let (area, bucket) = (self.area, self.area.bucket_of(hash));
         let kind = match item.form {
             Form::Tombstone if item.kind == Kind::Evicted => Kind::Evicted,
@@ -270,6 +273,7 @@ impl Locked<'_> {
         self.inner.hint(bucket, meta);
         self.finish_with_usage(bucket, sizes.unwrap_or_default());
         self.wake_later(key, hash);
+        self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
         self.inner.count_pending(was_pending, meta.has(Meta::PENDING));
         if meta.has(Meta::PENDING) && !stays_pending {
             self.inner.count_degraded(key);
@@ -462,6 +466,9 @@ impl Locked<'_> {
         parts.into_iter().for_each(|(part, chain)| self.put(self.unlinked(part), chain.into()));
         self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
         self.wake_later(key, hash);
+        if !self.inner.options.clustered {
+            self.inner.follow_batch(key, Kind::Tombstone, false, u64::MAX);
+        }
         self.inner.count_pending(meta.has(Meta::PENDING), false);
         self.free_unlinked();
     }

@@ -188,7 +188,7 @@ impl Locked<'_> {
         for reference in self.entries_of(bucket) {
             let entry = self.area.checked_entry(reference);
             let meta = entry.meta();
-            if meta.has(Meta::LIVE) && entry.shape().expired(|| now_ms) {
+            if meta.has(Meta::LIVE) && entry.shape().expired(|| now_ms) && !self.stays_for_drain(reference) {
                 let before = self.size_of(reference);
                 let is_freed = self.expire_entry(reference);
                 return Some(before.saturating_sub(if is_freed { 0 } else { self.size_of(reference) }));

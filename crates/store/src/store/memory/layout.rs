@@ -10,7 +10,7 @@
 use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use portable_atomic::AtomicU128;
 
@@ -24,6 +24,7 @@ use crate::segment::listed_locks::{ListedLocks, LockCell};
 use crate::segment::long_mail::{LongLetter, LongMail};
 use crate::segment::mutex::RobustMutex;
 use crate::segment::tallies::Tallies;
+use crate::store::ledger::account::LEDGER_PREFIX;
 use crate::store::ops::denied::DeniedCell as Denied;
 
 /// Shards that hold keys.
@@ -60,6 +61,8 @@ pub(crate) const KEY: usize = ENTRY_HEAD / 8;
 const KEY_MAX: usize = 1_104;
 /// Bytes before a piece's data: next piece (low 32 bits) and length (high).
 pub(crate) const PIECE_HEAD: usize = 8;
+/// So many cells for the ends of locks fit into the padding after the arena. Each 4 MiB of memory add as many.
+const LOCK_ENDS_MIN: usize = 256;
 /// Bytes of a cell of the increment buffer.
 pub(crate) const BUFFER_CELL: usize = 192;
 
@@ -280,6 +283,8 @@ pub(crate) struct Area {
     sets: usize,
     /// Words of one bucket set, with its summary.
     set_words: usize,
+    lock_ends: usize,
+    lock_end_count: usize,
     edges: usize,
     /// The cells of the increment buffer, then the heaps.
     arena: usize,
@@ -323,8 +328,10 @@ impl Area {
         let edges = sets + SETS * set_words * 8;
         // At most half of the request ids that an owner remembers, so that it still knows every request in flight.
         let buffer_cells = (memory >> 15).min(IDS_KEPT as usize / 2);
+        let more_lock_ends = if segment.is_outdated() { 0 } else { (memory >> 22) * LOCK_ENDS_MIN };
+        let lock_end_count = LOCK_ENDS_MIN + more_lock_ends;
         // A lock-free reader with a stale reference may read the longest entry past the end of the arena.
-        let left = len - edges - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX);
+        let left = len - edges - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
         let heap_granules = left / HEAPS / (64 * GRANULE + 8) * 64;
         let arena = (edges + HEAPS * heap_granules / 8).next_multiple_of(128);
         let heaps = arena + buffer_cells * BUFFER_CELL;
@@ -347,6 +354,8 @@ impl Area {
             long_letter_count,
             sets,
             set_words,
+            lock_ends: len - 4 * lock_end_count,
+            lock_end_count,
             edges,
             arena,
             arena_len: heaps - arena + HEAPS * heap_granules * GRANULE,
@@ -468,6 +477,11 @@ impl Area {
     /// Until when this host has no allowance for the keys with this `hash`, in coarse monotonic milliseconds.
     pub fn closed_until(&self, hash: u64) -> &AtomicU64 {
         self.at(self.closed + (hash & (2 * self.denied_mask + 1)) as usize * 8)
+    }
+
+    /// The last second in which a lock with this `hash` has ended, if its entry is freed. By the coarse monotonic clock.
+    pub fn lock_end(&self, hash: u64) -> &AtomicU32 {
+        self.at(self.lock_ends + (hash >> 16) as usize % self.lock_end_count * 4)
     }
 
     pub fn listed_locks(&self) -> ListedLocks<'_> {
@@ -671,6 +685,11 @@ impl Area {
 /// Not inlined, so that a key without a namespace has short code.
 #[inline(never)]
 fn seed_of_namespace(namespace: &[u8], seed: u64) -> u64 {
+    // A ledger has the hash of its counter, so one lock guards both.
+    let namespace = match namespace {
+        [LEDGER_PREFIX] => return seed,
+        [LEDGER_PREFIX, rest @ ..] | rest => rest,
+    };
     seed ^ (xxhash_rust::xxh3::xxh3_64_with_seed(namespace, !seed) | 1)
 }
 

@@ -36,7 +36,7 @@ impl StoreCore {
         self.bytes_of(kind).checked_div(kind.weight()).unwrap_or(u64::MAX)
     }
 
-    fn is_recent(&self, at_ms: &AtomicU64) -> bool {
+    fn is_flood_since(&self, at_ms: &AtomicU64) -> bool {
         let at_ms = at_ms.load(Relaxed);
         at_ms != 0 && self.clock.now_ms().saturating_sub(at_ms) < FLOOD_MS
     }
@@ -44,7 +44,7 @@ impl StoreCore {
     /// The bytes of a lasting kind that no other kind may evict. A flood of markers keeps only as many as the largest
     /// other one has.
     fn lasting_bytes(&self, kind: Kind) -> u64 {
-        if kind != Kind::Marker || !self.is_recent(&self.area.tallies().marker_flood_ms) {
+        if kind != Kind::Marker || !self.is_flood_since(&self.area.tallies().marker_flood_ms) {
             return self.bytes_of(kind);
         }
         let others = [Kind::Counter, Kind::Lock, Kind::Keep].map(|other| self.bytes_of(other));
@@ -57,7 +57,7 @@ impl StoreCore {
     fn load_left_by(&self, writer: Kind) -> u64 {
         let is_guarded = |kind: &Kind| {
             let is_large = self.bytes_of(*kind) > self.reserve_of(*kind);
-            is_large && !(*kind == Kind::Limit && self.is_recent(&self.area.global().limit_evicted_ms))
+            is_large && !(*kind == Kind::Limit && self.is_flood_since(&self.area.global().limit_evicted_ms))
         };
         let loads = [Kind::Session, Kind::Limit].into_iter().filter(is_guarded).map(|kind| self.load_of(kind));
         // The eighth more is for the size of a victim.

@@ -23,7 +23,9 @@ impl Locked<'_> {
         for &found @ Found { reference, .. } in &entries {
             let entry = self.area.checked_entry(reference);
             let (meta, shape) = (entry.meta(), entry.shape());
-            let is_over = if meta.has(Meta::LIVE) {
+            let is_over = if self.is_owed(reference) {
+                self.sweep_owed(reference, now_ms)
+            } else if meta.has(Meta::LIVE) {
                 shape.expired(|| now_ms) && !self.has_needed_end_markers(reference, now_ms)
             } else {
                 let is_settled = !meta.has(Meta::PENDING) && !shape.has(Shape::DIVERGED);
@@ -56,6 +58,9 @@ impl Locked<'_> {
 
     /// Removes an expired entry or an old tombstone. `false`: the entry has become a tombstone.
     pub(super) fn expire_entry(&mut self, reference: u32) -> bool {
+        if self.is_owed(reference) {
+            self.lose_owed(reference);
+        }
         let is_kept = self.needs_tombstone(reference) && self.leave_tombstone(reference).is_ok();
         if !is_kept {
             self.drop_entry(reference);
@@ -90,11 +95,15 @@ impl Locked<'_> {
         shortened && self.inner.options.clustered && !lacks_base
     }
 
-    /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff.
+    /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff, and an
+    /// owed counter to its drain.
     pub(crate) fn is_due_for_tombstone(&self, reference: u32) -> bool {
         let entry = self.area.checked_entry(reference);
         let is_share = entry.meta().has(Meta::PENDING) && !entry.shape().has(Shape::DIVERGED);
-        !is_share && self.needs_tombstone(reference) && entry.shape().expired(|| self.inner.clock.now_ms())
+        !is_share
+            && self.needs_tombstone(reference)
+            && entry.shape().expired(|| self.inner.clock.now_ms())
+            && !self.is_owed(reference)
     }
 
     /// Turns an expired entry into a tombstone that ends older copies elsewhere. The tombstone keeps the (term, stamp),
@@ -206,6 +215,16 @@ impl Store {
         }
     }
 
+    /// Frees the entry of `key` if it has expired, so that no drain gets it. Errors: Busy, Damaged.
+    fn forget_expired(&self, key: Key<'_>) -> Result<(), Refusal> {
+        let (hash, now_ms) = (self.inner.area.hash(key), self.clock().now_ms());
+        self.run(hash, |locked| {
+            let found = locked.find(key, hash).filter(|at| !locked.needs_tombstone(*at));
+            found.filter(|at| locked.load(*at).has_expired(now_ms)).inspect(|at| locked.drop_entry(*at));
+            Ok(())
+        })
+    }
+
     /// Deletes the live keys of a namespace that pass `filter` (called with no lock held), and returns their number.
     /// Errors (some keys may be deleted): Busy, Damaged.
     pub fn flush(&self, namespace: &[u8], filter: &dyn Fn(Key<'_>) -> bool, role: WriteRole) -> Result<usize, Refusal> {
@@ -213,7 +232,11 @@ impl Store {
         for group in self.inner.area.groups_from(0) {
             for (_, key) in guard(|| self.keys_of(group, 0))?? {
                 let key = key.as_key();
-                deleted += usize::from(key.namespace == namespace && filter(key) && self.del(key, role)?);
+                if key.namespace == namespace && self.inner.knows_drains() && filter(key) {
+                    self.forget_expired(key)?;
+                }
+                let is_deleted = key.without_ledger().namespace == namespace && filter(key) && self.del(key, role)?;
+                deleted += usize::from(is_deleted && !key.is_ledger());
             }
         }
         Ok(deleted)

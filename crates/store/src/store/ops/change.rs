@@ -613,9 +613,17 @@ impl Store {
     /// Like [`Self::state`], but a value of more than `whole_max` bytes becomes a placeholder.
     pub fn state_up_to(&self, key: Key<'_>, whole_max: u32) -> Result<Option<State>, Refusal> {
         let hash = self.inner.area.hash(key);
-        let locked = self.inner.lock(shard_of(hash))?;
-        let Some(reference) = locked.find(key, hash) else { return Ok(None) };
-        let (mut item, now_ms) = (locked.load(reference), self.inner.clock.now_ms());
+        let mut locked = self.inner.lock(shard_of(hash))?;
+        let (mut found, mut now_ms) = (locked.find(key, hash), self.inner.clock.now_ms());
+        // A drain or a pull that misses the counter must find its ledger.
+        if found.is_some_and(|reference| locked.is_owed(reference)) {
+            drop(locked);
+            self.settle(key, hash)?;
+            locked = self.inner.lock(shard_of(hash))?;
+            (found, now_ms) = (locked.find(key, hash), self.inner.clock.now_ms());
+        }
+        let Some(reference) = found else { return Ok(None) };
+        let mut item = locked.load(reference);
         if item.has_expired(now_ms) && locked.needs_tombstone(reference) {
             // A takeover must learn of this end before the sweep has come by.
             item.end(0);

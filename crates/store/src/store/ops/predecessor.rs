@@ -1,6 +1,5 @@
 //! Tells the first holder of a marker from one that follows another. Only the latter must read past its host's copies.
 
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::kind::Kind;
@@ -12,11 +11,6 @@ use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 const ARRIVED_AFTER_S: u64 = 15;
 
 impl StoreCore {
-    fn lock_end(&self, hash: u64) -> &AtomicU32 {
-        let cells = &self.area.tallies().lock_ends;
-        &cells[(hash >> 24) as usize % cells.len()]
-    }
-
     /// Keeps the end of what may have been a lock, because its entry is about to be freed.
     pub(crate) fn note_end(&self, entry: EntryRef<'_>, hash: u64) {
         let expires_at = entry.shape().expires_at();
@@ -27,12 +21,12 @@ impl StoreCore {
             Kind::Lock | Kind::Marker => expires_at.min(self.clock.now_ms()),
             _ => return,
         };
-        self.lock_end(hash).fetch_max(ended_ms.div_ceil(1_000) as u32, Relaxed);
+        self.area.lock_end(hash).fetch_max(ended_ms.div_ceil(1_000) as u32, Relaxed);
     }
 
     /// Whether a key without an entry may have had a holder whose writes are still under way.
     pub(crate) fn may_have_ended_lately(&self, hash: u64) -> bool {
-        let ended_s = u64::from(self.lock_end(hash).load(Relaxed));
+        let ended_s = u64::from(self.area.lock_end(hash).load(Relaxed));
         ended_s != 0 && self.clock.now_ms() / 1_000 < ended_s + ARRIVED_AFTER_S
     }
 }

@@ -36,6 +36,8 @@ pub struct Walk {
     pub measures: bool,
     /// It exceeds its budget to finish a group of buckets. The lower half of its cursor is then 0.
     pub whole_groups: bool,
+    /// It also finds the expired counters that drains wait for, and ledgers. A ledger comes as its counter.
+    pub with_owed: bool,
 }
 
 impl Store {
@@ -47,7 +49,7 @@ impl Store {
         &self,
         cursor: u64,
         mut budget: usize,
-        Walk { measures, whole_groups }: Walk,
+        walk: Walk,
         mut visit: impl FnMut(Walked<'_>) -> usize,
     ) -> Result<Option<u64>, Refusal> {
         let ((first, first_in), mut keys) = (resume(cursor), Vec::new());
@@ -57,14 +59,16 @@ impl Store {
                     return Ok(Some(cursor_at(group, first_in(group))));
                 }
                 budget -= 1;
-                let (listed, mut rest) = (self.list_group(group, first_in(group), measures, &mut keys)?, &keys[..]);
+                let (listed, mut rest) = (self.list_group(group, first_in(group), walk, &mut keys)?, &keys[..]);
                 for (index, entry) in listed.into_iter().enumerate() {
-                    if budget == 0 && index != 0 && !whole_groups {
+                    if budget == 0 && index != 0 && !walk.whole_groups {
                         return Ok(Some(cursor_at(group, entry.reference)));
                     }
                     let Listed { namespace_len, key_len, is_counter, bytes, .. } = entry;
                     let (namespace, name) = rest.split_off(..key_len).unwrap_or_default().split_at(namespace_len);
-                    let work = visit(Walked { key: Key { namespace, name }, is_counter, bytes });
+                    let key = Key { namespace, name };
+                    let entry = Walked { key: key.without_ledger(), is_counter: is_counter || key.is_ledger(), bytes };
+                    let work = if walk.with_owed || !key.is_ledger() { visit(entry) } else { 0 };
                     budget = budget.saturating_sub(1).saturating_sub(work);
                 }
             }
@@ -74,17 +78,18 @@ impl Store {
     }
 
     /// The live entries of `group` from the reference `first` on. Replaces `keys` with their keys.
-    fn list_group(&self, group: usize, first: u32, measures: bool, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
+    fn list_group(&self, group: usize, first: u32, walk: Walk, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
         let (area, now_ms, mut key) = (&self.inner.area, self.clock().now_ms(), Vec::new());
         let locked = self.inner.lock_group(group)?;
         keys.clear();
         let list = |reference| {
             let entry = area.checked_entry(reference);
             let meta = entry.meta();
-            (meta.has(Meta::LIVE) && !entry.shape().expired(|| now_ms)).then(|| {
+            let is_live = meta.has(Meta::LIVE) && !entry.shape().expired(|| now_ms);
+            (is_live || walk.with_owed && locked.is_owed(reference)).then(|| {
                 let namespace_len = area.read_key(reference, &mut key);
                 keys.extend_from_slice(&key);
-                let (key_len, bytes) = (key.len(), if measures { locked.size_of(reference) } else { 0 });
+                let (key_len, bytes) = (key.len(), if walk.measures { locked.size_of(reference) } else { 0 });
                 Listed { reference, namespace_len, key_len, is_counter: meta.has(Meta::COUNTER), bytes }
             })
         };

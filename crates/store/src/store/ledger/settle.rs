@@ -1,0 +1,200 @@
+//! Enters an expired counter into its ledger before its entry is reused or freed.
+//!
+//! The ledger is written first. If the process is killed then, the next one enters the counter again, to no effect.
+
+use super::account::{Account, Ledger, amounts_of};
+use super::covers::COVER_MS;
+use crate::error::Refusal;
+use crate::kind::Kind;
+use crate::metrics::Lost;
+use crate::placement;
+use crate::record::{Key, KeyBuf, KeyState, State};
+use crate::store::memory::buckets::{Buckets, Stuck};
+use crate::store::memory::item::Item;
+use crate::store::memory::layout::{Meta, Shape};
+use crate::store::memory::room::{Need, Room};
+use crate::store::memory::shard::Locked;
+use crate::store::ops::change::Change;
+use crate::store::{Fail, Store, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
+
+/// Expired counters hold on to memory only while live ones could take one part in this many more.
+const AMPLE_PARTS: usize = 4;
+
+/// A ledger that a read asks for leaves the batches of drains one part in this many of the memory.
+const BATCH_PARTS: usize = 200;
+
+impl StoreCore {
+    fn counters_have_room(&self) -> bool {
+        self.may_grow(Kind::Counter, self.area.capacity() as usize / AMPLE_PARTS)
+    }
+}
+
+impl Locked<'_> {
+    /// Whether the entry is *owed*: it is a counter that has expired while a drain covered it.
+    #[inline]
+    pub(crate) fn is_owed(&self, reference: u32) -> bool {
+        let entry = self.area.checked_entry(reference);
+        let shape = entry.shape();
+        self.inner.knows_drains()
+            && entry.meta().has(Meta::LIVE | Meta::COUNTER)
+            && entry.meta().kind() != Kind::Lock
+            && !shape.has(Shape::DIVERGED)
+            && shape.expired(|| self.inner.clock.now_ms())
+            && self.inner.drains_of(self.key_of(reference, &mut Vec::new()).0, shape.expires_at()).next().is_some()
+    }
+
+    /// Whether eviction must leave this expired entry.
+    pub(crate) fn stays_for_drain(&self, reference: u32) -> bool {
+        self.is_owed(reference) && self.inner.counters_have_room()
+    }
+
+    /// The term in which this host decides about `key`.
+    fn deciding_term(&self, key: Key<'_>) -> Option<u64> {
+        if self.inner.options.clustered { self.own_term(key) } else { Some(0) }
+    }
+
+    /// Counts an owed entry as lost. This host does not know how much of it was drained, so it counts 1.
+    pub(crate) fn lose_owed(&self, reference: u32) {
+        if self.deciding_term(self.key_of(reference, &mut Vec::new()).0).is_some() {
+            self.area.segment().metrics().lose(Lost::MemoryFull, 1);
+        }
+    }
+
+    /// Enters the owed entry into its ledger, and leaves it pinned. A new ledger needs `has_room`.
+    fn enter(&mut self, key: Key<'_>, hash: u64, reference: u32, has_room: bool) -> Result<(), Fail> {
+        let (term, ledger_key) = (self.deciding_term(key), key.ledger());
+        let role = term.map_or(WriteRole::Degraded, |term| WriteRole::Owner { term });
+        let change = Change { key: ledger_key.as_key(), hash, role, request: None, kind: Some(Kind::Counter) };
+        // The write of the ledger ends the pin. An increment that has read the clock before the expiry may land then.
+        loop {
+            let (found, now_ms) = self.open(&change);
+            let stored = match found.as_ref().filter(|(_, item)| item.is_live(now_ms)) {
+                Some((at, item)) => Ledger::decode(&self.load_bytes(*at, item)),
+                None => has_room.then(Ledger::default),
+            };
+            let stored = stored.ok_or(Refusal::MemoryFull)?;
+            self.pin(reference);
+            let ledger = self.with_counter(stored.clone(), key, &self.load(reference), term);
+            if ledger == stored {
+                return Ok(());
+            }
+            let expires_at = self.inner.expiry_after(now_ms, Some(COVER_MS));
+            // `has_room` stands in for the cap of counters.
+            let room = std::mem::replace(&mut self.room, Room::Copy);
+            let written = self.replace_in(&change, found, &ledger.encode(), expires_at, None);
+            self.room = room;
+            written.map_err(|fail| match fail {
+                Fail::Need(need) => Fail::Need(Need { kind: Kind::Cache, ..need }),
+                other => other,
+            })?;
+        }
+    }
+
+    fn with_counter(&self, Ledger(mut accounts): Ledger, key: Key<'_>, counter: &Item, term: Option<u64>) -> Ledger {
+        let amounts = amounts_of(counter.incarnation, counter.total(self.inner.origin()), &counter.shares);
+        let is_copy = term != Some(counter.term);
+        for (prefix_len, call) in self.inner.drains_of(key, counter.expires_at) {
+            let at = accounts.iter().position(|it| it.prefix_len == prefix_len).unwrap_or(accounts.len());
+            if at == accounts.len() {
+                let id = self.inner.hlc();
+                accounts.push(Account { prefix_len, id, first_call: call, last_call: call, ..Account::default() });
+            }
+            accounts[at].enter(&amounts, is_copy, call);
+        }
+        Ledger(accounts)
+    }
+
+    /// Runs before `next` is saved over an owed entry. Errors (the entry is unchanged): memory must be freed, or Busy.
+    #[cold]
+    pub(crate) fn before_reuse(&mut self, key: Key<'_>, hash: u64, reference: u32, next: &Item) -> Result<(), Fail> {
+        // A host that only copies the next incarnation gets the ledger from the host that has begun it.
+        let is_writer = next.incarnation.origin == self.inner.origin() || self.deciding_term(key).is_some();
+        if !is_writer || next.incarnation == self.area.incarnation(reference) {
+            return Ok(());
+        }
+        let has_room = self.inner.counters_have_room();
+        match self.enter(key, hash, reference, has_room) {
+            Ok(()) => {}
+            Err(fail @ Fail::Need(_)) if has_room || !self.takes_scraps => return Err(fail),
+            Err(fail @ Fail::Refused(Refusal::Busy)) => return Err(fail),
+            // A counter must be able to begin again in full memory.
+            Err(_) => self.lose_owed(reference),
+        }
+        self.pin(reference);
+        Ok(())
+    }
+
+    /// As the owner: moves an owed entry into its ledger. Its tombstone keeps other hosts from entering their copies.
+    fn settle(&mut self, key: Key<'_>, hash: u64, reference: u32, has_room: bool) -> Result<(), Fail> {
+        let clustered = self.inner.options.clustered;
+        let may_write =
+            |term: &u64| !clustered || !self.inner.is_lease_status_lost() && self.load(reference).term <= *term;
+        let Some(term) = self.deciding_term(key).filter(may_write) else { return Ok(()) };
+        self.enter(key, hash, reference, has_room)?;
+        if clustered {
+            let item = Item { term, stamp: self.inner.hlc(), ..self.load(reference) };
+            self.end_entry(key, hash, reference, item, false, Meta::DIRTY)?;
+        } else {
+            self.free_entry(reference);
+        }
+        Ok(())
+    }
+
+    /// The sweep's step for an owed entry. Returns whether the sweep may free it.
+    pub(crate) fn sweep_owed(&mut self, reference: u32, now_ms: u64) -> bool {
+        let mut bytes = Vec::new();
+        let (key, hash) = self.key_of(reference, &mut bytes);
+        if self.deciding_term(key).is_none() {
+            // The copy stands in for an owner that dies before it has settled the counter.
+            return self.area.checked_entry(reference).shape().expired(|| now_ms.saturating_sub(TOMBSTONE_GRACE_MS));
+        }
+        // Only other hosts need the ledger now, and the entry is smaller. After a failure it waits for the drain.
+        if self.inner.options.clustered {
+            let _ = self.settle(key, hash, reference, self.inner.counters_have_room());
+        }
+        false
+    }
+
+    /// The state of an owed entry of this host's slots, with no time left. The next owner needs its last increments.
+    pub(crate) fn owed_copy(&self, reference: u32, item: &Item) -> Option<KeyState> {
+        let KeyState { key, state } = self.is_owed(reference).then(|| self.copy_of(reference, item, 0))??;
+        let is_held = self.area.segment().table().holds(placement::slot(key.as_key().name));
+        is_held.then_some(KeyState { key, state: State { ttl_ms: Some(0), ..state } })
+    }
+}
+
+impl Store {
+    /// Settles `key` if it is owed and this host owns it. Without memory it stays owed. Errors: Busy, Damaged.
+    #[cold]
+    pub(crate) fn settle(&self, key: Key<'_>, hash: u64) -> Result<(), Refusal> {
+        let has_room = self.inner.batches_may_grow(self.inner.area.capacity() as usize / BATCH_PARTS);
+        let settled = self.run(hash, |locked| match locked.find(key, hash).filter(|at| locked.is_owed(*at)) {
+            Some(reference) => locked.settle(key, hash, reference, has_room),
+            None => Ok(()),
+        });
+        settled.or_else(|why| if matches!(why, Refusal::Busy | Refusal::Damaged) { Err(why) } else { Ok(()) })
+    }
+
+    /// Settles the owed counters of this host before a handover. A host that has just joined may have dropped its copies
+    /// before it knew of their drain. It skips busy shards.
+    pub fn settle_all(&self) {
+        let (mut stuck, mut bytes) = (Stuck::default(), Vec::new());
+        for group in self.inner.area.groups_from(0).take_while(|_| self.inner.knows_drains()) {
+            let Some(locked) = stuck.lock(&self.inner, group) else { continue };
+            let buckets = self.inner.area.buckets(Buckets::of(Kind::Counter)).bits(group);
+            let owed = locked.entries_in(group, buckets).into_iter().filter(|found| locked.is_owed(found.reference));
+            let keys: Vec<KeyBuf> =
+                owed.map(|found| KeyBuf::new(locked.key_of(found.reference, &mut bytes).0)).collect();
+            drop(locked);
+            keys.iter().for_each(|key| _ = self.settle(key.as_key(), self.inner.area.hash(key.as_key())));
+        }
+    }
+
+    /// Whether this host has an expired incarnation of `counter` for a drain. Errors: Busy, Damaged.
+    pub fn owes(&self, counter: Key<'_>) -> Result<bool, Refusal> {
+        let (hash, ledger) = (self.inner.area.hash(counter), counter.ledger());
+        self.run(hash, |locked| {
+            Ok(locked.has_live(ledger.as_key()) || locked.find(counter, hash).is_some_and(|at| locked.is_owed(at)))
+        })
+    }
+}
