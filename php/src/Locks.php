@@ -71,7 +71,8 @@ final class Locks
     /** Frees a lock if `$holder` is a process that has ended. True if the lock is free then. */
     public static function freeIfDead(string $key, string $holder): bool
     {
-        return str_starts_with($holder, 'holder:') && self::take($key, $probe = ephpm_kv_lock_token(), 1) && self::release($key, $probe);
+        // Unlike take(), `setnx` does not yield to a waiter, which may be this caller.
+        return str_starts_with($holder, 'holder:') && @ephpm_kv_setnx($key, $probe = ephpm_kv_lock_token(), 1) && self::release($key, $probe);
     }
 
     /** Sleeps until the lock has another holder than `$holder`, or another attempt is due. */

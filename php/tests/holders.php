@@ -47,7 +47,8 @@ if ($isHolder) {
         // The process outlives its script, as a worker does.
         register_shutdown_function(await(...), 'done');
         ephpm_kv_incr('held');
-        usleep(50_000);
+        // By then the waiter has the turn.
+        usleep(250_000);
         echo 'holder ends, ';
         $end === 'kill' && exec('kill -9 ' . getmypid());
         $end === 'exit' && exit;
