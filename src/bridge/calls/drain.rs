@@ -114,7 +114,9 @@ impl Host {
         let is_covered = store.cover(prefix, attempt.call);
         let (batch, lacks_room) = if last.number <= committed {
             let cursor = last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes()));
-            self.collect(&mut attempt, cursor, self.write_marks(prefix, &last)?)?
+            let carried = self.write_marks(prefix, &last)?;
+            self.close_accounts(&mut attempt, &last, &carried)?;
+            self.collect(&mut attempt, cursor, carried)?
         } else if last.number == committed + 1 && !last.gains.is_empty() {
             // It is written again, because its first write may still be undone.
             (Batch { since: Some(since), ..last.clone() }, false)
@@ -161,6 +163,14 @@ impl Host {
             carried.insert(name, one);
         }
         Ok(carried)
+    }
+
+    /// Removes the accounts that a committed batch has emptied. Otherwise they would take memory until the next round.
+    fn close_accounts(&self, attempt: &mut Attempt<'_>, batch: &Batch, carried: &Marks) -> Result<(), DrainError> {
+        let store = &self.access()?.store;
+        let has_ledger = |name: &&[u8]| store.owes(Key { name, ..attempt.prefix }) == Ok(true);
+        let names = batch.gains.iter().map(|gain| &gain.name[..]).filter(has_ledger).collect();
+        self.gains_of(attempt, names, carried).map(drop)
     }
 
     /// A mark of a batch after `number` stays. One of that batch is written again, for its quorum.

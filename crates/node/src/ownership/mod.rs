@@ -576,6 +576,16 @@ impl Ownership {
         self.peers.lease().possible_holders(&view, self.peers.since_boot_ms())
     }
 
+    /// See [`Store::settle_from`]. In a very large store it ends early, or the claim would time out.
+    async fn settle_expired_counters(&self) {
+        let deadline = Instant::now() + CLAIM_TIMEOUT - FLUSH_TIMEOUT;
+        let mut cursor = 0;
+        while let Some(next) = self.store.settle_from(cursor).filter(|_| Instant::now() < deadline) {
+            cursor = next;
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// Serves a claim. If `peer` should own the slots, freezes this node's part of them, flushes it and releases it.
     /// The reply to a claim without slots names every node that may hold the lease.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
@@ -586,6 +596,9 @@ impl Ownership {
             return Response::Claimed { term: 0, released: Vec::new(), owners };
         }
         let table = self.peers.table();
+        if ranges.iter().flat_map(slots_of).any(|slot| table.owns(slot)) {
+            self.settle_expired_counters().await;
+        }
         let me = self.peers.view().me().info.node_id.clone();
         let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
         let term = self.peers.highest_term(&slots).max(self.inner.lock().spent_term);
@@ -626,7 +639,6 @@ impl Ownership {
         if mine.is_empty() {
             return Response::Claimed { term, released: Vec::new(), owners };
         }
-        self.store.settle_all();
         for slot in &mine {
             table.set_owner(*slot, Owner::Frozen, table.term(*slot));
         }

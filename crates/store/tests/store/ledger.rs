@@ -150,3 +150,15 @@ fn no_increment_falls_between_a_counter_and_its_ledger() {
     hand.fetch_add(10, Relaxed);
     assert_eq!(owed(&store, "v:0"), 80_000);
 }
+
+#[test]
+fn an_expired_counter_that_a_read_finds_no_room_for_does_not_come_back() {
+    let (clock, hand) = Clock::manual(1_000);
+    let store = drained(&clock, false);
+    count(&store, "v:", 1);
+    (0..).take_while(|_| store.has_spare_room()).for_each(|at| _ = store.incr(key(&format!("w:{at}")), 1, None, OWNER));
+    hand.fetch_add(10, Relaxed);
+    assert_eq!(store.state(key("v:0")), Ok(None));
+    assert_eq!(store.owes(key("v:0")), Ok(false));
+    assert_eq!(store.segment().metrics().lost(Lost::MemoryFull), 1);
+}

@@ -9,7 +9,7 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
 use crate::record::{Key, KeyBuf, KeyState, State};
-use crate::store::memory::buckets::{Buckets, Stuck};
+use crate::store::memory::buckets::Stuck;
 use crate::store::memory::item::Item;
 use crate::store::memory::layout::{Meta, Shape};
 use crate::store::memory::room::{Need, Room};
@@ -20,8 +20,8 @@ use crate::store::{Fail, Store, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 /// Expired counters hold on to memory only while live ones could take one part in this many more.
 const AMPLE_PARTS: usize = 4;
 
-/// A ledger that a read asks for leaves the batches of drains one part in this many of the memory.
-const BATCH_PARTS: usize = 200;
+/// One step of [`Store::settle_from`] walks so many groups.
+const GROUPS_PER_STEP: usize = 16;
 
 impl StoreCore {
     fn counters_have_room(&self) -> bool {
@@ -129,9 +129,16 @@ impl Locked<'_> {
         let clustered = self.inner.options.clustered;
         let may_write =
             |term: &u64| !clustered || !self.inner.is_lease_status_lost() && self.load(reference).term <= *term;
-        let Some(term) = self.deciding_term(key).filter(may_write) else { return Ok(()) };
+        if self.deciding_term(key).filter(may_write).is_none() {
+            return Ok(());
+        }
         self.enter(key, hash, reference, has_room)?;
-        if clustered {
+        self.end_owed(key, hash, reference)
+    }
+
+    fn end_owed(&mut self, key: Key<'_>, hash: u64, reference: u32) -> Result<(), Fail> {
+        self.pin(reference);
+        if let Some(term) = self.own_term(key) {
             let item = Item { term, stamp: self.inner.hlc(), ..self.load(reference) };
             self.end_entry(key, hash, reference, item, false, Meta::DIRTY)?;
         } else {
@@ -164,30 +171,41 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Settles `key` if it is owed and this host owns it. Without memory it stays owed. Errors: Busy, Damaged.
+    /// Settles `key` if it is owed and this host owns it. Without memory it is lost. Errors: Busy, Damaged.
     #[cold]
     pub(crate) fn settle(&self, key: Key<'_>, hash: u64) -> Result<(), Refusal> {
-        let has_room = self.inner.batches_may_grow(self.inner.area.capacity() as usize / BATCH_PARTS);
+        let has_room = self.has_spare_room();
         let settled = self.run(hash, |locked| match locked.find(key, hash).filter(|at| locked.is_owed(*at)) {
             Some(reference) => locked.settle(key, hash, reference, has_room),
             None => Ok(()),
         });
-        settled.or_else(|why| if matches!(why, Refusal::Busy | Refusal::Damaged) { Err(why) } else { Ok(()) })
+        if matches!(settled, Ok(()) | Err(Refusal::Busy | Refusal::Damaged)) {
+            return settled;
+        }
+        // The drain now takes the counter for ended, and lets its mark expire. A later read would repeat its amount.
+        self.run(hash, |locked| {
+            if let Some(reference) = locked.find(key, hash).filter(|at| locked.is_owed(*at)) {
+                locked.lose_owed(reference);
+                locked.end_owed(key, hash, reference)?;
+            }
+            Ok(())
+        })
     }
 
     /// Settles the owed counters of this host before a handover. A host that has just joined may have dropped its copies
-    /// before it knew of their drain. It skips busy shards.
-    pub fn settle_all(&self) {
+    /// before it knew of their drain. It skips busy shards. Returns the next cursor; the first is 0.
+    pub fn settle_from(&self, cursor: usize) -> Option<usize> {
         let (mut stuck, mut bytes) = (Stuck::default(), Vec::new());
-        for group in self.inner.area.groups_from(0).take_while(|_| self.inner.knows_drains()) {
+        let mut groups = self.inner.area.groups_from(cursor).take_while(|_| self.inner.knows_drains());
+        for group in groups.by_ref().take(GROUPS_PER_STEP) {
             let Some(locked) = stuck.lock(&self.inner, group) else { continue };
-            let buckets = self.inner.area.buckets(Buckets::of(Kind::Counter)).bits(group);
-            let owed = locked.entries_in(group, buckets).into_iter().filter(|found| locked.is_owed(found.reference));
+            let owed = locked.group(group).into_iter().filter(|found| locked.is_owed(found.reference));
             let keys: Vec<KeyBuf> =
                 owed.map(|found| KeyBuf::new(locked.key_of(found.reference, &mut bytes).0)).collect();
             drop(locked);
             keys.iter().for_each(|key| _ = self.settle(key.as_key(), self.inner.area.hash(key.as_key())));
         }
+        groups.next()
     }
 
     /// Whether this host has an expired incarnation of `counter` for a drain. Errors: Busy, Damaged.

@@ -252,6 +252,9 @@ impl Locked<'_> {
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
         }
+        if meta.has(Meta::LIVE | Meta::COUNTER) && self.inner.is_covered(key) {
+            self.lose_owed(reference);
+        }
         match eviction {
             Eviction::Delete(term) => self.delete_evicted(reference, key, hash, term).ok()?,
             Eviction::DropBytes => self.make_placeholder(reference, key, hash).ok()?,
