@@ -4,6 +4,7 @@ ephpm_kv_drain(): what a counter has gained before its expiry comes once
 ephpm_kv
 --FILE--
 <?php
+
 require __DIR__ . "/drain.inc";
 
 /** Counts, and lets the counter expire. */

@@ -4,6 +4,7 @@ ephpm_kv_locks(): lists keys by their kind, and masks session ids
 ephpm_kv
 --FILE--
 <?php
+
 ephpm_kv_lock("request", 600);
 ephpm_kv_lock("7", 600, holder: "12345");
 ephpm_kv_lock("7", 600, 0, 2, "anne");

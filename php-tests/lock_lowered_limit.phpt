@@ -4,6 +4,7 @@ ephpm_kv_lock(): the holders from a higher limit count, whichever places they ha
 ephpm_kv
 --FILE--
 <?php
+
 function fill(string $key, int $limit): array
 {
     for ($tokens = []; $token = ephpm_kv_lock($key, 600, 0, $limit, "job");) {

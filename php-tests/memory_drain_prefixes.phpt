@@ -4,6 +4,7 @@ A drain that finds no room in the table of prefixes works, and warns if its coun
 ephpm_kv
 --FILE--
 <?php
+
 require __DIR__ . "/drain.inc";
 array_map(drain_all(...), array_keys(ones("other", 200)));
 show(ephpm_kv_incr("v:a"), ephpm_kv_drain("v:", 0)["amounts"]);

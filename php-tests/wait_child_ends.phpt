@@ -5,6 +5,7 @@ ephpm_kv
 pcntl
 --FILE--
 <?php
+
 pcntl_async_signals(true);
 foreach (["CHLD" => SIGCHLD, "TERM" => SIGTERM] as $name => $signal) {
     pcntl_signal($signal, fn() => $GLOBALS["handled"][$name] = true);

@@ -13,10 +13,11 @@ final class Sleep
         $before = [];
         $isBlocked = function_exists('pcntl_sigprocmask') && pcntl_sigprocmask(SIG_BLOCK, [SIGCHLD], $before);
         try {
+            // @mago-expect analysis:possibly-invalid-argument(2) -- PHP accepts 0, but Mago's stub does not
             return time_nanosleep(intdiv($time, 1_000_000_000), $time % 1_000_000_000) === true;
         } finally {
             if ($isBlocked && !in_array(SIGCHLD, $before, true)) {
-                pcntl_sigprocmask(SIG_UNBLOCK, [SIGCHLD]);
+                pcntl_sigprocmask(SIG_UNBLOCK, [SIGCHLD], $before);
             }
         }
     }
