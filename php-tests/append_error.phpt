@@ -27,7 +27,7 @@ attempt(fn() => ephpm_kv_append("k", "x"));
 --EXPECTF--
 ValueError: ephpm_kv_append(): Argument #1 ($key) must not be empty
 ValueError: ephpm_kv_append(): Argument #2 ($value) must be at most 2048 bytes long
-ArgumentCountError: ephpm_kv_append() expects exactly 2 arguments, 1 given
+ArgumentCountError: ephpm_kv_append() expects at least 2 arguments, 1 given
 TypeError: ephpm_kv_append(): Argument #2 ($value) must be of type string, array given
 int(2047)
 

@@ -25,7 +25,7 @@ attempt(fn() => ephpm_kv_incr_by("n", -1));
 int(5)
 int(-2)
 int(0)
-ArgumentCountError: ephpm_kv_incr_by() expects exactly 2 arguments, 1 given
+ArgumentCountError: ephpm_kv_incr_by() expects at least 2 arguments, 1 given
 ValueError: ephpm_kv_incr_by(): Argument #1 ($key) must not be empty
 bool(true)
 

@@ -145,6 +145,15 @@ impl<'a> Args<'a> {
         Ok((parse(&Self { count: index, ..*self })?, self.kind(index)?))
     }
 
+    /// Like [`Self::with_kind`], after two required parameters. The error for too few arguments says "at least".
+    #[inline(always)]
+    pub fn two_with_kind<T>(&self, parse: impl FnOnce(&Self) -> Parsed<T>) -> Parsed<(T, Option<Kind>)> {
+        if self.count < 2 {
+            self.kind(2)?;
+        }
+        self.with_kind(2, parse)
+    }
+
     #[cold]
     fn kind(&self, index: usize) -> Parsed<Option<Kind>> {
         let name = match self.bytes(index) {

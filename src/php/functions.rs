@@ -178,7 +178,7 @@ functions! {
 
     /// `ephpm_kv_incr_by(string $key, int $by, ?string $kind = null): int|false`
     fn incr_by(args, result) {
-        let ((key, by), kind) = args.with_kind(2, Args::key_and_int)?;
+        let ((key, by), kind) = args.two_with_kind(Args::key_and_int)?;
         count_as(kind, result, key, by, None);
     }
 
@@ -263,7 +263,7 @@ functions! {
 
     /// `ephpm_kv_append(string $key, string $value, ?string $kind = null): int|false`
     fn append(args, result) {
-        let ((key, value), kind) = args.with_kind(2, Args::key_and_value)?;
+        let ((key, value), kind) = args.two_with_kind(Args::key_and_value)?;
         match host().call(in_namespace(key), Op::Append { value: Bytes::copy_from_slice(value), kind }).into_int() {
             Ok(len) => result.set_long(len),
             Err(refusal) => refuse(result, key, refusal),

@@ -15,7 +15,7 @@ use super::memory_limit::{bounded, is_exceeded};
 use crate::bridge::{Scope, Walk};
 
 /// The most keys that are read together.
-const WINDOW: usize = 4_096;
+const WINDOW: usize = 16_384;
 
 /// The values of the keys in `names`, a list of strings. A missing key gives null. Errors: the store's refusals.
 pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {

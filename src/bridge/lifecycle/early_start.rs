@@ -135,9 +135,11 @@ fn send_empty_request(address: &SocketAddrAny) -> io::Result<()> {
     let socket = rustix::net::socket_with(address.address_family(), SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     sockopt::set_socket_timeout(&socket, Timeout::Send, Some(SEND_TIMEOUT))?;
     rustix::net::connect(&socket, address)?;
-    rustix::net::send(&socket, EMPTY_REQUEST.as_flattened(), SendFlags::NOSIGNAL)?;
+    // A pool that refuses this client may have closed already. The caller then sees that no request begins.
+    _ = rustix::net::send(&socket, EMPTY_REQUEST.as_flattened(), SendFlags::NOSIGNAL);
     // The worker reads to the end. Closing is not enough if a fork has just copied the descriptor.
-    Ok(rustix::net::shutdown(&socket, rustix::net::Shutdown::Write)?)
+    _ = rustix::net::shutdown(&socket, rustix::net::Shutdown::Write);
+    Ok(())
 }
 
 /// Apache runs the hook `child_init` in each child, after it has changed its user.
