@@ -21,7 +21,7 @@ final class MemoryReportTest extends TestCase
         $this->assertStringContainsString('no trouble found', $status);
         $this->assertStringContainsString('Memory causes no trouble.', $page);
         $this->assertStringContainsString('No trouble found', $page);
-        $this->assertSame([8, 0], [substr_count($page, 'data-label="Evicted"'), substr_count($page, 'What to do')]);
+        $this->assertSame([10, 0], [substr_count($page, 'data-label="Evicted"'), substr_count($page, 'What to do')]);
     }
 
     /** @dataProvider troubles */

@@ -130,6 +130,8 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
     assert_eq!(site.by_kind("evictions_total", "sessions"), 0.0);
     assert_eq!(metric_sum(&site.clients, "ephpm_kv_kind_refusals_total"), 0.0);
     let log = std::fs::read_to_string(log.path()).unwrap();
-    assert!(!log.is_empty() && log.lines().all(|line| line.contains("] ephpm_kv: memory is full: evicted ")), "{log}");
+    let names_flood = |line: &str| line.contains("the kind limits takes") && line.ends_with(r#"the keys "ip:*""#);
+    let is_expected = |line: &str| line.contains("] ephpm_kv: memory is full: evicted ") || names_flood(line);
+    assert!(!log.is_empty() && log.lines().all(is_expected), "{log}");
     hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));
 }

@@ -386,7 +386,7 @@ mod tests {
                 "40",
                 "0000000000000000",
                 "45504b56", // EPKV
-                "0200",     // version
+                "0300",     // version
                 "0100",     // oldest
                 "040073686f70",
                 "010061",
@@ -430,7 +430,7 @@ mod tests {
         let far = Hello { version: PROTOCOL + 2, version_oldest: PROTOCOL + 1, ..newer };
         let refused = local("b").judge(&far).unwrap_err();
         assert_eq!(refused.code, RefusalCode::Version);
-        assert_eq!(refused.reason, "protocol versions 1 to 2 here, 3 to 4 at a");
+        assert_eq!(refused.reason, "protocol versions 1 to 3 here, 4 to 5 at a");
         let mut sent = frame(|out| encode_hello(&local("a").hello(1, false), out));
         sent.body = [&sent.body[..], b"more"].concat().into();
         assert_eq!(decode_hello(sent), Err(WireError::Trailing { kind: HELLO, left: 4 }));

@@ -187,7 +187,7 @@ async fn refusals_say_why() {
     assert_eq!(refused.reason, "cluster id \"test\" here, \"other\" at raw");
     let refused = refusal(|hello| (hello.version, hello.version_oldest) = (9, 8)).await;
     assert_eq!(refused.code, RefusalCode::Version);
-    assert_eq!(refused.reason, "protocol versions 1 to 2 here, 8 to 9 at raw");
+    assert_eq!(refused.reason, "protocol versions 1 to 3 here, 8 to 9 at raw");
     let refused = refusal(|hello| hello.settings.copy_all_max = 3).await;
     assert_eq!(refused.code, RefusalCode::Settings);
     assert_eq!(refused.reason, "ephpm_kv.copy_all_max must agree: 16 at node, 3 at raw");
