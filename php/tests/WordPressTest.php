@@ -165,8 +165,8 @@ final class WordPressTest extends TestCase
     public function testAWriteThatFullMemoryRefusesIsLogged(): void
     {
         $host = $this->start(settings: ['memory=8M']);
-        $this->ask($host, "array_sum(array_map(fn(\$n) => @ephpm_kv_setnx(str_pad(\"\$n\", 900), '1', 600), range(1, 12_000)))");
-        $this->assertFalse($this->ask($host, "wp_cache_add(str_repeat('job', 300), 1, '', 600)"));
+        $this->ask($host, "array_sum(array_map(fn(\$n) => @ephpm_kv_setnx(str_pad(\"\$n\", 900), '1', 600, 'lock'), range(1, 12_000)))");
+        $this->assertFalse($this->ask($host, "wp_cache_set('wp_generating_att_' . str_repeat('job', 300), 1, 'transient')"));
         $this->assertMatchesRegularExpression('/WordPress key .*jobjob.*memory is full/', $this->log());
     }
 

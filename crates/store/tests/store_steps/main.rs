@@ -409,8 +409,15 @@ struct SavedArea {
 }
 
 impl SavedArea {
+    /// It begins with the annex, which has the counts of the kinds.
+    fn range(segment: &Segment) -> (std::ptr::NonNull<u8>, usize) {
+        let (area, len) = segment.area();
+        let annex = std::ptr::NonNull::from(segment.annex()).addr();
+        (area.with_addr(annex), area.addr().get() - annex.get() + len)
+    }
+
     fn of(segment: &Segment) -> Self {
-        let (start, len) = segment.area();
+        let (start, len) = Self::range(segment);
         // SAFETY: mapped, and nobody changes it: the children that use it are gone.
         let memory = unsafe { std::slice::from_raw_parts(start.as_ptr(), len) }.to_vec();
         Self { memory, sweep_cursor: segment.sweep_cursor().load(Ordering::Relaxed) }
@@ -418,7 +425,7 @@ impl SavedArea {
 
     fn restore(&self, segment: &Segment) {
         // SAFETY: as above, and this process has one thread that uses the segment.
-        unsafe { segment.area().0.as_ptr().copy_from_nonoverlapping(self.memory.as_ptr(), self.memory.len()) };
+        unsafe { Self::range(segment).0.as_ptr().copy_from_nonoverlapping(self.memory.as_ptr(), self.memory.len()) };
         segment.sweep_cursor().store(self.sweep_cursor, Ordering::Relaxed);
     }
 }
