@@ -47,11 +47,12 @@ function listed(string $text): array
     return $entries;
 }
 
-/** @param list<string> $patterns listed lines, in which `<n>` stands for a number */
+/** @param list<string> $patterns listed lines, in which `<n>` stands for a number, and `<x>` for one in hex */
 function asListed(string $line, array $patterns): string
 {
     foreach ($patterns as $pattern) {
-        if (preg_match('/^' . str_replace('\<n\>', '\d+', preg_quote($pattern, '/')) . '$/D', $line)) {
+        $expression = strtr(preg_quote($pattern, '/'), ['\<n\>' => '\d+', '\<x\>' => '[0-9a-f]+']);
+        if (preg_match("/^$expression$/D", $line)) {
             return $pattern;
         }
     }
