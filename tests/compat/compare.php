@@ -52,6 +52,8 @@ function asListed(string $line, array $patterns): string
 {
     foreach ($patterns as $pattern) {
         $expression = strtr(preg_quote($pattern, '/'), ['\<n\>' => '\d+', '\<x\>' => '[0-9a-f]+']);
+        // The width of a column follows its numbers.
+        $expression = preg_replace('/ {2,}/', ' {2,}', $expression);
         if (preg_match("/^$expression$/D", $line)) {
             return $pattern;
         }
