@@ -8,7 +8,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/node/src",
         &[
-            &["health", "lease", "turn"],
+            &["gap", "health", "lease", "turn"],
             &["busy", "caller", "inspect", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],

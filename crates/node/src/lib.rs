@@ -8,6 +8,7 @@ mod busy;
 pub mod caller;
 pub mod direct;
 pub mod drain;
+pub mod gap;
 mod health;
 mod hinted_handoff;
 pub mod inspect;

@@ -1,0 +1,53 @@
+//! Decides what a host does with copies that it has not followed for a while. See `docs/design/membership.md`.
+//!
+//! web3 has a copy of `color`, and then gets no batches of its slot: it is off, cut off, ejected or no longer a replica.
+//! web1 deletes the key and later frees the tombstone. If web3's copy still counted, the key would come back.
+//!
+//! This module does no I/O and reads no clock.
+
+/// What a host knows about a time in which it did not follow some slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Gap {
+    /// What the other hosts did in that time.
+    pub meanwhile: Meanwhile,
+    /// Other hosts have the keys of these slots, and serve them.
+    pub has_source: bool,
+}
+
+/// What the other hosts did during a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Meanwhile {
+    /// A host that could tell has not been heard.
+    Unknown,
+    /// They have deleted nothing, or they still have every tombstone.
+    Covered,
+    /// They may have deleted a key and freed its tombstone.
+    WentOn,
+    /// They have resumed from older snapshots, so they lack writes that this host has.
+    WentBack,
+}
+
+/// What a host does with its copies after a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Verdict {
+    /// They count.
+    Keep,
+    /// It drops them, except for its writes that no owner has yet.
+    Drop,
+    /// It compares them with those of the others, and delivers what those lack.
+    Merge,
+    /// They do not count for now: no call reads them, no peer pulls them, and the host offers none.
+    Wait,
+}
+
+impl Gap {
+    /// A host never gives up its copies while no other host has the keys.
+    pub fn verdict(self) -> Verdict {
+        match self.meanwhile {
+            Meanwhile::Covered => Verdict::Keep,
+            Meanwhile::WentOn if self.has_source => Verdict::Drop,
+            Meanwhile::WentBack if self.has_source => Verdict::Merge,
+            Meanwhile::Unknown | Meanwhile::WentOn | Meanwhile::WentBack => Verdict::Wait,
+        }
+    }
+}
