@@ -11,11 +11,11 @@ use kv_net::wire::{decode_frame, decode_request, encode_request};
 use kv_store::clock::Clock;
 use kv_store::placement::{Order, slot};
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Key, KeyBuf};
+use kv_store::record::{Key, KeyBuf, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Op, Store, StoreOptions, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::from_bits(1) };
 const NAME: &[u8] = b"a counter with 24 bytes.";
 
 fn key(name: &[u8]) -> Key<'_> {

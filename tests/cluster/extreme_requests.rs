@@ -5,7 +5,8 @@ use kv_net::wire::message::{AppliedIds, Batch, Call, Confirmation, DirectCalls, 
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{
-    Body, Diverged, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, RequestId, Share, State, WriteId,
+    Body, Diverged, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, RequestId, Share, Stamp, State, Term,
+    WriteId,
 };
 use kv_store::store::Op;
 
@@ -76,7 +77,7 @@ impl Extremes {
     }
 
     fn incarnation(&mut self) -> Incarnation {
-        Incarnation { stamp: self.number(), origin: self.number() }
+        Incarnation { stamp: Stamp::from_bits(self.number()), origin: self.number() }
     }
 
     fn share(&mut self) -> Share {
@@ -91,12 +92,16 @@ impl Extremes {
             _ => Body::Placeholder { len: self.number() as u32 },
         };
         let state = State {
-            term: self.bounded(),
-            stamp: self.number(),
+            term: Term::from_bits(self.bounded()),
+            stamp: Stamp::from_bits(self.number()),
             incarnation: self.incarnation(),
             ttl_ms: self.option(Self::bounded),
             kind: self.kind(),
-            diverged: self.option(|it| Diverged { at: it.number(), amount: it.amount(), sets: it.flag() }),
+            diverged: self.option(|it| Diverged {
+                at: Stamp::from_bits(it.number()),
+                amount: it.amount(),
+                sets: it.flag(),
+            }),
             body,
         };
         KeyState { key: self.key(), state }
@@ -140,7 +145,7 @@ impl Extremes {
     }
 
     fn write_id(&mut self) -> WriteId {
-        WriteId { incarnation: self.incarnation(), deleted_at: self.number() }
+        WriteId { incarnation: self.incarnation(), deleted_at: Stamp::from_bits(self.number()) }
     }
 
     /// A request of the kind with this number, which is below [`Self::KINDS`].
@@ -204,12 +209,16 @@ impl Extremes {
                     confirmation,
                 })
             }
-            27 => Request::Confirm(self.key(), self.bounded()),
+            27 => Request::Confirm(self.key(), Term::from_bits(self.bounded())),
             28 => Request::Allowance,
             29 => Request::Recall(self.option(|it| (it.key(), it.bounded()))),
-            30 => Request::Witness(self.list(Self::copy), self.bounded()),
+            30 => Request::Witness(self.list(Self::copy), Term::from_bits(self.bounded())),
             31 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
-            _ => Request::Announce { slots: self.slots(), term: self.bounded(), provisional: self.bounded() % 2 == 1 },
+            _ => Request::Announce {
+                slots: self.slots(),
+                term: Term::from_bits(self.bounded()),
+                provisional: self.bounded() % 2 == 1,
+            },
         }
     }
 }

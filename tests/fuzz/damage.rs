@@ -7,12 +7,12 @@ use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, Stamp, State, Term};
 use kv_store::segment::damage::guard;
 use kv_store::segment::{MEMORY_MIN, Segment};
 use kv_store::store::{Drained, Inherited, Op, RequestId, Shortage, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 7 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::from_bits(7) };
 
 /// Words that are compared at once.
 const BLOCK: usize = 128;
@@ -124,12 +124,12 @@ fn work(store: &Store, round: u64) -> Seen {
         },
         &|| {
             let share = |origin: u64| {
-                let incarnation = Incarnation { stamp: 5 << 16, origin: 3 };
+                let incarnation = Incarnation { stamp: Stamp::at_ms(5), origin: 3 };
                 Share { origin, incarnation, sequence: 6 << 16, amount: origin as i64 }
             };
             let state = State {
-                term: 5,
-                stamp: 5 << 16,
+                term: Term::from_bits(5),
+                stamp: Stamp::at_ms(5),
                 incarnation: share(3).incarnation,
                 ttl_ms: None,
                 diverged: None,
@@ -155,7 +155,7 @@ fn work(store: &Store, round: u64) -> Seen {
             store.rescan_dirty();
         },
         &|| {
-            store.compact(key(b"shared"), 7, &|origin| origin > 4);
+            store.compact(key(b"shared"), Term::from_bits(7), &|origin| origin > 4);
         },
         &|| {
             if round == 2 {

@@ -14,7 +14,7 @@ use kv_node::inspect;
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::config::secret::SecretKey;
-use kv_store::record::Key;
+use kv_store::record::{Key, Term};
 use kv_store::segment::Segment;
 use kv_store::snapshot;
 use kv_store::store::{Store, StoreOptions, WriteRole};
@@ -221,7 +221,7 @@ pub fn queries(data: &[u8]) {
         StoreOptions { clustered: false, value_max: 1 << 20 },
     );
     for (name, namespace) in data.chunks(100).flat_map(|name| [(name, &b""[..]), (name, b"\0")]) {
-        store.incr(Key { namespace, name }, 1, None, WriteRole::Owner { term: 0 }).expect("room");
+        store.incr(Key { namespace, name }, 1, None, WriteRole::Owner { term: Term::NONE }).expect("room");
     }
     let Ok(answer) = inspect::answer(&store, &query) else {
         return assert!(matches!(query, inspect::Query::Version(..)));

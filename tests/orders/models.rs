@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
-use kv_store::record::Key;
+use kv_store::record::{Key, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Drained, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const KEY: Key<'static> = key(b"key");
 
 const fn key(name: &[u8]) -> Key<'_> {
@@ -131,7 +131,7 @@ fn a_change_is_drained_or_stays_marked() {
 fn an_increment_is_handed_over_or_sees_that_its_slot_has_moved() {
     let store = with_counter();
     store.segment().table().set_self_index(Some(0));
-    store.segment().table().set_owner(9, Owner::Member(0), 1);
+    store.segment().table().set_owner(9, Owner::Member(0), Term::with_count(1));
     check(
         store,
         |store| {
@@ -139,7 +139,7 @@ fn an_increment_is_handed_over_or_sees_that_its_slot_has_moved() {
             store.segment().table().own_term(9).is_none()
         },
         |store| {
-            store.segment().table().set_owner(9, Owner::Frozen, 1);
+            store.segment().table().set_owner(9, Owner::Frozen, Term::with_count(1));
             drained(store) == 1
         },
         |_, has_moved, is_handed_over| assert!(has_moved || is_handed_over),
@@ -149,12 +149,13 @@ fn an_increment_is_handed_over_or_sees_that_its_slot_has_moved() {
 #[test]
 fn an_owner_is_read_with_its_own_term() {
     let segment = segment();
-    segment.table().set_owner(9, Owner::Member(0), 1);
+    segment.table().set_owner(9, Owner::Member(0), Term::with_count(1));
     check(
         segment,
         |segment| segment.table().ownership(9),
-        |segment| segment.table().set_owner(9, Owner::Member(1), 2),
-        |_, read, ()| {
+        |segment| segment.table().set_owner(9, Owner::Member(1), Term::with_count(2)),
+        |_, (owner, term), ()| {
+            let read = (owner, term.count());
             assert!(matches!(read, (Owner::Member(0), 1) | (Owner::Member(1), 2) | (Owner::Frozen, _)), "{read:?}");
         },
     );

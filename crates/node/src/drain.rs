@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_store::record::{Body, KEY_LEN_MAX, Key, KeyBuf, State};
+use kv_store::record::{Body, KEY_LEN_MAX, Key, KeyBuf, Stamp, State};
 use kv_store::store::{Account, Amount, amounts_of, counter_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ pub struct Batch {
     /// The marks of earlier batches that have no room under their own keys. They count instead of those keys.
     pub carried: Marks,
     /// From this stamp on, all callers have known ledgers. `None`: release 0.3.0 has written the batch.
-    pub since: Option<u64>,
+    pub since: Option<Stamp>,
 }
 
 /// Marks by the names of their counters.
@@ -87,8 +87,8 @@ pub struct Mark(Vec<Amount>);
 /// How much of an account's sum batches have handed out. A mark stores it like an incarnation, which release 0.3.0 can read.
 #[derive(Clone, Copy, Default)]
 struct Position {
-    account: u64,
-    until: u64,
+    account: Stamp,
+    until: Stamp,
     sum: i64,
 }
 
@@ -167,12 +167,16 @@ impl Mark {
     }
 
     fn incarnations(&self) -> impl Iterator<Item = Amount> {
-        self.0.iter().copied().filter(|((stamp, _), _)| stamp & POSITION == 0)
+        self.0.iter().copied().filter(|((stamp, _), _)| stamp.to_bits() & POSITION == 0)
     }
 
     fn position(&self) -> Position {
-        let found = self.0.iter().find(|((stamp, _), _)| stamp & POSITION != 0);
-        found.map_or_else(Position::default, |&((id, until), sum)| Position { account: id & !POSITION, until, sum })
+        let found = self.0.iter().find(|((stamp, _), _)| stamp.to_bits() & POSITION != 0);
+        found.map_or_else(Position::default, |&((id, until), sum)| Position {
+            account: Stamp::from_bits(id.to_bits() & !POSITION),
+            until: Stamp::from_bits(until),
+            sum,
+        })
     }
 
     /// Whether this mark can tell how much of `account` was handed out. It cannot if an old copy has brought back
@@ -182,7 +186,8 @@ impl Mark {
         if position.account == account.id {
             return position.until <= account.summed_until();
         }
-        let oldest = self.incarnations().map(|(of, _)| of.0).min().filter(|_| self.0.len() > ABSENT_MAX).unwrap_or(0);
+        let oldest =
+            self.incarnations().map(|(of, _)| of.0).min().filter(|_| self.0.len() > ABSENT_MAX).unwrap_or(Stamp::NONE);
         let mut stamps = account.spans.iter().map(|span| span.0).chain(account.latest.iter().map(|(of, _)| of.0));
         stamps.all(|stamp| stamp > position.until && stamp >= oldest)
     }
@@ -213,9 +218,11 @@ impl Mark {
         let Position { account: id, until, sum } = position;
         let absent: Vec<Amount> = self.incarnations().filter(|(of, _)| parts.iter().all(|it| it.0 != *of)).collect();
         // What the account adds takes the place of absent incarnations, so that a carried mark keeps its size.
-        let added = usize::from(until != 0) + usize::from(account.is_some() && parts.len() > 1);
+        let added = usize::from(until != Stamp::NONE) + usize::from(account.is_some() && parts.len() > 1);
         parts.extend(absent.into_iter().take(ABSENT_MAX - added));
-        parts.extend((until != 0).then_some(((id | POSITION, until), sum)));
+        parts.extend(
+            (until != Stamp::NONE).then_some(((Stamp::from_bits(id.to_bits() | POSITION), until.to_bits()), sum)),
+        );
         let amount = amount.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
         (amount != 0).then(|| Gain { name: name.to_vec(), amount, mark: Self(parts) })
     }
@@ -229,16 +236,24 @@ fn live_amounts(state: &State) -> Option<Vec<Amount>> {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::record::{Incarnation, Share};
+    use kv_store::record::{Incarnation, Share, Term};
 
     use super::*;
 
     /// A counter with an amount in each of some incarnations. The first is its current one.
     fn counter(amounts: &[(u64, i64)]) -> State {
-        let of = |origin| Incarnation { stamp: 1, origin };
+        let of = |origin| Incarnation { stamp: Stamp::from_bits(1), origin };
         let share = |&(origin, amount)| Share { origin, incarnation: of(origin), sequence: 1, amount };
         let (incarnation, body) = (of(amounts[0].0), Body::Counter(amounts.iter().map(share).collect()));
-        State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind: None }
+        State {
+            term: Term::from_bits(1),
+            stamp: Stamp::from_bits(1),
+            incarnation,
+            ttl_ms: None,
+            diverged: None,
+            body,
+            kind: None,
+        }
     }
 
     #[test]
@@ -256,8 +271,12 @@ mod tests {
 
     #[test]
     fn an_old_copy_in_a_new_account_adds_nothing_and_takes_nothing_back() {
-        let account =
-            |id, stamp, amount| Account { id, latest: vec![((stamp, 1), amount)], is_copy: true, ..Account::default() };
+        let account = |id, stamp, amount| Account {
+            id: Stamp::from_bits(id),
+            latest: vec![((Stamp::from_bits(stamp), 1), amount)],
+            is_copy: true,
+            ..Account::default()
+        };
         let mut mark = Mark::default();
         for stamp in 1..20 {
             assert!(mark.can_read(&account(stamp, stamp, 9)));
@@ -284,7 +303,8 @@ mod tests {
             gains,
             cursor: None,
             since: None,
-            carried: [(b"w".to_vec(), Carried { mark: Mark(vec![((1, 2), 4)]), ended_ms: None })].into(),
+            carried: [(b"w".to_vec(), Carried { mark: Mark(vec![((Stamp::from_bits(1), 2), 4)]), ended_ms: None })]
+                .into(),
         };
         let bytes = b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00\x01\x01w\x01\x01\x02\x08\x00";
         assert_eq!((batch.encode(), Batch::decode(bytes)), (bytes[..].into(), Some(batch)));

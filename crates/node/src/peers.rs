@@ -15,7 +15,7 @@ use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::reason::Reason;
-use kv_store::record::{KeyBuf, KeyState};
+use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, SLOTS, Table};
 use parking_lot::{Mutex, MutexGuard};
@@ -74,7 +74,7 @@ struct PeersState {
     /// The members that others suspect of being slow.
     others_suspect: BTreeSet<String>,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
-    copy_terms: BTreeMap<u16, u64>,
+    copy_terms: BTreeMap<u16, Term>,
     /// By table index.
     links: BTreeMap<u16, MemberLink>,
 }
@@ -181,7 +181,7 @@ impl Peers {
     }
 
     /// Records the ejected members that have given up their slots up to a term. These slots have no owner now.
-    pub fn set_released(&self, terms: BTreeMap<String, u64>) {
+    pub fn set_released(&self, terms: BTreeMap<String, Term>) {
         for (index, term) in terms.iter().filter_map(|(node_id, term)| Some((self.index_of(node_id)?, *term))) {
             self.lease().hidden.forget(index);
             if self.table().disown(index, term) {
@@ -278,7 +278,8 @@ impl Peers {
                 continue;
             }
             let was_hidden = self.lease().hidden.forget(index);
-            if (self.table().disown(index, u64::MAX) || was_hidden) && !self.has_left(node_id, before) {
+            if (self.table().disown(index, Term::from_bits(u64::MAX)) || was_hidden) && !self.has_left(node_id, before)
+            {
                 self.lease().lose_track_of(node_id.clone(), before, now_ms);
             }
         }
@@ -530,7 +531,7 @@ impl Peers {
 
     /// Publishes the member at `index` as the owner of `slot` if `term` is higher than the known one, or equal while
     /// the slot has no owner. Returns whether it did.
-    pub fn learn_owner(&self, slot: u16, index: u16, term: u64) -> bool {
+    pub fn learn_owner(&self, slot: u16, index: u16, term: Term) -> bool {
         let table = self.table();
         let known = table.term(slot);
         if term < known || term == known && table.owner(slot) != Owner::Nobody {
@@ -541,7 +542,7 @@ impl Peers {
     }
 
     /// Publishes an owner of `slot` that may be provisional, and remembers the owner that it hides.
-    pub fn replace_owner(&self, slot: u16, index: u16, term: u64) {
+    pub fn replace_owner(&self, slot: u16, index: u16, term: Term) {
         let before = self.other_owner(slot).filter(|before| *before != index);
         self.lease().hidden.replace(slot, before);
         self.table().set_owner(slot, Owner::Member(index), term);
@@ -556,7 +557,7 @@ impl Peers {
     }
 
     /// Notes the term of a received copy. Its owner may end before this node gets the announcement of that term.
-    pub fn note_copy_term(&self, slot: u16, term: u64) {
+    pub fn note_copy_term(&self, slot: u16, term: Term) {
         if term > self.table().term(slot) {
             let mut inner = self.inner.lock();
             let highest = inner.copy_terms.entry(slot).or_default();
@@ -566,10 +567,14 @@ impl Peers {
 
     /// The highest term that an announcement or a copy has shown for any slot; 0 if none of `slots` has had an owner. All
     /// slots count, because a handover behind a partition can give one slot the term of another.
-    pub fn highest_term(&self, slots: &[u16]) -> u64 {
+    pub fn highest_term(&self, slots: &[u16]) -> Term {
         let inner = self.inner.lock();
-        let term = |slot: u16| self.table().term(slot).max(inner.copy_terms.get(&slot).copied().unwrap_or(0));
-        if slots.iter().all(|slot| term(*slot) == 0) { 0 } else { (0..SLOTS as u16).map(term).max().unwrap_or(0) }
+        let term = |slot: u16| self.table().term(slot).max(inner.copy_terms.get(&slot).copied().unwrap_or(Term::NONE));
+        if slots.iter().all(|slot| term(*slot) == Term::NONE) {
+            Term::NONE
+        } else {
+            (0..SLOTS as u16).map(term).max().unwrap_or(Term::NONE)
+        }
     }
 
     /// The slots in which copies on this host outrank the owner's writes. Their owner must claim them again.

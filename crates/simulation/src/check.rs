@@ -327,7 +327,7 @@ fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verd
     let mut last: BTreeMap<(u64, u64, kv_store::record::Incarnation), i64> = BTreeMap::new();
     for one in counted {
         let from = one.value.wrapping_sub(one.delta);
-        let before = last.insert((one.origin, one.term, one.incarnation), one.value);
+        let before = last.insert((one.origin, one.term.to_bits(), one.incarnation), one.value);
         let may_fall = || began_apart(one, calls) || was_left(one, calls, counted) || was_rivalled(one, calls, counted);
         if let Some(before) = before.filter(|before| from < *before && !may_fall()) {
             verdict.violations.push(format!(
@@ -402,7 +402,7 @@ fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
 fn forks(counted: &[Counted]) -> u64 {
     let mut reigns: BTreeMap<(u64, u64), (u64, u64)> = BTreeMap::new();
     for one in counted {
-        let reign = reigns.entry((one.origin, one.term)).or_insert((one.at, one.at));
+        let reign = reigns.entry((one.origin, one.term.to_bits())).or_insert((one.at, one.at));
         reign.1 = one.at;
     }
     let reigns: Vec<((u64, u64), (u64, u64))> = reigns.into_iter().collect();

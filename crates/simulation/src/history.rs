@@ -1,7 +1,7 @@
 //! What was called, what came back, and what owners counted.
 
 use kv_store::error::Refusal;
-use kv_store::record::{Incarnation, KeyBuf};
+use kv_store::record::{Incarnation, KeyBuf, Term};
 use kv_store::store::Op;
 
 use super::network::HostIndex;
@@ -99,7 +99,7 @@ pub struct Counted {
     pub place: HostIndex,
     pub origin: u64,
     pub key: u32,
-    pub term: u64,
+    pub term: Term,
     pub incarnation: Incarnation,
     pub delta: i64,
     pub value: i64,

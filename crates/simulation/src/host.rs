@@ -20,7 +20,7 @@ use kv_node::internals::{PeerHandler, deadline_of};
 use kv_node::internals::{announce_stop, find_owners, leave, voter_id};
 use kv_store::clock::Clock;
 use kv_store::config::Config;
-use kv_store::record::{KeyBuf, RequestId};
+use kv_store::record::{KeyBuf, RequestId, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::NodeState;
 use kv_store::segment::table::SLOTS;
@@ -243,7 +243,8 @@ impl Host {
 
     /// Whether it has a snapshot, or a segment that has heard of any owner.
     pub fn knows_cluster(&self) -> bool {
-        let has_term = |machine: &Machine| (0..SLOTS as u16).any(|slot| machine.segment.table().term(slot) != 0);
+        let has_term =
+            |machine: &Machine| (0..SLOTS as u16).any(|slot| machine.segment.table().term(slot) != Term::NONE);
         self.disk.is_some() || self.machine.as_ref().is_some_and(has_term)
     }
 

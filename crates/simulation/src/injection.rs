@@ -8,7 +8,7 @@ use kv_net::wire::message::{Batch, HandoffResult, Reply, Request, Response};
 use kv_node::internals::Node;
 use kv_node::internals::PeerHandler;
 use kv_store::placement;
-use kv_store::record::{Body, KeyBuf, KeyState, term_after};
+use kv_store::record::{Body, KeyBuf, KeyState, Term};
 use kv_store::store::{Op, Outcome, WriteRole};
 use parking_lot::Mutex;
 
@@ -138,11 +138,11 @@ impl FaultyHandler {
                 Err(Box::new(Response::Done))
             }
             (Injection::KeepSlots, Request::Claim { slots, .. }) => {
-                Err(Box::new(Response::Claimed { term: 0, released: slots, owners: Vec::new() }))
+                Err(Box::new(Response::Claimed { term: Term::NONE, released: slots, owners: Vec::new() }))
             }
             (Injection::RedirectToCaller, Request::Call(call)) if matches!(call.op, Op::Set { .. }) => {
                 self.played();
-                Err(Box::new(Response::NotOwner { owner: Some(peer.node_id.clone()), term: 100 << 32 }))
+                Err(Box::new(Response::NotOwner { owner: Some(peer.node_id.clone()), term: Term::with_count(100) }))
             }
             (Injection::SkipCounters, Request::Replicate(mut batch)) => {
                 batch.copies.retain(|copy| !matches!(copy.state.body, Body::Counter(_)));
@@ -166,7 +166,7 @@ impl FaultyHandler {
         match self.injection {
             Injection::ReuseTerm => {
                 for slot in self.log.lock().keys.keys().map(|name| placement::slot(name)).filter(|it| table.owns(*it)) {
-                    table.set_owner(slot, table.owner(slot), term_after(0, node.segment.origin()));
+                    table.set_owner(slot, table.owner(slot), Term::NONE.next_for(node.segment.origin()));
                 }
             }
             Injection::RenewUnheard => {
@@ -233,7 +233,7 @@ impl FaultyHandler {
                 self.log.lock().injected += 1;
                 let (term, stamp) = (copy.state.term, copy.state.stamp);
                 copy.state = before.state;
-                (copy.state.term, copy.state.stamp) = (term, stamp + 1);
+                (copy.state.term, copy.state.stamp) = (term, stamp.next());
             }
         }
         batch

@@ -15,7 +15,7 @@ use kv_node::direct::Detour;
 use kv_store::config::Config;
 use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
-use kv_store::record::KeyBuf;
+use kv_store::record::{KeyBuf, Term};
 use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole};
 use parking_lot::Mutex;
 
@@ -404,7 +404,7 @@ impl Workload {
     }
 
     /// Notes what an owner did in a thread of its host.
-    fn note(&mut self, at: u64, record: usize, term: u64, reply: &Reply, machine: &Machine) {
+    fn note(&mut self, at: u64, record: usize, term: Term, reply: &Reply, machine: &Machine) {
         let record = &self.records[record];
         let (place, origin, key) = (record.place, machine.segment.origin(), record.key as u32);
         let mut log = self.log.lock();

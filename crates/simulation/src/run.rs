@@ -441,7 +441,8 @@ impl Run {
                 Owner::Member(index) => format!("of {}", machine.segment.table().member(index).node_id.get()),
                 other => format!("of {other:?}"),
             };
-            let shown = format!("{owner} term {}.{:x}: {}", term >> 32, term & 0xffff, brief(state, self.now));
+            let shown =
+                format!("{owner} term {}.{:x}: {}", term.count(), term.to_bits() & 0xffff, brief(state, self.now));
             if self.shown[place] != shown {
                 if let Some(trace) = &self.trace {
                     trace.tell(self.now, &format!("    n{place} holds {shown}"));
@@ -718,7 +719,12 @@ fn brief(state: Option<State>, now: u64) -> String {
     let body = match &state.body {
         Body::Counter(shares) => {
             let of = |share: &Share| {
-                format!("{:x}/{:x}={}", share.origin & 0xfff, share.incarnation.stamp & 0xff_ffff, share.amount)
+                format!(
+                    "{:x}/{:x}={}",
+                    share.origin & 0xfff,
+                    share.incarnation.stamp.to_bits() & 0xff_ffff,
+                    share.amount
+                )
             };
             shares.iter().map(of).collect::<Vec<_>>().join(" ")
         }
@@ -727,12 +733,12 @@ fn brief(state: Option<State>, now: u64) -> String {
         Body::Tombstone(shares) => format!("deleted, {} shares", shares.len()),
     };
     let until = state.ttl_ms.map_or(String::new(), |ttl_ms| format!(", until {}", (now + ttl_ms) / 5 * 5));
-    let (incarnation, stamp) = (state.incarnation.stamp & 0xff_ffff, state.stamp & 0xff_ffff);
+    let (incarnation, stamp) = (state.incarnation.stamp.to_bits() & 0xff_ffff, state.stamp.to_bits() & 0xff_ffff);
     let diverged = if state.diverged.is_some() { ", diverged" } else { "" };
     format!(
         "{body}{diverged} (window {incarnation:x}, {}.{:x} {stamp:x}{until})",
-        state.term >> 32,
-        state.term & 0xffff
+        state.term.count(),
+        state.term.to_bits() & 0xffff
     )
 }
 

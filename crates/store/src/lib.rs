@@ -15,4 +15,6 @@ pub mod reason;
 pub mod record;
 pub mod segment;
 pub mod snapshot;
+mod stamp;
 pub mod store;
+mod term;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::kind::Kind;
 use crate::ratelimit::{Hit, Rule};
+pub use crate::stamp::{Stamp, StampCell};
+pub use crate::term::Term;
 
 /// Longest key in bytes, namespace not counted.
 pub const KEY_LEN_MAX: usize = 1024;
@@ -136,9 +138,8 @@ impl KeyBuf {
 /// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// Hybrid logical clock at creation (48 bits of milliseconds, 16 of counter). For a session this is its version,
-    /// see `store::session`.
-    pub stamp: u64,
+    /// When it was created. For a session these bits are its version, see `store::session`.
+    pub stamp: Stamp,
     /// The segment that created it.
     pub origin: u64,
 }
@@ -165,6 +166,12 @@ pub struct Share {
 pub const COMPACTED: u64 = 1 << 62;
 
 impl Share {
+    /// When the amount was read. For an end marker or a compaction record this is later than every real stamp.
+    #[inline]
+    pub fn read_at(&self) -> Stamp {
+        Stamp::from_bits(self.sequence)
+    }
+
     /// Whether this is a compaction record instead of a real share.
     pub fn is_compaction(&self) -> bool {
         self.sequence & (COMPACTED | 1 << 63) == COMPACTED
@@ -214,10 +221,10 @@ impl Body {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// Term of the owner that wrote it.
-    pub term: u64,
+    pub term: Term,
     /// Stamp of the last change of bytes, expiry or liveness. Apart from shares, a copy is replaced only by a
     /// larger (term, stamp).
-    pub stamp: u64,
+    pub stamp: Stamp,
     /// The incarnation of this state. Every change of a value's bytes begins a new incarnation, so one incarnation
     /// always has the same bytes.
     pub incarnation: Incarnation,
@@ -245,7 +252,10 @@ impl State {
 
     /// The write or delete that this comes from.
     pub fn write_id(&self) -> WriteId {
-        WriteId { incarnation: self.incarnation, deleted_at: if self.is_tombstone() { self.stamp } else { 0 } }
+        WriteId {
+            incarnation: self.incarnation,
+            deleted_at: if self.is_tombstone() { self.stamp } else { Stamp::NONE },
+        }
     }
 
     /// Whether this has bytes that an owner wrote. A diverged state has such bytes after an undo or a new expiry; its
@@ -286,7 +296,7 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diverged {
     /// Hybrid logical clock of the write, which orders writes with the same base. 0: there was no memory to store it.
-    pub at: u64,
+    pub at: Stamp,
     /// The integer that a set stored, otherwise 0. The shares add to it.
     pub amount: i64,
     /// The value was set, not only the expiry.
@@ -336,16 +346,7 @@ pub struct WriteId {
     /// The incarnation of the state.
     pub incarnation: Incarnation,
     /// The stamp of a tombstone; 0 for a value.
-    pub deleted_at: u64,
-}
-
-/// The highest term that a message can carry. Only a faulty peer takes a slot that far.
-pub const TERM_MAX: u64 = (1 << 62) - 1;
-
-/// The term that follows `previous`. The upper 32 bits count the slot's changes of owner. The lower 32 are a hash of
-/// the claimant, which breaks ties after a partition.
-pub fn term_after(previous: u64, claimant: u64) -> u64 {
-    (((previous >> 32) + 1).min(TERM_MAX >> 32) << 32) | (claimant & 0xffff_ffff)
+    pub deleted_at: Stamp,
 }
 
 /// Parses a canonical decimal integer. `set` stores such a value as a counter, because it reads back byte for byte.
@@ -370,13 +371,5 @@ mod tests {
         for text in ["", "-", "-0", "+1", "01", " 5", "5 ", "1.5", "1e3", "abc", "9223372036854775808", "--1", "0x1"] {
             assert_eq!(canonical_integer(text.as_bytes()), None, "{text:?}");
         }
-    }
-
-    #[test]
-    fn a_later_term_is_larger_for_any_claimant() {
-        let first = term_after(0, u64::MAX);
-        assert!(term_after(first, 0) > first);
-        assert_eq!(term_after(TERM_MAX, u64::MAX), TERM_MAX);
-        assert_ne!(term_after(first, 1), term_after(first, 2));
     }
 }

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_store::clock::Clock;
-use kv_store::record::Key;
+use kv_store::record::{Key, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn key(name: &[u8]) -> Key<'_> {
     Key { namespace: b"", name }
@@ -156,7 +156,7 @@ fn every_short_incarnation_is_one_chain_with_one_creator() {
                             return 1;
                         }
                         let cell = &logs.0[child * LOG + len];
-                        cell[0].store(counted.incarnation.stamp, Ordering::Relaxed);
+                        cell[0].store(counted.incarnation.stamp.to_bits(), Ordering::Relaxed);
                         cell[1].store(counted.value as u64, Ordering::Relaxed);
                         len += 1;
                     }

@@ -8,7 +8,7 @@ use kv_node::inspect::{Action, PageQuery, Selection};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
-use kv_store::record::{Body, Key, KeyBuf, State};
+use kv_store::record::{Body, Key, KeyBuf, Stamp, State};
 use kv_store::store::{Account, COVER_MS, Ledger, Op, Ttl, text_of};
 
 use super::thread_stats;
@@ -54,9 +54,9 @@ struct Attempt<'a> {
     prefix: Key<'a>,
     committed: u64,
     /// Its stamp.
-    call: u64,
+    call: Stamp,
     /// See [`Batch::since`].
-    since: u64,
+    since: Stamp,
     /// It has met a counter with a TTL.
     has_met_ttl: bool,
 }
@@ -106,7 +106,7 @@ impl Host {
         let now = store.segment().hlc(store.clock());
         let state = self.state_at_owner(key.as_key())?;
         let (stored, call) =
-            (state.as_ref().and_then(text_of), now.max(state.map_or(0, |it| it.stamp.saturating_add(1))));
+            (state.as_ref().and_then(text_of), now.max(state.map_or(Stamp::NONE, |it| it.stamp.next())));
         let none = Batch { number: committed, ..Batch::default() };
         let last = stored.as_deref().map_or(Some(none), Batch::decode).ok_or(DrainError::Overwritten)?;
         let since = last.since.unwrap_or(call);

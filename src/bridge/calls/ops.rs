@@ -19,7 +19,7 @@ use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::outcomes::CallOutcome;
 use kv_store::placement;
 use kv_store::reason::Reason;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Stamp, State, Term};
 use kv_store::segment::bell::Ring;
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
@@ -31,7 +31,7 @@ use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::launcher::NodeLauncher;
 
 thread_local! {
-    static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: 0, origin: 0 }) };
+    static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: Stamp::NONE, origin: 0 }) };
 }
 
 impl Host {
@@ -282,7 +282,10 @@ impl Host {
         let access = self.access()?;
         if !access.clustered && !access.is_orphan() {
             access.record(None, OpKind::Del, true);
-            return access.store.flush(namespace, &|_| true, WriteRole::Owner { term: 0 }).map(|_| !self.degraded());
+            return access
+                .store
+                .flush(namespace, &|_| true, WriteRole::Owner { term: Term::NONE })
+                .map(|_| !self.degraded());
         }
         let now = access.store.clock().now_ms();
         if !access.segment.table().holds_lease(now) {
@@ -324,7 +327,7 @@ impl Host {
     #[cfg(feature = "testing")]
     pub fn last_incarnation(&self) -> (u64, u64) {
         let incarnation = INCARNATION.get();
-        (incarnation.stamp, incarnation.origin)
+        (incarnation.stamp.to_bits(), incarnation.origin)
     }
 }
 
@@ -337,7 +340,7 @@ impl SegmentAccess {
         // Most increments are for own keys. They read the slot before, and the slot and the clock after.
         let owner = match slot {
             Some(slot) => as_owner(table, slot),
-            None => (!self.is_orphan()).then_some(WriteRole::Owner { term: 0 }),
+            None => (!self.is_orphan()).then_some(WriteRole::Owner { term: Term::NONE }),
         };
         let Some(role) = owner else {
             let route = slot.map_or(Route::Node, |slot| self.route_slot(slot));
@@ -503,7 +506,11 @@ impl SegmentAccess {
     #[inline]
     pub(crate) fn route(&self, key: Key<'_>) -> Route {
         if !self.clustered {
-            return if self.is_orphan() { Route::Node } else { Route::Here(WriteRole::Owner { term: 0 }, true) };
+            return if self.is_orphan() {
+                Route::Node
+            } else {
+                Route::Here(WriteRole::Owner { term: Term::NONE }, true)
+            };
         }
         self.route_slot(placement::slot(key.name))
     }

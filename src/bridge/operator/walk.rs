@@ -269,7 +269,7 @@ impl SegmentAccess {
         let term = |slot| {
             matches!(table.owner(slot), Owner::Member(index) if reachable[usize::from(index)]).then(|| table.term(slot))
         };
-        Some((0..SLOTS as u16).try_fold(0_u64, |sum, slot| Some(sum.wrapping_add(term(slot)?)))? | 1)
+        Some((0..SLOTS as u16).try_fold(0_u64, |sum, slot| Some(sum.wrapping_add(term(slot)?.to_bits())))? | 1)
     }
 
     fn owner_after(&self, origin: u64) -> Option<u64> {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use kv_store::record::{Body, Incarnation, KeyBuf, KeyState, State};
+use kv_store::record::{Body, Incarnation, KeyBuf, KeyState, Stamp, State, Term};
 use kv_store::store::{Op, Outcome};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -142,8 +142,8 @@ impl Handler for Counter {
             Request::Sync { cursor, .. } => {
                 let body = Body::Bytes(vec![7; cursor as usize].into());
                 let state = State {
-                    term: 0,
-                    stamp: 0,
+                    term: Term::NONE,
+                    stamp: Stamp::NONE,
                     incarnation: Incarnation::default(),
                     ttl_ms: None,
                     diverged: None,

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Share, State};
+use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Share, Stamp, State, Term};
 
 use super::WireError;
 use super::frame::Frame;
@@ -69,8 +69,12 @@ impl Reader {
         Some(self.u64()?).filter(|number| *number < end).ok_or_else(|| self.invalid(what))
     }
 
-    pub(super) fn term(&mut self) -> Result<u64, WireError> {
-        self.below(NUMBER_END, "term")
+    pub(super) fn stamp(&mut self) -> Result<Stamp, WireError> {
+        self.u64().map(Stamp::from_bits)
+    }
+
+    pub(super) fn term(&mut self) -> Result<Term, WireError> {
+        self.below(NUMBER_END, "term").map(Term::from_bits)
     }
 
     /// Reads the position of a batch.
@@ -174,7 +178,7 @@ impl Reader {
     }
 
     pub(super) fn incarnation(&mut self) -> Result<Incarnation, WireError> {
-        Ok(Incarnation { stamp: self.u64()?, origin: self.u64()? })
+        Ok(Incarnation { stamp: self.stamp()?, origin: self.u64()? })
     }
 
     fn share(&mut self) -> Result<Share, WireError> {
@@ -183,14 +187,14 @@ impl Reader {
 
     pub(super) fn state(&mut self) -> Result<State, WireError> {
         let (term, stamp, incarnation, (ttl_ms, kind)) =
-            (self.term()?, self.u64()?, self.incarnation()?, self.ttl_and_kind()?);
+            (self.term()?, self.stamp()?, self.incarnation()?, self.ttl_and_kind()?);
         Ok(State {
             term,
             stamp,
             incarnation,
             ttl_ms,
             kind,
-            diverged: self.option(|r| Ok(Diverged { at: r.u64()?, amount: r.i64()?, sets: r.flag()? }))?,
+            diverged: self.option(|r| Ok(Diverged { at: r.stamp()?, amount: r.i64()?, sets: r.flag()? }))?,
             body: match self.u8()? {
                 COUNTER => Body::Counter(self.list(SHARE_LEN, Self::share)?),
                 BYTES => Body::Bytes(self.blob()?),
@@ -255,7 +259,7 @@ pub(super) fn put_key(out: &mut BytesMut, key: &KeyBuf) {
 }
 
 pub(super) fn put_incarnation(out: &mut BytesMut, incarnation: &Incarnation) {
-    out.put_u64_le(incarnation.stamp);
+    out.put_u64_le(incarnation.stamp.to_bits());
     out.put_u64_le(incarnation.origin);
 }
 
@@ -277,12 +281,12 @@ pub(super) fn put_ttl_and_kind(out: &mut BytesMut, ttl_ms: Option<u64>, kind: Op
 }
 
 pub(super) fn put_state(out: &mut BytesMut, state: &State) {
-    out.put_u64_le(state.term);
-    out.put_u64_le(state.stamp);
+    out.put_u64_le(state.term.to_bits());
+    out.put_u64_le(state.stamp.to_bits());
     put_incarnation(out, &state.incarnation);
     put_ttl_and_kind(out, state.ttl_ms, state.kind);
     put_option(out, state.diverged, |out, diverged| {
-        out.put_u64_le(diverged.at);
+        out.put_u64_le(diverged.at.to_bits());
         out.put_i64_le(diverged.amount);
         out.put_u8(diverged.sets.into());
     });

@@ -9,7 +9,7 @@ use kv_store::error::Cause;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule, WINDOW_MS_MAX};
-use kv_store::record::{KeyBuf, Limited, RequestId, WriteId};
+use kv_store::record::{KeyBuf, Limited, RequestId, Stamp, WriteId};
 use kv_store::segment::table::SLOTS;
 use kv_store::store::{Op, Outcome, Shortage};
 
@@ -128,7 +128,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             let kind = if *provisional { kind::ANNOUNCE_PROVISIONAL } else { kind::ANNOUNCE };
             encode_frame(kind, id, out, |out| {
                 put_slots(out, slots);
-                out.put_u64_le(*term);
+                out.put_u64_le(term.to_bits());
             })
         }
         Request::Handoff(copies) => {
@@ -156,11 +156,11 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         Request::Direct(direct) => encode_frame(kind::DIRECT, id, out, |out| direct::put_calls(out, direct)),
         Request::Witness(copies, term) => encode_frame(kind::WITNESS, id, out, |out| {
             put_list(out, copies, put_copy);
-            out.put_u64_le(*term);
+            out.put_u64_le(term.to_bits());
         }),
         Request::Confirm(key, term) => encode_frame(kind::CONFIRM, id, out, |out| {
             put_key(out, key);
-            out.put_u64_le(*term);
+            out.put_u64_le(term.to_bits());
         }),
         Request::CatchUp => encode_frame(kind::CATCH_UP, id, out, |_| ()),
         Request::Allowance => encode_frame(kind::ALLOWANCE, id, out, |_| ()),
@@ -197,7 +197,7 @@ pub fn encode_unanswered(unanswered: &Unanswered, out: &mut BytesMut) {
     let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
     encode_frame(kind::UNANSWERED, 0, out, |out| {
         put_text(out, node_id);
-        for number in [origin, stream, sent_ms, told] {
+        for number in [origin, stream, sent_ms, &told.to_bits()] {
             out.put_u64_le(*number);
         }
     });
@@ -212,7 +212,7 @@ pub fn decode_unanswered(mut bytes: BytesMut) -> Option<Unanswered> {
     let of = (r.text().ok()?, r.u64().ok()?);
     let (stream, sent_ms, told) = (r.u64().ok()?, r.u64().ok()?, r.u64().ok()?);
     match decode_request(sent).ok()? {
-        (id, Request::Call(call)) => Some(Unanswered { call, of, stream, id, sent_ms, told }),
+        (id, Request::Call(call)) => Some(Unanswered { call, of, stream, id, sent_ms, told: Stamp::from_bits(told) }),
         _ => None,
     }
 }
@@ -387,7 +387,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         }),
         Response::NotOwner { owner, term } => encode_frame(kind::NOT_OWNER, id, out, |out| {
             put_option(out, owner.as_deref(), put_text);
-            out.put_u64_le(*term);
+            out.put_u64_le(term.to_bits());
         }),
         Response::Voided => encode_frame(kind::VOIDED, id, out, |_| ()),
         Response::Acked { position, full, vouches, shortage } => encode_frame(kind::ACKED, id, out, |out| {
@@ -404,7 +404,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
             put_option(out, *next, |out, next| out.put_u64_le(next));
         }),
         Response::Claimed { term, released, owners } => encode_frame(kind::CLAIMED, id, out, |out| {
-            out.put_u64_le(*term);
+            out.put_u64_le(term.to_bits());
             put_slots(out, released);
             put_list(out, owners, |out, owner| put_text(out, owner));
         }),
@@ -427,9 +427,9 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         }),
         Response::WasConnected { connected, forgotten_delete } => {
             encode_frame(kind::WAS_CONNECTED_REPLY, id, out, |out| {
-                out.put_u8(u8::from(*connected) | u8::from(*forgotten_delete != 0) << 1);
-                if *forgotten_delete != 0 {
-                    out.put_u64_le(*forgotten_delete);
+                out.put_u8(u8::from(*connected) | u8::from(*forgotten_delete != Stamp::NONE) << 1);
+                if *forgotten_delete != Stamp::NONE {
+                    out.put_u64_le(forgotten_delete.to_bits());
                 }
             })
         }
@@ -495,7 +495,7 @@ fn put_receipt(out: &mut BytesMut, receipt: &Receipt) {
     put_request_id(out, receipt.request);
     for write in [receipt.before, receipt.after] {
         put_incarnation(out, &write.incarnation);
-        out.put_u64_le(write.deleted_at);
+        out.put_u64_le(write.deleted_at.to_bits());
     }
     put_ttl_and_kind(out, receipt.ttl_ms, receipt.kind);
 }
@@ -516,7 +516,7 @@ fn request_id(r: &mut Reader) -> Result<RequestId, WireError> {
 }
 
 fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
-    Ok(WriteId { incarnation: r.incarnation()?, deleted_at: r.u64()? })
+    Ok(WriteId { incarnation: r.incarnation()?, deleted_at: r.stamp()? })
 }
 
 /// Reads an undo request: a stream, then the frame of the original call.
@@ -547,8 +547,8 @@ fn acked(r: &mut Reader) -> Result<Response, WireError> {
 fn was_connected(r: &mut Reader) -> Result<Response, WireError> {
     let flags = r.u8()?;
     let forgotten_delete = match flags >> 1 {
-        0 => 0,
-        1 => Some(r.u64()?).filter(|stamp| *stamp != 0).ok_or_else(|| r.invalid("stamp"))?,
+        0 => Stamp::NONE,
+        1 => Some(r.stamp()?).filter(|stamp| *stamp != Stamp::NONE).ok_or_else(|| r.invalid("stamp"))?,
         _ => return Err(r.invalid("flag")),
     };
     Ok(Response::WasConnected { connected: flags & 1 != 0, forgotten_delete })

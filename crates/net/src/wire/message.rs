@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::kind::Kind;
-use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, State, WriteId};
+use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, Stamp, State, Term, WriteId};
 use kv_store::store::{Op, Outcome, Shortage};
 
 /// One operation on one key, ordered by the key's owner.
@@ -137,7 +137,7 @@ pub struct Unanswered {
     /// When it was sent, in milliseconds since the host booted.
     pub sent_ms: u64,
     /// Stamp of the moment when the caller got an estimate. A later delete also cancels the call's increments.
-    pub told: u64,
+    pub told: Stamp,
 }
 
 /// Identifies the write of a `setnx`, `cas` or `append`, so that any host can undo exactly that write.
@@ -259,7 +259,7 @@ pub enum Request {
         /// The slots.
         slots: Vec<SlotRange>,
         /// The term.
-        term: u64,
+        term: Term,
         /// The sender has taken them without a quorum, so another owner may hold the lease. Since protocol 2.
         provisional: bool,
     },
@@ -311,9 +311,9 @@ pub enum Request {
     Direct(DirectCalls),
     /// From a PHP process that could not be a witness: a quorum of nodes must confirm the key, in this term. Answered with
     /// Voided if none does.
-    Confirm(KeyBuf, u64),
+    Confirm(KeyBuf, Term),
     /// From a PHP process of the owner in this term: store these states for its quorum. `Done`, or else `Voided`.
-    Witness(Vec<KeyState>, u64),
+    Witness(Vec<KeyState>, Term),
     /// Asks for an allowance of the receiver's limits.
     Allowance,
     /// The receiver ends its allowance and reports its hits: of this key for so many milliseconds, or of all keys of the
@@ -339,7 +339,7 @@ pub enum Response {
         /// The owner's node id; `None`: the receiver knows of no owner, for example during a takeover.
         owner: Option<String>,
         /// The owner's term.
-        term: u64,
+        term: Term,
     },
     /// To Call: a Resolve voided the id first, or the call arrived too late; nothing was applied. Also to LockWanted.
     Voided,
@@ -364,7 +364,7 @@ pub enum Response {
     /// To Claim: the receiver now owns none of the slots, and the sender has all keys of the released ones.
     Claimed {
         /// The highest term that the receiver knows for the slots.
-        term: u64,
+        term: Term,
         /// The slots that the receiver owned until now.
         released: Vec<SlotRange>,
         /// Members that own some of the remaining slots and are alive in the receiver's view.
@@ -391,7 +391,7 @@ pub enum Response {
         /// The receiver has stayed with its cluster.
         connected: bool,
         /// The stamp of the latest delete whose tombstone the receiver has evicted. 0: none.
-        forgotten_delete: u64,
+        forgotten_delete: Stamp,
     },
     /// To Inspect: an encoded `inspect::Answer`.
     Inspected(Bytes),

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use kv_store::kind::{Kind, MARKER_LEN_MAX};
-use kv_store::record::State;
+use kv_store::record::{Stamp, State};
 use kv_store::store::Op;
 
 use super::hello::PROTOCOL;
@@ -88,7 +88,7 @@ pub fn response_for(version: u16, response: &Response) -> Cow<'_, Response> {
         Response::Acked { shortage, .. } => {
             *shortage = shortage.filter(|it| kind_for(version, Some(it.kind), 0) == Some(it.kind));
         }
-        Response::WasConnected { forgotten_delete, .. } if version < 2 => *forgotten_delete = 0,
+        Response::WasConnected { forgotten_delete, .. } if version < 2 => *forgotten_delete = Stamp::NONE,
         Response::Page { copies, .. } => copies.iter_mut().for_each(|copy| fit_state(version, &mut copy.state)),
         Response::Shares(results) => {
             for result in results {

@@ -68,7 +68,7 @@ pub fn amount(call: &Call) -> u64 {
 #[cfg(test)]
 mod tests {
     use kv_store::clock::Clock;
-    use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
+    use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
     use kv_store::segment::Segment;
     use kv_store::store::StoreOptions;
 
@@ -80,9 +80,17 @@ mod tests {
         let store = Store::try_open(Segment::create(4 << 20).unwrap(), Clock::System, options).unwrap();
         let key = Key { namespace: b"", name: b"key" };
         // Another host's share makes the read take the shard's lock.
-        let incarnation = Incarnation { stamp: 1, origin: 7 };
+        let incarnation = Incarnation { stamp: Stamp::from_bits(1), origin: 7 };
         let body = Body::Counter(vec![Share { origin: 7, incarnation, sequence: 1, amount: 5 }]);
-        let state = State { term: 1, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind: None };
+        let state = State {
+            term: Term::from_bits(1),
+            stamp: Stamp::from_bits(1),
+            incarnation,
+            ttl_ms: None,
+            diverged: None,
+            body,
+            kind: None,
+        };
         store.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
         let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None, kind: None } };
         let estimated = |store: &Store| estimate(store, &call).outcome;

@@ -13,7 +13,7 @@ use kv_store::error::NoReply::Unknown;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::{Dropped, Lost};
 use kv_store::placement;
-use kv_store::record::{Body, KeyState, RequestId, State};
+use kv_store::record::{Body, KeyState, RequestId, State, Term};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::long_mail::{LONG_MESSAGE_MAX, Reservation};
@@ -132,7 +132,8 @@ pub async fn ask<F: Future<Output = Exchanged>>(
             let (receipt, second_witness) = (answer.to_witness, answer.second_witness);
             let (mut replies, is_kept) = keep_states(store, &calls, answer);
             if let Some(receipt) = receipt {
-                let term = replies.get(at).and_then(|reply| reply.state.as_ref()).map_or(0, |state| state.term);
+                let term =
+                    replies.get(at).and_then(|reply| reply.state.as_ref()).map_or(Term::NONE, |state| state.term);
                 let mut is_witnessed = is_kept && vouches(store, owner, &calls[at], term);
                 if let Some(origin) = second_witness.filter(|_| is_witnessed) {
                     is_witnessed = match index_of(store, origin).zip(copies_of(&calls[..=at], &replies)) {
@@ -171,7 +172,7 @@ pub async fn ask<F: Future<Output = Exchanged>>(
 }
 
 /// Applies a direct write as the owner in `term`. No host asks for its result, so no request id is recorded.
-pub(crate) fn apply_as_owner(store: &Store, call: &Call, term: u64) -> Reply {
+pub(crate) fn apply_as_owner(store: &Store, call: &Call, term: Term) -> Reply {
     let called = store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
     let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
     Reply { outcome, state, degraded: false }
@@ -242,7 +243,7 @@ fn index_of(store: &Store, origin: u64) -> Option<u16> {
 
 /// Whether this host would object to a takeover of the call's slot. The state is stored first, and the node stops
 /// vouching before it serves a takeover. So either that finds the state, or this returns `false`.
-fn vouches(store: &Store, owner: &Callee, call: &Call, term: u64) -> bool {
+fn vouches(store: &Store, owner: &Callee, call: &Call, term: Term) -> bool {
     std::sync::atomic::fence(SeqCst);
     store.segment().annex().vouches_for[usize::from(owner.index)].load(SeqCst) == owner.generation
         && store.segment().table().ownership(placement::slot(call.key.as_key().name))

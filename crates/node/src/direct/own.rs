@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Receipt, Reply, Request, Response};
 use kv_store::placement;
-use kv_store::record::{KeyState, RequestId, State};
+use kv_store::record::{KeyState, RequestId, State, Term};
 use kv_store::segment::bell::Ring;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Outcome, Store, WriteRole};
@@ -81,7 +81,7 @@ async fn apply_and_confirm<F: Future<Output = Exchanged>>(
         }
     }
     if !(is_witnessed || is_owner && send(me, Request::Confirm(call.key.clone(), term)).await.1 == Ok(Response::Done)) {
-        let request = RequestId { stream: segment.origin(), id: segment.hlc(store.clock()) };
+        let request = RequestId { stream: segment.origin(), id: segment.hlc(store.clock()).to_bits() };
         let after = replies[at].state.as_ref().map(State::write_id).unwrap_or_default();
         replies.truncate(at);
         replies.push(withdraw(store, witness, call, Receipt { after, ..Receipt::of(request, before) }, begun_ms, None));
@@ -92,7 +92,7 @@ async fn apply_and_confirm<F: Future<Output = Exchanged>>(
 }
 
 /// Applies the calls up to the first that does not answer `true`.
-fn apply(store: &Store, calls: &[Call], term: u64) -> Vec<Reply> {
+fn apply(store: &Store, calls: &[Call], term: Term) -> Vec<Reply> {
     let mut replies: Vec<Reply> = Vec::with_capacity(calls.len());
     for call in calls {
         if replies.last().is_some_and(|reply| reply.outcome != Outcome::Done(true)) {

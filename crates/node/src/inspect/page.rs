@@ -6,7 +6,7 @@ use std::cell::Cell;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::placement;
-use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END};
+use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END, Stamp, Term};
 use kv_store::store::{Store, Ttl, Value, Walk, WriteRole};
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,7 @@ pub struct PageQuery {
     pub whole_groups: bool,
     /// The stamp of the drain's call that walks this prefix. The page then has the expired counters that it waits for.
     #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Option::is_none")]
-    pub drain_call: Option<u64>,
+    pub drain_call: Option<Stamp>,
 }
 
 /// A query of an earlier release ends before this field, and a host of that release ignores the field.
@@ -190,6 +190,6 @@ fn user_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Refusal> {
 fn delete(store: &Store, key: Key<'_>) -> Result<bool, Refusal> {
     let table = store.segment().table();
     let own_term = || table.own_term(placement::slot(key.name)).filter(|_| table.holds_lease(store.clock().now_ms()));
-    let term = if store.options().clustered { own_term().ok_or(Refusal::NoOwner)? } else { 0 };
+    let term = if store.options().clustered { own_term().ok_or(Refusal::NoOwner)? } else { Term::NONE };
     store.del(key, WriteRole::Owner { term })
 }

@@ -3,22 +3,24 @@
 
 use std::collections::BTreeMap;
 
+use kv_store::record::Term;
+
 use super::FENCE_MS;
 
 /// By claimant: when this node agreed to its last claim, and the term that each slot had then.
 #[derive(Debug, Default)]
-pub struct AgreedClaims(BTreeMap<String, (u64, BTreeMap<u16, u64>)>);
+pub struct AgreedClaims(BTreeMap<String, (u64, BTreeMap<u16, Term>)>);
 
 impl AgreedClaims {
     /// Records a claim, and forgets those that are too old for a takeover.
-    pub fn record(&mut self, claimant: &str, terms: BTreeMap<u16, u64>, now_ms: u64) {
+    pub fn record(&mut self, claimant: &str, terms: BTreeMap<u16, Term>, now_ms: u64) {
         self.0.retain(|_, (at_ms, _)| now_ms < *at_ms + FENCE_MS);
         self.0.insert(claimant.to_owned(), (now_ms, terms));
     }
 
     /// Ends the claim of the `slots` that `claimant` announces in `term`. Each comes with its term in the table. Returns
     /// whether one of those has changed since the claim.
-    pub fn end(&mut self, claimant: &str, term: u64, slots: impl Iterator<Item = (u16, u64)>) -> bool {
+    pub fn end(&mut self, claimant: &str, term: Term, slots: impl Iterator<Item = (u16, Term)>) -> bool {
         let Some((_, terms)) = self.0.get_mut(claimant) else { return false };
         let mut has_changed = false;
         for (slot, present) in slots {

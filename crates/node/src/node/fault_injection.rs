@@ -134,7 +134,7 @@ impl<H: Handler> Handler for FaultyHandler<H> {
         if let Some(mut copy) = deleted
             && let Ok(Some(tombstone)) = self.store.state(copy.key.as_key())
         {
-            (copy.state.term, copy.state.stamp) = (tombstone.term, tombstone.stamp + 1);
+            (copy.state.term, copy.state.stamp) = (tombstone.term, tombstone.stamp.next());
             self.store.apply_copy(&copy, false);
         }
         answer

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote, has_name};
+use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
 use parking_lot::Mutex;
 
@@ -120,7 +121,7 @@ impl Follower {
         self.go_on_from_snapshots(&view, &others);
         self.fail_over(&view);
         let position = self.node.position();
-        let was_member = position.wake() == WakeState::Awake && position.leased_at.load(Ordering::Relaxed) != 0;
+        let was_member = position.wake() == WakeState::Awake && position.leased_at.get() != Stamp::NONE;
         let let_in = joining::is_let_in(&view, &gossip_state, has_set, was_member);
         let has_changed = self.eject(&view).await || self.join(&view, &others, let_in, has_set).await;
         let hears_quorum = self.node.peers.lease_left_ms() != 0;

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Fork, Lineage};
 use kv_store::segment::position::WakeState;
 use kv_store::snapshot::Keep;
@@ -25,7 +26,7 @@ const TOGETHER_MS: u64 = 2_500;
 pub(super) fn precedes(node: &Node, earlier: &Report<'_>, later: &Report<'_>) -> bool {
     let resumption = later.resumption;
     earlier.identity.is_same(later.identity)
-        && (1..resumption.run).contains(&earlier.resumption.run)
+        && (Stamp::NONE.next()..resumption.run).contains(&earlier.resumption.run)
         && resumption.lacks(earlier.resumption.run, earlier.cluster_time)
         && later.cluster_time >= resumption.from
         && node.stamp() < resumption.open_until
@@ -33,18 +34,18 @@ pub(super) fn precedes(node: &Node, earlier: &Report<'_>, later: &Report<'_>) ->
 
 /// A member that has resumed the cluster without the last writes in the snapshot of this host, `me`.
 pub(super) fn resumer<'a, 'b>(node: &Node, me: &Report<'_>, others: &'a [Report<'b>]) -> Option<&'a Report<'b>> {
-    let leased_at = node.position().leased_at.load(Relaxed);
+    let leased_at = node.position().leased_at.get();
     let has_resumed = |other: &&Report<'_>| {
         let theirs = other.resumption;
         if !other.is_ready {
             return other.wake.has_snapshot() && precedes(node, me, other);
         }
         // Release 0.2.0 records neither the identity nor the run.
-        let span_ms = leased_at.saturating_sub(theirs.leased_at) >> 16;
+        let span_ms = leased_at.ms_since(theirs.leased_at);
         let is_near = me.cluster_time.saturating_sub(theirs.from) <= span_ms + CLOCKS_APART_MS;
         theirs.lacks(me.resumption.run, me.cluster_time)
             && (me.identity.is_same(other.identity) || is_near)
-            && (me.resumption.run != 0 || leased_at < theirs.at)
+            && (me.resumption.run != Stamp::NONE || leased_at < theirs.at)
     };
     others.iter().filter(has_resumed).max_by_key(|other| (other.wake != WakeState::Waiting, other.resumption.rank()))
 }
@@ -68,7 +69,7 @@ pub(super) fn can_merge(node: &Node, me: &Report<'_>, resumer: &Report<'_>, othe
 /// Begins the merge. From here on, each copy that arrives decides its key.
 pub(super) async fn begin(node: &Node, me: &Report<'_>, resumer: &Report<'_>) {
     let (position, theirs, is_far) = (node.position(), resumer.resumption, is_far_ahead(me, resumer));
-    let (until, ahead_ms) = (position.leased_at.load(Relaxed), me.cluster_time - theirs.from);
+    let (until, ahead_ms) = (position.leased_at.get(), me.cluster_time - theirs.from);
     if is_far {
         tracing::warn!(peer = %resumer.node_id, ahead_s = ahead_ms / 1_000,
             "the cluster has resumed from older snapshots than this host's: merging it; until now, answers lacked its writes");
@@ -78,8 +79,7 @@ pub(super) async fn begin(node: &Node, me: &Report<'_>, resumer: &Report<'_>) {
     // deleted since, and whose tombstones are gone.
     let is_restored = is_far && (position.orderly.load(Relaxed) != 0 || ahead_ms > me.tombstones_ms);
     // Cluster time jumps when voters are forgotten. Then only the stamps say how long the cluster has run.
-    let has_tombstones =
-        !resumer.is_ahead_of(theirs.from) || node.stamp().saturating_sub(theirs.at) >> 16 < resumer.tombstones_ms;
+    let has_tombstones = !resumer.is_ahead_of(theirs.from) || node.stamp().ms_since(theirs.at) < resumer.tombstones_ms;
     let adds = is_restored || has_tombstones;
     let deletes = is_far && node.lineage().get().is_complete && me.identity.is_same(resumer.identity);
     node.lineage().set_fork(Fork {
@@ -87,7 +87,7 @@ pub(super) async fn begin(node: &Node, me: &Report<'_>, resumer: &Report<'_>) {
         until,
         resumed_at: theirs.at,
         adds_after: if adds { theirs.leased_at } else { until },
-        deletes_before: if deletes { until.saturating_sub(TOGETHER_MS << 16).min(theirs.at) } else { 0 },
+        deletes_before: if deletes { until.minus_ms(TOGETHER_MS).min(theirs.at) } else { Stamp::NONE },
     });
     // This host's own writes must be later than the resumption, and the writes of its snapshot earlier.
     node.segment.hlc_observe(theirs.run, node.store.clock());

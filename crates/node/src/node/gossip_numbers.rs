@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, View, Vote};
+use kv_store::record::Term;
 
 use super::Node;
 use super::ejection::Named;
@@ -94,8 +95,8 @@ impl PublishedNumbers {
     }
 
     /// Publishes that this node has given up all slots up to a `term`, or that it may own slots again.
-    pub(super) async fn publish_release(&mut self, gossip: &dyn GossipHandle, term: Option<u64>) {
-        self.set(gossip, RELEASED, term.map_or(0, |term| term + 1)).await;
+    pub(super) async fn publish_release(&mut self, gossip: &dyn GossipHandle, term: Option<Term>) {
+        self.set(gossip, RELEASED, term.map_or(0, |term| term.to_bits() + 1)).await;
     }
 
     /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from it.
@@ -120,7 +121,9 @@ pub(super) fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState)
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
         misses |= number(MISSES) == Some(1);
-        released.extend(number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), it.checked_sub(1)?))));
+        released.extend(
+            number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), Term::from_bits(it.checked_sub(1)?)))),
+        );
         suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
     }
     node.peers.others_miss(misses);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{Phase, View};
+use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Lineage, Resumption};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
@@ -12,10 +13,10 @@ use super::Node;
 use super::position::Report;
 use super::status::awaited;
 
-/// For how long a newer snapshot can be merged once the cluster has two members, as a span of stamps: an hour.
-const OPEN_FOR: u64 = 3_600_000 << 16;
+/// For how long a newer snapshot can be merged once the cluster has two members, in milliseconds: an hour.
+const OPEN_FOR_MS: u64 = 3_600_000;
 /// The same while a host of a larger cluster runs alone: 30 days.
-const OPEN_ALONE_FOR: u64 = 30 * 24 * OPEN_FOR;
+const OPEN_ALONE_FOR_MS: u64 = 30 * 24 * OPEN_FOR_MS;
 
 /// The hosts of another cluster appear one by one. Within so many milliseconds of each other, they get one warning.
 const ONE_MEETING_MS: u64 = 60_000;
@@ -114,9 +115,9 @@ fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) 
         lineage.resumption = theirs;
     }
     if others.iter().any(|other| other.is_ready) {
-        let open_until = lineage.resumption.open_until.min(node.stamp() + OPEN_FOR);
+        let open_until = lineage.resumption.open_until.min(node.stamp().plus_ms(OPEN_FOR_MS));
         (lineage.is_alone, lineage.resumption.open_until) = (false, open_until);
-    } else if lineage.resumption.run == 0 && node.position().cluster_time.load(Relaxed) <= NEVER_JOINED {
+    } else if lineage.resumption.run == Stamp::NONE && node.position().cluster_time.load(Relaxed) <= NEVER_JOINED {
         lineage.is_alone = true;
     }
 }
@@ -125,7 +126,7 @@ fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) 
 /// snapshot of an earlier run waits for that.
 pub(super) fn resume(node: &Node, others: &[Report<'_>], is_awaited: bool) {
     let (position, before, now) = (node.position(), node.lineage().get(), node.stamp());
-    let (time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.load(Relaxed));
+    let (time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.get());
     let resumption = match resumption_of(others) {
         Some(theirs) => theirs,
         None if time <= NEVER_JOINED => Resumption::default(),
@@ -135,7 +136,7 @@ pub(super) fn resume(node: &Node, others: &[Report<'_>], is_awaited: bool) {
         }
         None => {
             let from = others.iter().map(|other| other.cluster_time).fold(time, u64::max);
-            let open_until = now + if before.is_alone { OPEN_FOR } else { OPEN_ALONE_FOR };
+            let open_until = now.plus_ms(if before.is_alone { OPEN_FOR_MS } else { OPEN_ALONE_FOR_MS });
             Resumption { from, leased_at, at: now, open_until, run: now }
         }
     };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response};
+use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
 
 use super::Node;
@@ -38,7 +39,7 @@ pub(super) fn are_possible(node: &Node) -> bool {
     let position = node.position();
     is_away(node.segment.table(), AWAY_MIN_MS, node.store.clock().since_boot_ms())
         && position.wake() == WakeState::Awake
-        && position.leased_at.load(Relaxed) != 0
+        && position.leased_at.get() != Stamp::NONE
         && !node.is_pulling_again.load(Relaxed)
 }
 
@@ -46,8 +47,8 @@ pub(super) fn are_possible(node: &Node) -> bool {
 pub(super) async fn ask(node: &Node, node_id: &str) -> Copies {
     let answer = node.peers.ask(node_id, Request::WasConnected, ASK_TIMEOUT).await;
     let Ok(Response::WasConnected { connected, forgotten_delete }) = answer else { return Copies::Unknown };
-    let leased_ms = node.position().leased_at.load(Relaxed) >> 16;
-    if connected && forgotten_delete >> 16 > leased_ms + LEASES_APART_MS && are_possible(node) {
+    let leased_ms = node.position().leased_at.get().wall_ms();
+    if connected && forgotten_delete.wall_ms() > leased_ms + LEASES_APART_MS && are_possible(node) {
         node.segment.table().set_isolated(true);
         return Copies::Stale;
     }

@@ -47,7 +47,7 @@ use kv_net::wire::codec::decode_unanswered;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request};
 use kv_store::config::Config;
-use kv_store::record::RequestId;
+use kv_store::record::{RequestId, Stamp};
 use kv_store::segment::Segment;
 use kv_store::segment::lineage::LineageCell;
 use kv_store::segment::position::{ClusterPosition, WakeState};
@@ -223,7 +223,7 @@ impl Node {
     }
 
     /// A new stamp.
-    fn stamp(&self) -> u64 {
+    fn stamp(&self) -> Stamp {
         self.segment.hlc(self.store.clock())
     }
 

@@ -169,9 +169,9 @@ impl Recorder {
         position.cluster_time.store(time, Relaxed);
         let now = node.segment.hlc(clock);
         // A full memory may have evicted later tombstones than the sweep would.
-        let unbroken_ms = now.saturating_sub(node.store.forgotten_delete()) >> 16;
+        let unbroken_ms = now.ms_since(node.store.forgotten_delete());
         position.tombstones_ms.store(self.tombstones_max_ms().min(unbroken_ms), Relaxed);
-        position.leased_at.store(now, Relaxed);
+        position.leased_at.set(now);
         time - before > self.precision_ms
     }
 

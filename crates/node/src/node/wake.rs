@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use kv_net::cluster::{GossipHandle, Phase, View, Voters};
 use kv_store::config::host_id;
+use kv_store::record::{Stamp, Term};
 use kv_store::segment::lineage::Lineage;
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
@@ -20,7 +21,7 @@ use super::isolation::{away_max_ms, end_unconfirmed, enter_quarantine, forget_co
 use super::position::Report;
 use super::snapshots::keep_copies;
 use super::{Node, lineage};
-use crate::ownership::TERMS_UNSEEN;
+use crate::ownership::term::{self, Occasion};
 
 /// Why a host does not join yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,7 +52,7 @@ pub(super) async fn decide(
         let waits = resumer.wake == WakeState::Waiting;
         *node.waits_for.lock() = waits.then(|| WaitsFor::Newest(resumer.node_id.to_owned()));
         if !waits {
-            change_terms(node, |_| 0);
+            change_terms(node, |_| Term::NONE);
             fork::begin(node, &me, resumer).await;
         }
         return false;
@@ -149,8 +150,7 @@ pub(super) async fn finish(node: &Node, others: &[Report<'_>]) -> bool {
         }
         end_unconfirmed(node).await;
     } else if wake == WakeState::Kept && founds {
-        // Clients that outlived the stop may have copies of later terms than the snapshots.
-        change_terms(node, |term| term + (TERMS_UNSEEN << 32));
+        change_terms(node, |known| term::choose(Occasion::Resumption, known));
     }
     node.position().set_wake(WakeState::Awake);
     true
@@ -213,8 +213,8 @@ pub(super) fn missing_voters(node: &Node, view: &View, others: &[Report<'_>]) ->
 /// writes that the cluster lacks.
 async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>], has_more: bool) {
     let position = node.position();
-    let (own_time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.load(Relaxed));
-    let stopped_ms = node.store.clock().wall_ms().saturating_sub(leased_at >> 16);
+    let (own_time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.get());
+    let stopped_ms = node.store.clock().wall_ms().saturating_sub(leased_at.wall_ms());
     let newest = others.iter().map(|other| other.cluster_time).filter(|time| *time > NEVER_JOINED).max();
     let missed_ms = newest.map_or(stopped_ms, |time| time.saturating_sub(own_time));
     let identity = node.lineage().get().identity;
@@ -242,12 +242,12 @@ async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>], has_more: bool) {
     }
     // After a crash, the owners may already have these writes, and only tombstones would show that they were deleted
     // since. After an orderly stop they have only an older amount, which they recognise until its compaction record ends.
-    let is_remembered = leased_at == 0 || stopped_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);
+    let is_remembered = leased_at == Stamp::NONE || stopped_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);
     let may_deliver = missed_ms < away_max_ms(false) || position.orderly.load(Relaxed) != 0 && is_remembered;
     let inherited = Inherited {
         origins: position.predecessors(),
         expired: !may_deliver,
-        loaded_at: position.loaded_at.load(Relaxed),
+        loaded_at: position.loaded_at.get(),
         leased_at,
     };
     // From here on, a snapshot of this host is no source of data.
@@ -255,13 +255,13 @@ async fn drop_copies(node: &Arc<Node>, others: &[Report<'_>], has_more: bool) {
     position.cluster_time.store(NEVER_JOINED, Relaxed);
     position.set_voters(&others.iter().map(|other| other.node_id.to_owned()).collect());
     node.replicator.close();
-    change_terms(node, |_| 0);
+    change_terms(node, |_| Term::NONE);
     forget_copies(node, &if position.wake().has_snapshot() { inherited } else { Inherited::default() }).await;
     position.set_wake(WakeState::Dropped);
 }
 
 /// Changes the terms of the slots without an owner.
-fn change_terms(node: &Node, change: impl Fn(u64) -> u64) {
+fn change_terms(node: &Node, change: impl Fn(Term) -> Term) {
     let table = node.segment.table();
     for slot in (0..SLOTS as u16).filter(|slot| table.owner(*slot) == Owner::Nobody) {
         table.set_owner(slot, Owner::Nobody, change(table.term(slot)));

@@ -8,6 +8,7 @@ use kv_net::cluster::View;
 use kv_net::dataplane::Peer;
 use kv_net::wire::hello::PROVISIONAL_SINCE;
 use kv_net::wire::message::{Request, Response, SlotRange};
+use kv_store::record::Term;
 use kv_store::segment::table::{Owner, SLOTS};
 use tokio::time::Instant;
 
@@ -24,13 +25,13 @@ const REMIND_EVERY: Duration = Duration::from_millis(200);
 const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
-    pub(super) fn announcement(&self, slots: Vec<SlotRange>, term: u64) -> Request {
+    pub(super) fn announcement(&self, slots: Vec<SlotRange>, term: Term) -> Request {
         let provisional = slots.iter().flat_map(slots_of).any(|slot| self.provisional().contains(slot));
         Request::Announce { slots, term, provisional }
     }
 
     /// Announces to `node_id` that this node owns `ranges` in `term`. After a failure, all slots are announced later.
-    pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: u64) {
+    pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: Term) {
         let request = self.announcement(ranges.to_vec(), term);
         let (ownership, node_id) = (self.clone(), node_id.to_string());
         tokio::spawn(async move {
@@ -50,7 +51,7 @@ impl Ownership {
         view: &View,
         agreed: &[String],
         ranges: &[SlotRange],
-        term: u64,
+        term: Term,
     ) -> bool {
         let mut asked = tokio::task::JoinSet::new();
         for member in view.members.iter().filter(|member| agreed.contains(&member.info.node_id) && !member.info.client)
@@ -96,9 +97,9 @@ impl Ownership {
         self.link_up(node_id);
     }
 
-    pub(super) fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<u64, Vec<u16>> {
+    pub(super) fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<Term, Vec<u16>> {
         let table = self.peers.table();
-        let mut by_term: BTreeMap<u64, Vec<u16>> = BTreeMap::new();
+        let mut by_term: BTreeMap<Term, Vec<u16>> = BTreeMap::new();
         slots.for_each(|slot| by_term.entry(table.term(slot)).or_default().push(slot));
         by_term
     }
@@ -137,7 +138,7 @@ impl Ownership {
     ///   member may never have heard of the other owner, which may have died or forgotten its term.
     pub(super) fn remind(self: &Arc<Self>) {
         let table = self.peers.table();
-        let mut by_node: BTreeMap<(String, u64), Vec<u16>> = BTreeMap::new();
+        let mut by_node: BTreeMap<(String, Term), Vec<u16>> = BTreeMap::new();
         let mut silent: BTreeSet<String> = BTreeSet::new();
         {
             let mut inner = self.inner.lock();
@@ -171,7 +172,7 @@ impl Ownership {
         for ((node_id, term), slots) in by_node {
             self.announce(&node_id, &ranges_of(&slots), term);
         }
-        silent.iter().for_each(|node_id| self.announce(node_id, &[], 0));
+        silent.iter().for_each(|node_id| self.announce(node_id, &[], Term::NONE));
     }
 
     /// Serves the announcement that `peer` owns `ranges` in `term`. Empty `ranges` ask this node to announce its slots.
@@ -179,7 +180,7 @@ impl Ownership {
         self: &Arc<Self>,
         peer: &Peer,
         ranges: &[SlotRange],
-        term: u64,
+        term: Term,
         provisional: bool,
     ) -> Response {
         let Some(index) = self.peers.index_of_generation(peer) else {

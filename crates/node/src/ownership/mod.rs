@@ -8,6 +8,7 @@ mod announce;
 mod large_values;
 mod release;
 mod renewal;
+pub mod term;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use kv_net::cluster::{Phase, View, Voters};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
-use kv_store::record::{Key, KeyState, TERM_MAX, WriteId, term_after};
+use kv_store::record::{Key, KeyState, Term, WriteId};
 use kv_store::segment::annex::SlotBits;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
@@ -26,19 +27,13 @@ use kv_store::store::Store;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::term::{Claimant, Occasion};
 use crate::busy::until_free;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lease::FENCE_MS;
 use crate::peers::Peers;
 use crate::replicator::scope::SlotSet;
 use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
-
-/// A takeover skips this many terms. Partitioned owners may have handed slots over while their leases ran out. Their
-/// writes in those terms must not outrank writes that a quorum confirms.
-pub const TERMS_UNSEEN: u64 = 16;
-
-/// The survivors of a quorum skip this many terms. That quorum may have made some sixty takeovers without them.
-const TERMS_OF_A_LOST_QUORUM: u64 = 1_024;
 
 /// Timeout of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
@@ -74,9 +69,9 @@ struct OwnershipState {
     /// This node's index in `eligible`.
     self_index: Option<u16>,
     /// The highest term that this node has claimed.
-    highest_term: u64,
+    highest_term: Term,
     /// This node owns only in higher terms: it has released its slots up to this one, or a dead quorum may have used it.
-    spent_term: u64,
+    spent_term: Term,
     /// A quorum of the voters has been replaced.
     has_lost_quorum: bool,
     /// When all voters have been replaced, the set is empty again.
@@ -113,7 +108,7 @@ struct OwnershipState {
 #[derive(Default)]
 struct Claims {
     /// Largest term that any of them knows.
-    term: u64,
+    term: Term,
     /// Slots that their owner handed over with all their data. The other slots need a takeover.
     released: BTreeSet<u16>,
     /// The nodes that agreed. They own none of the slots now.
@@ -135,8 +130,8 @@ impl Ownership {
             placement: None,
             eligible: Vec::new(),
             self_index: None,
-            highest_term: 0,
-            spent_term: 0,
+            highest_term: Term::NONE,
+            spent_term: Term::NONE,
             has_lost_quorum: false,
             has_had_voters: false,
             out_of_reach: None,
@@ -182,7 +177,7 @@ impl Ownership {
         inner.out_of_reach = (!view.quorum && view.voters.any(|voter| view.is_me(voter))).then(|| view.voters.clone());
         if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {
             let known = self.peers.highest_term(&(0..SLOTS as u16).collect::<Vec<_>>());
-            inner.spent_term = (known.max(inner.spent_term) + (TERMS_OF_A_LOST_QUORUM << 32)).min(TERM_MAX);
+            inner.spent_term = term::choose(Occasion::LostQuorum { spent: inner.spent_term }, known);
         }
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
@@ -274,7 +269,7 @@ impl Ownership {
         // Fetch large values before a handover, while the old owner can still serve them.
         let handovers: BTreeSet<u16> = slots.iter().copied().filter(|slot| self.has_owner(*slot)).collect();
         self.prefetch_bytes(&handovers).await;
-        let owners: BTreeMap<u16, (Owner, u64)> =
+        let owners: BTreeMap<u16, (Owner, Term)> =
             slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
         let asked_ms = self.peers.since_boot_ms();
         self.inner.lock().claimed.clone_from(&slots);
@@ -319,8 +314,12 @@ impl Ownership {
         let mut slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
         let known = claims.term.max(self.peers.highest_term(&slots));
         let is_takeover = orphans && sure;
-        let unseen = if is_takeover && known != 0 { TERMS_UNSEEN << 32 } else { 0 };
-        let term = self.next_term(known + unseen);
+        let occasion = match (orphans, sure) {
+            (false, _) => Occasion::Handover,
+            (true, true) => Occasion::Takeover,
+            (true, false) => Occasion::ProvisionalTakeover,
+        };
+        let term = self.next_term(occasion, known);
         if is_takeover
             && !slots.is_empty()
             && !self.announce_to_quorum(&view, &claims.answered, &ranges_of(&slots), term).await
@@ -343,7 +342,7 @@ impl Ownership {
                 self.peers.lease().hidden.settle(*slot);
             }
         }
-        tracing::info!(slots = slots.len(), term = term >> 32, "took ownership of slots");
+        tracing::info!(slots = slots.len(), term = term.count(), "took ownership of slots");
         for member in view.members.iter().filter(|member| !member.is_me) {
             self.announce(&member.info.node_id, &ranges, term);
         }
@@ -355,9 +354,10 @@ impl Ownership {
     }
 
     /// The term of a claim: above `known`, and above the spent terms.
-    fn next_term(&self, known: u64) -> u64 {
+    fn next_term(&self, occasion: fn(Claimant) -> Occasion, known: Term) -> Term {
         let mut inner = self.inner.lock();
-        let term = term_after(known.max(inner.spent_term), self.store.segment().origin());
+        let claimant = Claimant { origin: self.store.segment().origin(), spent: inner.spent_term };
+        let term = term::choose(occasion(claimant), known);
         inner.highest_term = inner.highest_term.max(term);
         term
     }
@@ -392,7 +392,7 @@ impl Ownership {
 
     /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and every key is
     /// replicated again. The keys get `term` only if this host is `sure` that it has their newest state.
-    async fn adopt_keys(&self, slots: &[u16], term: u64, sure: bool) {
+    async fn adopt_keys(&self, slots: &[u16], term: Term, sure: bool) {
         self.inner.lock().resending.extend(slots);
         self.visit(slots, |copy| {
             // A slot may have got another owner meanwhile. Its shares and diverged writes then need the new owner.
@@ -447,7 +447,8 @@ impl Ownership {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
         // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
-        let asks_clients = contested || ranges.iter().flat_map(slots_of).any(|slot| self.peers.table().term(slot) == 0);
+        let asks_clients =
+            contested || ranges.iter().flat_map(slots_of).any(|slot| self.peers.table().term(slot) == Term::NONE);
         let clients = view.members.iter().filter(|member| asks_clients && member.info.client && !member.is_me);
         for member in self.peers.consulted(view).into_iter().chain(clients) {
             let synced_to = self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
@@ -470,7 +471,7 @@ impl Ownership {
                 Ok(Response::Claimed { term, .. }) if is_client => {
                     claims.term = claims.term.max(term);
                     // Its copies may be the newest only if it has seen an owner.
-                    claims.answered.extend((contested || term != 0).then_some(node_id));
+                    claims.answered.extend((contested || term != Term::NONE).then_some(node_id));
                 }
                 Ok(Response::NotOwner { term, .. }) if is_client => claims.term = claims.term.max(term),
                 _ if is_client => {}
@@ -593,7 +594,7 @@ impl Ownership {
             let view = self.peers.view();
             let is_client = |node_id: &String| view.member(node_id).is_some_and(|member| member.info.client);
             let owners = self.possible_lease_holders().into_iter().filter(|node_id| !is_client(node_id)).collect();
-            return Response::Claimed { term: 0, released: Vec::new(), owners };
+            return Response::Claimed { term: Term::NONE, released: Vec::new(), owners };
         }
         let table = self.peers.table();
         if ranges.iter().flat_map(slots_of).any(|slot| table.owns(slot)) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_store::record::Term;
 use kv_store::segment::table::{Owner, SLOTS};
 use tokio::time::Instant;
 
@@ -11,7 +12,7 @@ use crate::lease::LEASE_MS;
 impl Ownership {
     /// Gives up all slots without a handover, because this member is ejected. Returns a term that none of them exceeds.
     /// `None`: not yet. Announcements may not reach this host, so its calls go to the intended owners.
-    pub async fn release_all(&self) -> Option<u64> {
+    pub async fn release_all(&self) -> Option<Term> {
         if self.holds_any() && !self.deliver_last_changes().await {
             return None;
         }

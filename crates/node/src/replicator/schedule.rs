@@ -147,14 +147,14 @@ mod tests {
     use std::time::Duration;
 
     use kv_net::wire::message::AppliedIds;
-    use kv_store::record::{Body, Incarnation, KeyState, State};
+    use kv_store::record::{Body, Incarnation, KeyState, Stamp, State, Term};
 
     use super::*;
 
-    fn copy(name: &'static str, stamp: u64, ttl_ms: Option<u64>) -> KeyState {
-        let incarnation = Incarnation { stamp: 1, origin: 1 };
+    fn copy(name: &'static str, stamp: Stamp, ttl_ms: Option<u64>) -> KeyState {
+        let incarnation = Incarnation { stamp: Stamp::from_bits(1), origin: 1 };
         let state = State {
-            term: 1,
+            term: Term::from_bits(1),
             stamp,
             incarnation,
             ttl_ms,
@@ -178,13 +178,24 @@ mod tests {
     async fn queued_batches_merge_with_the_latest_state_of_each_key() {
         let mut waiting = Waiting::default();
         assert!(waiting.since().is_none());
-        waiting.add(batch(5, 3, vec![copy("a", 1, None), copy("b", 1, Some(1_000))]), 2);
+        waiting.add(
+            batch(5, 3, vec![copy("a", Stamp::from_bits(1), None), copy("b", Stamp::from_bits(1), Some(1_000))]),
+            2,
+        );
         tokio::time::advance(Duration::from_millis(10)).await;
-        waiting.add(batch(6, 5, vec![copy("c", 1, Some(15)), copy("a", 2, None)]), 2);
+        waiting
+            .add(batch(6, 5, vec![copy("c", Stamp::from_bits(1), Some(15)), copy("a", Stamp::from_bits(2), None)]), 2);
         tokio::time::advance(Duration::from_millis(20)).await;
         let all = waiting.into_batch(Instant::now()).expect("a batch");
         assert_eq!((all.position, all.after), (6, 3));
-        assert_eq!(all.copies, [copy("b", 1, Some(970)), copy("c", 1, Some(1)), copy("a", 2, None)]);
+        assert_eq!(
+            all.copies,
+            [
+                copy("b", Stamp::from_bits(1), Some(970)),
+                copy("c", Stamp::from_bits(1), Some(1)),
+                copy("a", Stamp::from_bits(2), None)
+            ]
+        );
         assert_eq!(all.applied.iter().flat_map(|applied| applied.ids.clone()).collect::<Vec<_>>(), [5, 6]);
         assert!(Waiting::default().into_batch(Instant::now()).is_none());
     }

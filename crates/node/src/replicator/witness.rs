@@ -8,7 +8,7 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::Response;
 use kv_store::placement;
-use kv_store::record::KeyState;
+use kv_store::record::{KeyState, Term};
 use kv_store::segment::witness::{Witness, Witnesses};
 
 use super::{Replicator, Stored};
@@ -85,7 +85,7 @@ impl Replicator {
     }
 
     /// Stores states that the owner in `term` has written, if this host would object to a takeover.
-    pub fn serve_as_witness(&self, caller: &Peer, copies: &[KeyState], term: u64) -> Response {
+    pub fn serve_as_witness(&self, caller: &Peer, copies: &[KeyState], term: Term) -> Response {
         let (view, now_ms) = (self.peers.view(), self.peers.since_boot_ms());
         let vouches = |copy: &KeyState| {
             let slot = placement::slot(copy.key.as_key().name);

@@ -13,7 +13,7 @@ use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
-use kv_store::record::{KeyBuf, KeyState};
+use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::allowances::HostCount;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Op, Outcome, WriteRole};
@@ -69,7 +69,7 @@ impl Router {
 
     /// Decides hits or a reset as the owner in `term`, after a recall if they need one. If a host does not answer, the
     /// reply is degraded. `None`: the slot has moved, and nothing was counted.
-    pub(super) async fn decide_reserved(self: &Arc<Self>, call: &Call, term: u64, deadline: Instant) -> Option<Reply> {
+    pub(super) async fn decide_reserved(self: &Arc<Self>, call: &Call, term: Term, deadline: Instant) -> Option<Reply> {
         let (deadline, mut is_exact) = (deadline.min(self.recall_deadline()), true);
         if call.op == Op::Del {
             // The hits of a host that does not answer count after the reset.
@@ -107,7 +107,7 @@ impl Router {
 
     /// Has all holders store the limits that `call` has reset or refunded, so that none refuses by an old copy. Returns
     /// whether they did.
-    async fn spread_room(&self, call: &Call, term: u64, deadline: Instant) -> bool {
+    async fn spread_room(&self, call: &Call, term: Term, deadline: Instant) -> bool {
         let is_refund = |hit: &Hit| hit.cost < 0 && hit.counts;
         let keys = match &call.op {
             Op::Limit { hit, .. } if !is_refund(hit) => Vec::new(),
@@ -152,7 +152,7 @@ impl Router {
     }
 
     /// A key of `call` that is not closed until the end of its window, and the milliseconds to close it for.
-    fn open_key(&self, call: &Call, term: u64) -> Option<(KeyBuf, u64)> {
+    fn open_key(&self, call: &Call, term: Term) -> Option<(KeyBuf, u64)> {
         let open = |key: &KeyBuf, rule: &Rule| {
             let look = self.store.limit(key.as_key(), &rule.plain(), Hit::LOOK, WriteRole::Owner { term });
             let (left_ms, spare_ms) = match look.map_or(0, |decision| decision.reset_ms) {

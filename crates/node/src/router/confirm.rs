@@ -9,7 +9,7 @@ use kv_net::wire::message::{Call, Receipt, Reply, Request};
 
 use kv_store::metrics::Dropped;
 use kv_store::placement;
-use kv_store::record::{RequestId, WriteId};
+use kv_store::record::{RequestId, Term, WriteId};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome};
 
@@ -18,7 +18,7 @@ use super::{NEIGHBOURS_MAX, Router};
 /// The state from just before a conditional operation is applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Begun {
-    term: u64,
+    term: Term,
     /// Position of the replicator.
     position: u64,
     /// It names no later write yet.
@@ -27,7 +27,7 @@ pub(super) struct Begun {
 
 impl Router {
     /// Records the state before the owner of `term` applies `call`. Error: the reply if the store refuses.
-    pub(super) fn begin(&self, request: RequestId, call: &Call, term: u64) -> Result<Begun, Box<Reply>> {
+    pub(super) fn begin(&self, request: RequestId, call: &Call, term: Term) -> Result<Begun, Box<Reply>> {
         let refused = |refusal| Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false };
         // The release of a session is never undone.
         let state = if call.unlocks_session() {
@@ -96,7 +96,7 @@ impl Router {
         self.timeout_of(call) * 3 / 4
     }
 
-    pub(super) fn owns(&self, slot: u16, term: u64) -> bool {
+    pub(super) fn owns(&self, slot: u16, term: Term) -> bool {
         let table = self.peers.table();
         table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
     }

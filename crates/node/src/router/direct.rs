@@ -6,7 +6,7 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Receipt, Reply, Response};
 
 use kv_store::placement;
-use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State};
+use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State, Term};
 use kv_store::store::{Op, Outcome};
 
 use super::Router;
@@ -87,7 +87,7 @@ impl Router {
         (Response::Direct(answer), unconfirmed)
     }
 
-    fn apply_direct(&self, caller: &Peer, call: &Call, term: u64) -> Reply {
+    fn apply_direct(&self, caller: &Peer, call: &Call, term: Term) -> Reply {
         if matches!(call.op, Op::Get { .. }) {
             return self.read_as_owner(call);
         }
@@ -131,7 +131,7 @@ impl Router {
     }
 
     /// Has a quorum of nodes confirm `key`, because no witness has.
-    pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: u64) -> Response {
+    pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: Term) -> Response {
         let (slot, begun) = (placement::slot(key.as_key().name), self.replicator.position());
         let look = Call { key: key.clone(), op: Op::Cas { expected: None, new: None, ttl_ms: None, kind: None } };
         let is_confirmed = self.owns(slot, term)

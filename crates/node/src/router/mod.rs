@@ -27,7 +27,7 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::{Body, KeyState, RequestId};
+use kv_store::record::{Body, KeyState, RequestId, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
@@ -76,7 +76,7 @@ pub struct Router {
 
 /// Where a call goes next.
 enum Target {
-    Here(u64),
+    Here(Term),
     Peer(u16),
     NoOwnerYet,
     Unreachable,
@@ -389,7 +389,7 @@ impl Router {
     }
 
     /// Applies a call to a key that this host now owns, like an inline operation.
-    fn apply_here(&self, call: &Call, term: u64) -> Reply {
+    fn apply_here(&self, call: &Call, term: Term) -> Reply {
         let holds_lease = || self.peers.table().holds_lease(self.store.clock().now_ms());
         if !holds_lease() && call.op.is_conditional() {
             return refused(call);
@@ -413,7 +413,7 @@ impl Router {
     }
 
     /// Whether this host still owns the slot in `term` and holds the lease.
-    fn still_holds_lease(&self, slot: u16, term: u64) -> bool {
+    fn still_holds_lease(&self, slot: u16, term: Term) -> bool {
         still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
     }
 
@@ -425,7 +425,7 @@ impl Router {
 }
 
 /// The role in which the owner of `term` applies an operation.
-fn role_of(op: &Op, term: u64, holds_lease: bool) -> WriteRole {
+fn role_of(op: &Op, term: Term, holds_lease: bool) -> WriteRole {
     let owner = WriteRole::Owner { term };
     match op {
         Op::Incr { .. } => owner,

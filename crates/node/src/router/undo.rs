@@ -16,7 +16,7 @@ use kv_net::wire::message::{Call, Receipt, Request};
 use kv_store::error::Refusal;
 use kv_store::metrics::Dropped;
 use kv_store::placement;
-use kv_store::record::{Key, RequestId, WriteId, canonical_integer};
+use kv_store::record::{Key, RequestId, Stamp, WriteId, canonical_integer};
 use kv_store::store::{Op, WriteRole, text_of};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -226,7 +226,7 @@ impl Router {
             Op::Append { value, .. } => {
                 let state = self.store.state(key).ok()??;
                 let text = text_of(&state)?;
-                let existed = receipt.before != WriteId::default() && receipt.before.deleted_at == 0;
+                let existed = receipt.before != WriteId::default() && receipt.before.deleted_at == Stamp::NONE;
                 let before = text.slice(..text.strip_suffix(&value[..])?.len());
                 (Some(text), existed.then_some(before), state.ttl_ms)
             }

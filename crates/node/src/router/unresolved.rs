@@ -17,7 +17,7 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::RequestId;
+use kv_store::record::{RequestId, Stamp};
 use kv_store::store::Op;
 use tokio::time::Instant;
 
@@ -185,7 +185,7 @@ impl Router {
 struct Since {
     asked_at: Instant,
     /// Stamp of the moment when the caller got an estimate.
-    told: u64,
+    told: Stamp,
 }
 
 /// One member's answer about a call.

@@ -1,5 +1,5 @@
 use kv_store::clock::Clock;
-use kv_store::record::KeyState;
+use kv_store::record::{KeyState, Term};
 use kv_store::segment::Segment;
 use kv_store::store::StoreOptions;
 
@@ -73,7 +73,9 @@ impl SessionHost for Client {
 #[tokio::test]
 async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_other_side() {
     let (busy_side, client) = (store(), Client { store: store(), owner: store(), config: Config::default() });
-    let write = |value: &str| busy_side.set(KEY, value.as_bytes(), Some(TTL_MS), WriteRole::Owner { term: 1 }).unwrap();
+    let write = |value: &str| {
+        busy_side.set(KEY, value.as_bytes(), Some(TTL_MS), WriteRole::Owner { term: Term::from_bits(1) }).unwrap()
+    };
     write("login");
     send(&busy_side, &client.owner, u32::MAX);
     ["book", "book pen", "book pen ink"].into_iter().for_each(write);
@@ -85,7 +87,10 @@ async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_oth
     assert_eq!(session.data(), b"login");
     let written = session.write(&client, b"login and a click", TTL_MS, false).await;
 
-    busy_side.replay(&KeyState { key: KeyBuf::new(KEY), state: client.store.state(KEY).unwrap().unwrap() }, 1);
+    busy_side.replay(
+        &KeyState { key: KeyBuf::new(KEY), state: client.store.state(KEY).unwrap().unwrap() },
+        Term::from_bits(1),
+    );
     assert_eq!(busy_side.state(KEY).unwrap().unwrap().body, Body::Bytes("book pen ink".into()));
     assert_eq!(written, Err(SessionRefusal::LockLost));
 }

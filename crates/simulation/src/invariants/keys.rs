@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::record::{Body, Incarnation, Share, State};
+use kv_store::record::{Body, Incarnation, Share, Stamp, State};
 use kv_store::store::{Op, counter_value};
 
 use super::super::history::{Ret, Use};
@@ -29,7 +29,7 @@ struct KeyHistory {
     /// By incarnation: the origins of the segments that have had its bytes, and when these expire there.
     holders: BTreeMap<Incarnation, BTreeMap<u64, Option<u64>>>,
     /// By incarnation and length: the stamp at which these bytes were written.
-    written: BTreeMap<(Incarnation, Option<u32>), u64>,
+    written: BTreeMap<(Incarnation, Option<u32>), Stamp>,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -223,7 +223,7 @@ impl Check<'_> {
         let is_written = |state: &&State| state.diverged.is_none() && !state.is_tombstone();
         let Some(copy) = self.copies.entry(change.place, self.key).state.as_ref().filter(is_written) else { return };
         // The lower half of a term names the segment that took it.
-        let is_owner = |(origin, state): &(u64, &State)| *origin as u32 == copy.term as u32 && state.term == copy.term;
+        let is_owner = |(origin, state): &(u64, &State)| copy.term.is_claimed_by(*origin) && state.term == copy.term;
         if let Some((origin, owner)) = self.copies.states(self.key).find(is_owner)
             && copy.stamp > owner.stamp
             // A counter that another host or a diverged set began takes the stamp of the owner's reply.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use kv_node::internals::LEASE_MS;
+use kv_store::record::Term;
 
 use super::super::network::HostIndex;
 use super::super::run::Run;
@@ -13,7 +14,7 @@ use super::{Broken, Invariant};
 pub struct Authority {
     pub place: HostIndex,
     pub origin: u64,
-    pub term: u64,
+    pub term: Term,
 }
 
 /// The slot of a key has a new authority.

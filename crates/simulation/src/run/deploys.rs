@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kv_store::kind::Kind;
 use kv_store::placement;
-use kv_store::record::KeyState;
+use kv_store::record::{KeyState, Term};
 use kv_store::store::{WriteRole, counter_value};
 
 use super::super::history::Ret;
@@ -267,7 +267,7 @@ fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
     for seed in 1..=3 {
         let mut deploy = Deploy::new(seed);
         let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
-        let (key, term) = (deploy.run.workload.keys[0].key.clone(), 0);
+        let (key, term) = (deploy.run.workload.keys[0].key.clone(), Term::NONE);
         let gone = Machine::new(MEMORY, &deploy.run.random.identity(), 1_000_000_000, 0);
         gone.store.incr(key.as_key(), 7, None, WriteRole::Owner { term }).expect("an increment");
         let state = gone.store.state(key.as_key()).unwrap().expect("a counter");

@@ -6,7 +6,7 @@ use kv_node::caller::Why;
 use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::reason::Reason;
-use kv_store::record::{Incarnation, KeyState};
+use kv_store::record::{Incarnation, KeyState, Stamp};
 use kv_store::store::{Store, WriteRole, counter_value};
 
 use super::*;
@@ -327,8 +327,10 @@ fn a_value_stays_if_its_owner_hands_it_over_without_the_bytes() {
     let KeyUse { key, slot, .. } = scene.run.workload.keys[0].clone();
     for (rank, body) in [(0, Body::Placeholder { len: LARGE.len() as u32 }), (4, Body::Bytes(LARGE.into()))] {
         let machine = scene.run.hosts[scene.order[rank]].machine.as_ref().expect("a running machine");
-        let (term, incarnation) = (machine.segment.table().term(slot), Incarnation { stamp: 1, origin: 7 });
-        let state = State { term, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind: None };
+        let (term, incarnation) =
+            (machine.segment.table().term(slot), Incarnation { stamp: Stamp::from_bits(1), origin: 7 });
+        let state =
+            State { term, stamp: Stamp::from_bits(1), incarnation, ttl_ms: None, diverged: None, body, kind: None };
         machine.store.apply_copy(&KeyState { key: key.clone(), state }, true);
     }
     scene.run.play(Fault::Leave(scene.order[0]));

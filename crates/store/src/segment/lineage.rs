@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::Stamp;
+
 /// The identity of a cluster; 0: none. Its lowest bit says that it is *agreed*: all voters have had it. Until then it is
 /// a proposal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,23 +48,24 @@ pub struct Resumption {
     /// The cluster time of the newest of these snapshots. The cluster lacks what earlier runs wrote after it.
     pub from: u64,
     /// The stamp at which that snapshot's host last held the lease.
-    pub leased_at: u64,
+    pub leased_at: Stamp,
     /// The stamp of the start.
-    pub at: u64,
+    pub at: Stamp,
     /// Until this stamp a newer snapshot can be merged, because no owner compacts shares.
-    pub open_until: u64,
+    pub open_until: Stamp,
     /// The stamp that names this run. A host that restarts alone changes only this.
-    pub run: u64,
+    pub run: Stamp,
 }
 
 impl Resumption {
     /// Its fields, in their order.
     pub fn words(self) -> [u64; 5] {
-        [self.from, self.leased_at, self.at, self.open_until, self.run]
+        [self.from, self.leased_at.to_bits(), self.at.to_bits(), self.open_until.to_bits(), self.run.to_bits()]
     }
 
     /// The reverse of [`Self::words`].
-    pub fn of([from, leased_at, at, open_until, run]: [u64; 5]) -> Self {
+    pub fn of([from, stamps @ ..]: [u64; 5]) -> Self {
+        let [leased_at, at, open_until, run] = stamps.map(Stamp::from_bits);
         Self { from, leased_at, at, open_until, run }
     }
 
@@ -72,8 +75,8 @@ impl Resumption {
     }
 
     /// Whether a snapshot of `run` with this cluster time has writes that the resumed cluster lacks.
-    pub fn lacks(&self, run: u64, cluster_time: u64) -> bool {
-        self.run != 0 && self.run != run && cluster_time > self.from
+    pub fn lacks(&self, run: Stamp, cluster_time: u64) -> bool {
+        self.run != Stamp::NONE && self.run != run && cluster_time > self.from
     }
 }
 
@@ -90,19 +93,19 @@ pub struct Lineage {
     pub is_complete: bool,
 }
 
-/// How a host merges a snapshot that is newer than those from which the running cluster resumed. All fields are stamps.
+/// How a host merges a snapshot that is newer than those from which the running cluster resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fork {
     /// Both sides have the writes up to this one.
-    pub since: u64,
+    pub since: Stamp,
     /// This host has the writes of its side up to this one.
-    pub until: u64,
+    pub until: Stamp,
     /// The running cluster has made its own writes from this one on.
-    pub resumed_at: u64,
+    pub resumed_at: Stamp,
     /// If the cluster lacks a key that this host wrote later than this, it gets the key.
-    pub adds_after: u64,
+    pub adds_after: Stamp,
     /// If this host lacks a key that was written earlier than this, the key was deleted.
-    pub deletes_before: u64,
+    pub deletes_before: Stamp,
 }
 
 /// A [`Lineage`] and a [`Fork`] in the segment. Only the holder of the node mutex writes them.
@@ -139,12 +142,12 @@ impl LineageCell {
 
     /// Valid while the host is [merging](super::position::WakeState::Merging).
     pub fn fork(&self) -> Fork {
-        let [since, until, resumed_at, adds_after, deletes_before] = load(&self.fork);
+        let [since, until, resumed_at, adds_after, deletes_before] = load(&self.fork).map(Stamp::from_bits);
         Fork { since, until, resumed_at, adds_after, deletes_before }
     }
 
     /// Replaces it.
     pub fn set_fork(&self, Fork { since, until, resumed_at, adds_after, deletes_before }: Fork) {
-        store(&self.fork, [since, until, resumed_at, adds_after, deletes_before]);
+        store(&self.fork, [since, until, resumed_at, adds_after, deletes_before].map(Stamp::to_bits));
     }
 }

@@ -44,6 +44,7 @@ use crate::clock::Clock;
 use crate::error::SetupError;
 use crate::metrics::Metrics;
 use crate::ratelimit::Policy;
+use crate::record::Stamp;
 
 /// Says that a mapping is a host segment.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
@@ -378,8 +379,8 @@ impl Segment {
 
     /// A new stamp of the hybrid logical clock: later than every stamp given out or observed here before.
     #[inline]
-    pub fn hlc(&self, clock: &Clock) -> u64 {
-        let wall = clock.wall_ms() << 16;
+    pub fn hlc(&self, clock: &Clock) -> Stamp {
+        let wall = Stamp::at_ms(clock.wall_ms()).to_bits();
         let hlc = &self.header().hlc;
         let mut last = hlc.load(Ordering::Relaxed);
         loop {
@@ -388,16 +389,16 @@ impl Segment {
             }
             let next = wall.max(last + 1);
             match hlc.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Relaxed) {
-                Ok(_) => return next,
+                Ok(_) => return Stamp::from_bits(next),
                 Err(now) => last = now,
             }
         }
     }
 
     /// Raises the clock to at least a received stamp. A stamp more than a day ahead of the wall clock is ignored.
-    pub fn hlc_observe(&self, stamp: u64, clock: &Clock) {
-        if stamp >> 16 <= clock.wall_ms().saturating_add(STAMP_AHEAD_MAX_MS) {
-            self.header().hlc.fetch_max(stamp, Ordering::AcqRel);
+    pub fn hlc_observe(&self, stamp: Stamp, clock: &Clock) {
+        if stamp.wall_ms() <= clock.wall_ms().saturating_add(STAMP_AHEAD_MAX_MS) {
+            self.header().hlc.fetch_max(stamp.to_bits(), Ordering::AcqRel);
         }
     }
 
@@ -495,13 +496,13 @@ mod tests {
         let segment = Segment::create(4 << 20).unwrap();
         let (clock, hand) = Clock::manual(1_000);
         let first = segment.hlc(&clock);
-        assert_eq!(first >> 16, 1_000);
-        assert_eq!(segment.hlc(&clock), first + 1);
-        segment.hlc_observe(5_000 << 16, &clock);
-        assert_eq!(segment.hlc(&clock), (5_000 << 16) + 1);
-        segment.hlc_observe((STAMP_AHEAD_MAX_MS + 1_001) << 16, &clock);
-        assert_eq!(segment.hlc(&clock), (5_000 << 16) + 2);
+        assert_eq!(first.wall_ms(), 1_000);
+        assert_eq!(segment.hlc(&clock), first.next());
+        segment.hlc_observe(Stamp::at_ms(5_000), &clock);
+        assert_eq!(segment.hlc(&clock), Stamp::at_ms(5_000).next());
+        segment.hlc_observe(Stamp::at_ms(STAMP_AHEAD_MAX_MS + 1_001), &clock);
+        assert_eq!(segment.hlc(&clock), Stamp::at_ms(5_000).next().next());
         hand.store(6_000, Ordering::Relaxed);
-        assert_eq!(segment.hlc(&clock), 6_000 << 16);
+        assert_eq!(segment.hlc(&clock), Stamp::at_ms(6_000));
     }
 }

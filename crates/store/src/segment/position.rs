@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::published::Text;
+use crate::record::StampCell;
 
 /// The cluster time of a snapshot whose host never held the lease.
 pub const NEVER_JOINED: u64 = 1;
@@ -47,7 +48,7 @@ pub struct ClusterPosition {
     /// This host has the tombstones of so many milliseconds before `cluster_time`.
     pub tombstones_ms: AtomicU64,
     /// The stamp at which this host last held the lease.
-    pub leased_at: AtomicU64,
+    pub leased_at: StampCell,
     /// The sweep keeps tombstones with an expiry up to this one, because the cluster time stands still; 0: none.
     pub frozen_until_ms: AtomicU64,
     /// 1 if the loaded snapshot was taken at an orderly stop.
@@ -55,7 +56,7 @@ pub struct ClusterPosition {
     /// 1 if an operator has removed voters of the loaded snapshot.
     pub forced: AtomicU64,
     /// The stamp at which the snapshot was loaded.
-    pub loaded_at: AtomicU64,
+    pub loaded_at: StampCell,
     /// The origins of this host's earlier segments whose shares may be undelivered, newest first; 0: none.
     predecessors: [AtomicU64; 8],
     wake: AtomicU64,

@@ -9,6 +9,7 @@ use super::published::{Bytes, Text};
 use crate::clock::{Clock, Moment};
 pub use crate::config::host_id::NODE_ID_LEN_MAX;
 use crate::config::secret::{KEY_LEN, Keyring, SECRETS_MAX, SecretKey};
+use crate::record::Term;
 
 /// Number of placement slots.
 pub const SLOTS: usize = if cfg!(feature = "few-slots") { 128 } else { SLOT_CELLS };
@@ -352,17 +353,17 @@ impl Table {
 
     /// The term that goes with [`Table::owner`].
     #[inline]
-    pub fn term(&self, slot: u16) -> u64 {
-        self.terms[slot as usize].load(Ordering::Acquire)
+    pub fn term(&self, slot: u16) -> Term {
+        Term::from_bits(self.terms[slot as usize].load(Ordering::Acquire))
     }
 
     /// Publishes the owner and the term of `slot`. Meanwhile the slot reads as frozen, so that no reader takes one
     /// owner's term for another's.
-    pub fn set_owner(&self, slot: u16, owner: Owner, term: u64) {
+    pub fn set_owner(&self, slot: u16, owner: Owner, term: Term) {
         if owner == Owner::Frozen || self.term(slot) != term {
             self.owners[slot as usize].store(FROZEN, Ordering::SeqCst);
         }
-        self.terms[slot as usize].store(term, Ordering::Release);
+        self.terms[slot as usize].store(term.to_bits(), Ordering::Release);
         self.owners[slot as usize].store(owner.encode(), Ordering::Release);
     }
 
@@ -416,7 +417,7 @@ impl Table {
 
     /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
     /// were any.
-    pub fn disown(&self, index: u16, term: u64) -> bool {
+    pub fn disown(&self, index: u16, term: Term) -> bool {
         let is_owned = |slot: &u16| self.owner(*slot) == Owner::Member(index) && self.term(*slot) <= term;
         (0..SLOTS as u16).filter(is_owned).map(|slot| self.set_owner(slot, Owner::Nobody, self.term(slot))).count() != 0
     }
@@ -458,7 +459,7 @@ impl Table {
 
     /// The owner of `slot`, with the term that goes with it: the two are read as they were at one moment.
     #[inline]
-    pub fn ownership(&self, slot: u16) -> (Owner, u64) {
+    pub fn ownership(&self, slot: u16) -> (Owner, Term) {
         loop {
             let owner = self.owner(slot);
             let term = self.term(slot);
@@ -477,7 +478,7 @@ impl Table {
 
     /// The term in which this host's node owns `slot`; `None`: it does not own the slot, or has frozen it.
     #[inline]
-    pub fn own_term(&self, slot: u16) -> Option<u64> {
+    pub fn own_term(&self, slot: u16) -> Option<Term> {
         // Every increment of an own key asks twice, so the words are compared without decoding them.
         let (word, own) = (&self.owners[slot as usize], Owner::Member(self.self_index()?).encode());
         let term = (word.load(Ordering::SeqCst) == own).then(|| self.term(slot))?;
@@ -599,7 +600,7 @@ mod tests {
             cell.presence.store(2, Ordering::Release);
         }
         table.members[5].presence.store(1, Ordering::Release);
-        table.set_owner(9, Owner::Member(0), 1);
+        table.set_owner(9, Owner::Member(0), Term::from_bits(1));
         assert_eq!(table.free_cell(), Some(1));
         table.members[200].presence.store(0, Ordering::Release);
         assert_eq!(table.free_cell(), Some(200), "one never used comes first");
@@ -608,12 +609,12 @@ mod tests {
     #[test]
     fn what_is_published_reads_back() {
         let table = zeroed();
-        table.set_owner(7, Owner::Member(0), 3);
-        table.set_owner(8, Owner::Frozen, 4);
+        table.set_owner(7, Owner::Member(0), Term::from_bits(3));
+        table.set_owner(8, Owner::Frozen, Term::from_bits(4));
         table.members[0].node_id.set("a");
         table.members[0].presence.store(1, Ordering::Release);
         table.set_state(NodeState::Joining, &"é".repeat(200));
-        assert_eq!((table.owner(7), table.term(7)), (Owner::Member(0), 3));
+        assert_eq!((table.owner(7), table.term(7)), (Owner::Member(0), Term::from_bits(3)));
         assert_eq!(table.owner(8), Owner::Frozen);
         assert_eq!(table.index_of("a"), Some(0));
         assert_eq!(table.reason.get(), "é".repeat(120));

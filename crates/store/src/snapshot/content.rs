@@ -51,7 +51,7 @@ pub fn write_layout_7(segment: &Segment, config: &Config, out: impl Write) -> io
     let (clock, is_shared) = (Clock::System, segment.table().has_had_node());
     let (since_ms, header) = (clock.now_ms(), header_of(segment, &clock, is_shared, config, true));
     write_entries(&header, out, &mut || Ok(()), |shard, each| {
-        export_layout_7(segment, shard, (since_ms, if is_shared { segment.hlc(&clock) } else { 1 }), each)?;
+        export_layout_7(segment, shard, (since_ms, if is_shared { segment.hlc(&clock).to_bits() } else { 1 }), each)?;
         Ok(Some(shard + 1).filter(|next| *next < SHARDS))
     })
 }
@@ -105,7 +105,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         orderly: orderly && (is_awake || position.orderly.load(Relaxed) != 0),
         cluster_time: position.cluster_time.load(Relaxed),
         tombstones_ms: position.tombstones_ms.load(Relaxed),
-        leased_at: position.leased_at.load(Relaxed),
+        leased_at: position.leased_at.get(),
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
         voters: position.voters(),
         lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
@@ -156,9 +156,9 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     }
     position.cluster_time.store(header.cluster_time.max(NEVER_JOINED), Relaxed);
     position.tombstones_ms.store(header.tombstones_ms, Relaxed);
-    position.leased_at.store(header.leased_at, Relaxed);
+    position.leased_at.set(header.leased_at);
     position.orderly.store(header.orderly.into(), Relaxed);
-    position.loaded_at.store(store.segment().hlc(store.clock()), Relaxed);
+    position.loaded_at.set(store.segment().hlc(store.clock()));
     // Hosts whose names change at each start would wait for ever for the old ones.
     if host_id::was(&config.host_id(), &header.node_id) {
         position.set_voters(&header.voters);

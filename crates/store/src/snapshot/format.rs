@@ -12,6 +12,7 @@ use std::io::{self, Read, Write};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::record::Stamp;
 use crate::segment::lineage::Lineage;
 use crate::store::SavedEntry;
 
@@ -26,7 +27,7 @@ pub(super) struct Header {
     pub node_id: String,
     /// The start of the snapshot, in milliseconds since 1970 and as a stamp.
     pub wall_ms: u64,
-    pub stamp: u64,
+    pub stamp: Stamp,
     pub origin: u64,
     /// Only makes loading faster.
     pub hash_seed: u64,
@@ -34,7 +35,7 @@ pub(super) struct Header {
     pub orderly: bool,
     pub cluster_time: u64,
     pub tombstones_ms: u64,
-    pub leased_at: u64,
+    pub leased_at: Stamp,
     pub predecessors: Vec<u64>,
     pub voters: BTreeSet<String>,
     #[serde(skip)]

@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
 pub use crate::record::RequestId;
-use crate::record::{Incarnation, KeyState, State};
+use crate::record::{Incarnation, KeyState, State, Term};
 use crate::segment::Segment;
 use crate::segment::listed_locks::ListedLocks;
 use crate::segment::long_mail::LongMail;
@@ -69,7 +69,7 @@ pub enum WriteRole {
     /// This segment owns the key's slot (or there is no cluster: term 0).
     Owner {
         /// The term of the ownership.
-        term: u64,
+        term: Term,
     },
     /// No owner that holds the lease is reachable. Increments go to the own share, which is pending until an owner
     /// acknowledges it. Other changes are diverged writes until they are replayed.

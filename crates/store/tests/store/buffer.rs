@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_store::error::Refusal;
 use kv_store::metrics::Lost;
-use kv_store::record::{Key, RequestId};
+use kv_store::record::{Key, RequestId, Term};
 use kv_store::store::{Buffered, SentAs, WriteRole};
 
 use crate::one_key::{Host, KEY};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn open() -> Host {
     let host = Host::new(1_000);

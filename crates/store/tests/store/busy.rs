@@ -2,11 +2,11 @@
 
 use kv_store::clock::Clock;
 use kv_store::error::Refusal::Busy;
-use kv_store::record::{Key, KeyBuf, KeyState};
+use kv_store::record::{Key, KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Applied, Inherited, Store, StoreOptions, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const KEY: Key<'static> = Key { namespace: b"", name: b"key" };
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_store::record::KeyState;
+use kv_store::record::{KeyState, Term};
 use kv_store::store::{COMPACTION_KEPT_S, Inherited, Joined, WriteRole};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -16,7 +16,7 @@ impl Host {
     fn hand_off(&self, to: &Host, term: u64) {
         let Some(copy) = self.copy() else { return };
         let sent = self.own_share(&copy.state);
-        match to.store.merge_handoff(&copy, term << 32) {
+        match to.store.merge_handoff(&copy, Term::with_count(term)) {
             Joined::Merged(state) => match sent {
                 Some(sent) => self.store.acknowledge_share(KEY, &sent, &state),
                 None => self.take(&KeyState { key: copy.key, state }),
@@ -27,12 +27,12 @@ impl Host {
     }
 
     fn compact(&self, term: u64, gone: &[u64]) -> bool {
-        self.store.compact(KEY, term << 32, &|origin| gone.contains(&origin))
+        self.store.compact(KEY, Term::with_count(term), &|origin| gone.contains(&origin))
     }
 }
 
 const fn owner(term: u64) -> WriteRole {
-    WriteRole::Owner { term: term << 32 }
+    WriteRole::Owner { term: Term::with_count(term) }
 }
 
 /// An owner with the shares of two that were owners before it.
@@ -40,10 +40,10 @@ fn heir() -> (Host, Host, Host) {
     let (a, b, c) = (Host::new(1_000_000), Host::new(1_000_000), Host::new(1_000_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     b.take(&a.copy().unwrap());
-    b.store.adopt_as_owner(KEY, 2 << 32, true);
+    b.store.adopt_as_owner(KEY, Term::with_count(2), true);
     b.store.incr(KEY, 5, None, owner(2)).unwrap();
     c.take(&b.copy().unwrap());
-    c.store.adopt_as_owner(KEY, 3 << 32, true);
+    c.store.adopt_as_owner(KEY, Term::with_count(3), true);
     c.store.incr(KEY, 1, None, owner(3)).unwrap();
     (a, b, c)
 }
@@ -57,7 +57,7 @@ fn shares_become_one_and_late_copies_of_them_count_nothing() {
     assert_eq!((c.value(), c.shares().iter().filter(|share| !share.is_compaction()).count()), (Some(16), 1));
     for copy in &late {
         c.take(copy);
-        c.store.merge_handoff(copy, 3 << 32);
+        c.store.merge_handoff(copy, Term::with_count(3));
         assert_eq!(c.value(), Some(16));
     }
     let d = Host::new(1_000_000);
@@ -163,7 +163,7 @@ fn history(seed: u64, compactions: &mut u32) -> Result<(), String> {
                 if new == i {
                     term += 1;
                     terms[i] = term;
-                    hosts[i].store.adopt_as_owner(KEY, term << 32, true);
+                    hosts[i].store.adopt_as_owner(KEY, Term::with_count(term), true);
                 }
             }
         } else if chance < 0.40 {
@@ -179,7 +179,7 @@ fn history(seed: u64, compactions: &mut u32) -> Result<(), String> {
             if !late.is_empty() {
                 let copy: &KeyState = &late[dice.below(late.len())];
                 match view[i] == i {
-                    true => _ = hosts[i].store.merge_handoff(copy, terms[i] << 32),
+                    true => _ = hosts[i].store.merge_handoff(copy, Term::with_count(terms[i])),
                     false => _ = hosts[i].store.apply_copy(copy, dice.chance() < 0.5),
                 }
             }
@@ -201,13 +201,13 @@ fn history(seed: u64, compactions: &mut u32) -> Result<(), String> {
         }
     }
     term += 1;
-    hosts[0].store.adopt_as_owner(KEY, term << 32, true);
+    hosts[0].store.adopt_as_owner(KEY, Term::with_count(term), true);
     for round in 0..3 {
         hosts[1..].iter().for_each(|host| host.hand_off(&hosts[0], term));
         if round == 0 {
             hosts[0].compact(term, &origins);
         }
-        late.iter().for_each(|copy| _ = hosts[0].store.merge_handoff(copy, term << 32));
+        late.iter().for_each(|copy| _ = hosts[0].store.merge_handoff(copy, Term::with_count(term)));
         if let Some(copy) = hosts[0].copy() {
             hosts[1..].iter().for_each(|host| host.take(&copy));
         }

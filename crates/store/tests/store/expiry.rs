@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Drained, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole};
 
-const TERM: u64 = 1 << 32;
+const TERM: Term = Term::with_count(1);
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 const KEY: Key<'_> = Key { namespace: b"", name: b"key" };
 
@@ -144,7 +144,7 @@ fn a_diverged_write_that_an_owner_takes_over_is_told_of_when_it_has_expired() {
     // The next owner has nothing else of it.
     let (next, hand) = owner();
     next.apply_copy(&copy(&apart), true);
-    assert!(next.adopt_as_owner(KEY, 2 * TERM, true));
+    assert!(next.adopt_as_owner(KEY, TERM.skip(1), true));
     sent(&next);
     hand.fetch_add(2_000, Ordering::Relaxed);
     sweep(&next);

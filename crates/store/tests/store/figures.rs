@@ -4,11 +4,11 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use kv_store::clock::Clock;
-use kv_store::record::Key;
+use kv_store::record::{Key, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn time(what: &str, rounds: u64, mut work: impl FnMut(u64)) {
     (0..rounds / 10).for_each(&mut work);

@@ -10,7 +10,7 @@ use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::metrics::KindUsage;
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Key, KeyBuf, KeyState};
+use kv_store::record::{Key, KeyBuf, KeyState, Stamp, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::snapshot;
@@ -21,7 +21,7 @@ use crate::one_key::Dice;
 /// Bytes of a segment whose store has 1,600 KiB: just enough for a value of 1 MiB.
 const SEGMENT: u64 = 2_112 << 10;
 
-const TERM: u64 = 1 << 32;
+const TERM: Term = Term::with_count(1);
 pub const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 pub const HOUR: Option<u64> = Some(3_600_000);
 
@@ -460,9 +460,9 @@ fn tombstones_of_short_lived_keys_go_first() {
     host.write(Kind::Cache, "price").unwrap();
     host.hand.fetch_add(60_000, Ordering::Relaxed);
     ["session:{anne}", "price"].iter().for_each(|name| assert_eq!(host.store.del(key(name), OWNER), Ok(true)));
-    assert_eq!(host.store.forgotten_delete(), 0);
+    assert_eq!(host.store.forgotten_delete(), Stamp::NONE);
     host.flood(Kind::Tombstone);
-    assert!(host.store.forgotten_delete() >> 16 > 1_060_000);
+    assert!(host.store.forgotten_delete().wall_ms() > 1_060_000);
     assert!(["session:{anne}", "price"].iter().all(|name| host.store.state(key(name)).unwrap().is_some()));
 }
 

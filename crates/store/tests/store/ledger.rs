@@ -8,13 +8,13 @@ use kv_store::config::Config;
 use kv_store::kind::Kind;
 use kv_store::metrics::Lost;
 use kv_store::placement::slot;
-use kv_store::record::Key;
+use kv_store::record::{Key, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::snapshot::{load, write};
 use kv_store::store::{COVER_MS, Drained, Ledger, Store, StoreOptions, WriteRole, text_of};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 0 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::NONE };
 
 fn key(name: &str) -> Key<'_> {
     Key { namespace: b"site", name: name.as_bytes() }
@@ -118,7 +118,7 @@ fn the_next_owner_has_a_counter_that_expired_before_it_was_sent() {
     let (first, next, mut sent) = (drained(&clock, true), host(&clock, true), Drained::default());
     let own = |store: &Store| {
         store.segment().table().set_self_index(Some(0));
-        store.segment().table().set_owner(slot(b"v:0"), Owner::Member(0), 0);
+        store.segment().table().set_owner(slot(b"v:0"), Owner::Member(0), Term::NONE);
     };
     own(&first);
     first.drain(10, &mut sent);

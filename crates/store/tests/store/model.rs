@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
-use kv_store::record::{Key, canonical_integer};
+use kv_store::record::{Key, Term, canonical_integer};
 use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 use proptest::prelude::*;
@@ -68,7 +68,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 type Model = HashMap<u8, (Vec<u8>, Option<u64>)>;
 
 fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<(), TestCaseError> {
-    let owner = WriteRole::Owner { term: 3 };
+    let owner = WriteRole::Owner { term: Term::from_bits(3) };
     model.retain(|_, (_, expires_at)| expires_at.is_none_or(|expires_at| *now < expires_at));
     let name = |index: u8| key_name(index);
     match step {
@@ -182,7 +182,7 @@ proptest! {
         prop_assert_eq!(store.verify(), Ok(()));
         for index in 0..12 {
             let name = key_name(index);
-            store.del(Key { namespace: namespace(index), name: &name }, WriteRole::Owner { term: 3 }).unwrap();
+            store.del(Key { namespace: namespace(index), name: &name }, WriteRole::Owner { term: Term::from_bits(3) }).unwrap();
         }
         // What has expired may leave a tombstone, which has its own time.
         for _ in 0..2 {

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
-use kv_store::record::{Body, Key, PROCESS_STREAM, State};
+use kv_store::record::{Body, Key, PROCESS_STREAM, State, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{
     Drained, Op, Outcome, RequestId, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl, Value,
     WriteRole,
 };
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const MB: u32 = 1 << 20;
 
 fn key(name: &[u8]) -> Key<'_> {
@@ -422,7 +422,7 @@ fn draining_hands_out_each_change_once_with_its_requests() {
     // Drained but never sent, as if the process had died: the rescan finds it.
     assert_eq!(store.rescan_dirty(), 1);
     assert_eq!(drain(100).copies.len(), 1);
-    store.adopt_as_owner(key(b"mine"), 2 << 32, true);
+    store.adopt_as_owner(key(b"mine"), Term::with_count(2), true);
     assert_eq!((store.rescan_dirty(), store.stats().pending), (0, 0));
 }
 
@@ -451,9 +451,9 @@ fn a_scan_sees_every_entry_that_stays() {
 #[test]
 fn without_a_cluster_nothing_is_marked() {
     let (store, _) = store(4 << 20, false);
-    store.incr(key(b"k"), 1, None, WriteRole::Owner { term: 0 }).unwrap();
-    store.set(key(b"v"), b"x", None, WriteRole::Owner { term: 0 }).unwrap();
-    store.del(key(b"v"), WriteRole::Owner { term: 0 }).unwrap();
+    store.incr(key(b"k"), 1, None, WriteRole::Owner { term: Term::NONE }).unwrap();
+    store.set(key(b"v"), b"x", None, WriteRole::Owner { term: Term::NONE }).unwrap();
+    store.del(key(b"v"), WriteRole::Owner { term: Term::NONE }).unwrap();
     let mut out = Drained::default();
     assert_eq!(store.drain(10, &mut out), 0);
     assert_eq!((store.stats().tombstones, store.stats().entries), (0, 1));
@@ -468,7 +468,7 @@ fn values_that_were_set_without_an_owner_give_way_once_there_is_one_however_full
     names.retain(|name| get(&store, name).is_some());
     assert!((500..1_500).contains(&names.len()), "{}", names.len());
     for name in &names {
-        assert!(store.adopt_as_owner(key(name), 1 << 32, true));
+        assert!(store.adopt_as_owner(key(name), Term::with_count(1), true));
     }
     store.verify().unwrap();
     assert!(names.iter().all(|name| get(&store, name).as_deref() == Some(&value)));

@@ -8,14 +8,14 @@ use kv_store::clock::Clock;
 use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Drained, Held, Store, StoreOptions, Ttl, Value, WriteRole};
 use proptest::prelude::*;
 
 const KEY: Key<'static> = Key { namespace: b"n", name: b"page" };
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 struct Host {
     store: Store,
@@ -224,8 +224,8 @@ fn an_owner_goes_back_to_what_a_placeholder_has_replaced_and_only_for_that_place
     let (held, older) = (b.held().remove(0), b.store.replaced(KEY).unwrap());
     a.store.append(KEY, b"b", OWNER).unwrap();
     b.take(&a.placeholder());
-    assert!(!b.store.give_up(&held, older.as_ref(), 2 << 32));
-    assert!(b.store.give_up(&b.held()[0], older.as_ref(), 2 << 32));
+    assert!(!b.store.give_up(&held, older.as_ref(), Term::with_count(2)));
+    assert!(b.store.give_up(&b.held()[0], older.as_ref(), Term::with_count(2)));
     assert_eq!(b.read(KEY), Read::Bytes(long(b'a')));
     // Everybody's from now on.
     assert_eq!((a.take(&b.whole()), a.read(KEY)), (Applied::Stored, b.read(KEY)));
@@ -239,7 +239,7 @@ fn what_an_owner_goes_back_to_keeps_its_kind() {
     b.take(&a.whole());
     a.store.append(KEY, b"b", OWNER).unwrap();
     b.take(&a.placeholder());
-    assert!(b.store.give_up(&b.held()[0], b.store.replaced(KEY).unwrap().as_ref(), 2 << 32));
+    assert!(b.store.give_up(&b.held()[0], b.store.replaced(KEY).unwrap().as_ref(), Term::with_count(2)));
     assert_eq!(b.whole().state.kind, Some(Kind::Lock));
 }
 
@@ -255,7 +255,7 @@ fn what_an_owner_goes_back_to_lives_no_longer_than_either() {
         b.take(&a.placeholder());
         b.hand.fetch_add(1_000, Ordering::Relaxed);
         let older = b.store.replaced(KEY).unwrap();
-        assert!(b.store.give_up(&b.held()[0], older.as_ref(), 2 << 32));
+        assert!(b.store.give_up(&b.held()[0], older.as_ref(), Term::with_count(2)));
         assert_eq!((b.read(KEY), b.store.ttl(KEY).unwrap()), (Read::Bytes(b"before".to_vec()), left));
     }
 }
@@ -326,7 +326,7 @@ fn own(host: &Host, own: impl Fn(u16) -> bool) {
     let table = host.store.segment().table();
     table.set_self_index(Some(0));
     for slot in 0..placement::SLOTS as u16 {
-        table.set_owner(slot, Owner::Member(u16::from(!own(slot))), 1 << 32);
+        table.set_owner(slot, Owner::Member(u16::from(!own(slot))), Term::with_count(1));
     }
 }
 
@@ -343,7 +343,7 @@ fn a_provisional_owner_evicts_and_limits_without_its_term() {
     let host = Host::new();
     let segment = host.store.segment();
     let names: Vec<String> = (0..500).map(name).collect();
-    let earlier = WriteRole::Owner { term: 1 };
+    let earlier = WriteRole::Owner { term: Term::from_bits(1) };
     names.iter().for_each(|name| host.store.set(key(name), &[b'm'; 2_000], Some(60_000), earlier).unwrap());
     own(&host, |_| true);
     segment.table().set_lease_status_held(false);
@@ -357,7 +357,7 @@ fn a_provisional_owner_evicts_and_limits_without_its_term() {
     let states: Vec<State> = names.iter().filter_map(|name| host.store.state(key(name)).unwrap()).collect();
     let evicted = states.iter().filter(|state| matches!(state.body, Body::Placeholder { .. })).count();
     assert!(evicted > 50, "{evicted} are evicted");
-    assert!(states.iter().all(|state| state.term == 1));
+    assert!(states.iter().all(|state| state.term == Term::from_bits(1)));
     host.store.verify().unwrap();
 }
 
@@ -435,9 +435,9 @@ fn a_copy_dropped_for_room_says_so() {
     let table = host.store.segment().table();
     table.set_complete(true, table.copies_dropped());
     let state = |number: u64| State {
-        term: 1 << 32,
-        stamp: number + 1,
-        incarnation: Incarnation { stamp: number + 1, origin: 9 },
+        term: Term::with_count(1),
+        stamp: Stamp::from_bits(number + 1),
+        incarnation: Incarnation { stamp: Stamp::from_bits(number + 1), origin: 9 },
         diverged: None,
         ttl_ms: None,
         body: Body::Placeholder { len: 1 << 20 },
@@ -571,11 +571,11 @@ fn a_late_share_does_a_placeholder_no_harm() {
     let (a, b) = (Host::new(), Host::new());
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
     b.take(&a.placeholder());
-    let incarnation = Incarnation { stamp: 5, origin: 77 };
+    let incarnation = Incarnation { stamp: Stamp::from_bits(5), origin: 77 };
     let share = Share { origin: 77, incarnation, sequence: 9, amount: 3 };
     let late = State {
-        term: 0,
-        stamp: 0,
+        term: Term::NONE,
+        stamp: Stamp::NONE,
         incarnation,
         ttl_ms: None,
         diverged: None,
@@ -595,7 +595,7 @@ fn an_owner_goes_back_to_an_older_copy_of_what_nobody_has_the_bytes_of() {
     gone.store.set(KEY, &[b'n'; 950], Some(60_000), OWNER).unwrap();
     owner.take(&gone.placeholder());
     let held = owner.store.held(KEY).unwrap().unwrap();
-    let term = 2 << 32;
+    let term = Term::with_count(2);
     owner.hand.fetch_add(10_000, Ordering::Relaxed);
     assert!(owner.store.give_up(&held, Some(&replica.whole()), term));
     assert_eq!(owner.read(KEY), Read::Bytes(vec![b'o'; 900]));
@@ -627,7 +627,7 @@ fn a_late_answer_to_a_replay_brings_no_deleted_value_back() {
     let (owner, writer) = (Host::new(), Host::new());
     writer.store.set(KEY, b"first", None, WriteRole::Degraded).unwrap();
     let sent = writer.whole().state.diverged.unwrap();
-    owner.store.replay(&writer.whole(), 1 << 32);
+    owner.store.replay(&writer.whole(), Term::with_count(1));
     let answer = owner.whole();
     owner.store.del(KEY, OWNER).unwrap();
     writer.take(&owner.whole());

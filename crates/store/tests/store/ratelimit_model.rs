@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
-use kv_store::record::{Key, LIMIT_PREFIX};
+use kv_store::record::{Key, LIMIT_PREFIX, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)

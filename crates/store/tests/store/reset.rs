@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn host() -> (Store, Arc<AtomicU64>) {
     let (clock, hand) = Clock::manual(1_000);
@@ -33,7 +33,7 @@ fn send(from: &Store, to: &Store, name: &[u8]) {
 
 fn hand_off(from: &Store, to: &Store, name: &[u8]) -> Joined {
     let state = from.state(key(name)).unwrap().unwrap();
-    to.merge_handoff(&KeyState { key: KeyBuf::new(key(name)), state }, 2 << 32)
+    to.merge_handoff(&KeyState { key: KeyBuf::new(key(name)), state }, Term::with_count(2))
 }
 
 fn forget(store: &Store) {
@@ -143,7 +143,7 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
     // The same share, sent once more since, is no newer.
     if let Body::Counter(shares) = &mut wrong.state.body {
         shares[0].sequence -= 1;
-        let incarnation = Incarnation { origin: 77, stamp: 1 };
+        let incarnation = Incarnation { origin: 77, stamp: Stamp::from_bits(1) };
         shares.push(Share { origin: 77, incarnation, sequence: 1, amount: 1 });
         shares[0].amount -= 1;
     }
@@ -173,7 +173,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     if let Body::Counter(shares) = &mut older.state.body {
         (shares[0].sequence, shares[0].amount) = (shares[0].sequence - 1, 7);
     }
-    assert!(matches!(owner.merge_handoff(&older, 1 << 32), Joined::Merged(_)));
+    assert!(matches!(owner.merge_handoff(&older, Term::with_count(1)), Joined::Merged(_)));
     let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(8), Some(11)));
     assert!(copy.contradicts(&now, owner.segment().origin()));
@@ -187,14 +187,14 @@ fn what_only_a_copy_has_of_a_host_that_is_gone_finds_its_owner() {
     send(&gone, &owner, b"k");
     gone.incr(key(b"k"), 1, None, OWNER).unwrap();
     send(&gone, &copy, b"k");
-    assert!(owner.adopt_as_owner(key(b"k"), 2 << 32, true));
+    assert!(owner.adopt_as_owner(key(b"k"), Term::with_count(2), true));
     send(&owner, &copy, b"k");
     assert_eq!((value(&owner, b"k"), value(&copy, b"k")), (Some(10), Some(11)));
     let shown =
         |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap().unwrap() };
     let more = copy.beyond(&shown(&owner), origin).expect("one that the owner lacks");
     assert_eq!(copy.beyond(&shown(&owner), gone.segment().origin()), None, "that one tells itself");
-    owner.merge_handoff(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, 2 << 32);
+    owner.merge_handoff(&KeyState { key: KeyBuf::new(key(b"k")), state: more }, Term::with_count(2));
     owner.incr(key(b"k"), 1, None, OWNER).unwrap();
     assert_eq!(value(&owner, b"k"), Some(12));
     assert_eq!(copy.beyond(&shown(&owner), origin), None);
@@ -213,7 +213,7 @@ fn a_share_that_its_owner_has_dropped_comes_back_from_a_copy() {
     assert!(owner.drop_copy(key(b"k")));
     owner.apply_copy(&without, true);
     let state = copy.beyond(&without, owner.segment().origin()).expect("the owner's share");
-    owner.merge_handoff(&KeyState { state, ..without }, 1 << 32);
+    owner.merge_handoff(&KeyState { state, ..without }, Term::with_count(1));
     assert_eq!(value(&owner, b"k"), Some(11));
 }
 
@@ -225,18 +225,18 @@ fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
     gone.set(key(b"k"), b"10", None, OWNER).unwrap();
     send(&gone, &owner, b"k");
     send(&gone, &copy, b"k");
-    assert_eq!(copy.outranks(&shown(&owner), 2 << 32), None);
+    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(2)), None);
     hand.fetch_add(1, Ordering::Relaxed);
     gone.del(key(b"k"), OWNER).unwrap();
     send(&gone, &copy, b"k");
-    assert_eq!(copy.outranks(&shown(&owner), 1 << 32), None, "the owner has told that itself");
-    let state = copy.outranks(&shown(&owner), 2 << 32).expect("the delete");
+    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(1)), None, "the owner has told that itself");
+    let state = copy.outranks(&shown(&owner), Term::with_count(2)).expect("the delete");
     owner.apply_copy(&KeyState { key: KeyBuf::new(key(b"k")), state }, false);
-    assert_eq!((value(&owner, b"k"), copy.outranks(&shown(&owner), 2 << 32)), (None, None));
+    assert_eq!((value(&owner, b"k"), copy.outranks(&shown(&owner), Term::with_count(2))), (None, None));
     // What is this host's own finds its way by itself.
     send(&gone, &owner, b"k");
     copy.set(key(b"k"), b"1", None, WriteRole::Degraded).unwrap();
-    assert_eq!(copy.outranks(&shown(&owner), 2 << 32), None);
+    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(2)), None);
 }
 
 #[test]
@@ -245,11 +245,11 @@ fn a_share_that_comes_home_after_the_incarnation_that_ended_it_does_not_begin_ag
     apart.incr(key(b"k"), 5, Some(60_000), WriteRole::Degraded).unwrap();
     let late = KeyState { key: KeyBuf::new(key(b"k")), state: apart.state(key(b"k")).unwrap().unwrap() };
     assert!(matches!(hand_off(&apart, &owner, b"k"), Joined::Merged(_)));
-    owner.set(key(b"k"), b"1", Some(300), WriteRole::Owner { term: 2 << 32 }).unwrap();
+    owner.set(key(b"k"), b"1", Some(300), WriteRole::Owner { term: Term::with_count(2) }).unwrap();
     hand.fetch_add(300, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     assert_eq!(value(&owner, b"k"), None);
-    assert!(matches!(owner.merge_handoff(&late, 2 << 32), Joined::Ended(_)));
+    assert!(matches!(owner.merge_handoff(&late, Term::with_count(2)), Joined::Ended(_)));
     assert_eq!(value(&owner, b"k"), None);
     // It does not stay for long.
     hand.fetch_add(1_500, Ordering::Relaxed);

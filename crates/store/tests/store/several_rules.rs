@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
-use kv_store::record::{Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited};
+use kv_store::record::{Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const KEY: Key<'static> = Key { namespace: &[LIMIT_PREFIX], name: b"api:anne" };
 const ONE: Hit = Hit { cost: 1, counts: true };
 const PEEK: Hit = Hit { cost: 1, counts: false };

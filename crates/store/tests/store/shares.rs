@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State, term_after};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State, Term};
 use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -18,13 +18,13 @@ impl Host {
 }
 
 const fn owner(term: u64) -> WriteRole {
-    WriteRole::Owner { term: term << 32 }
+    WriteRole::Owner { term: Term::with_count(term) }
 }
 
 /// Hands off the host's share and applies the owner's reply.
 fn hand_off(from: &Host, to: &Host, term: u64) -> Joined {
     let copy = from.copy().unwrap();
-    let joined = to.store.merge_handoff(&copy, term << 32);
+    let joined = to.store.merge_handoff(&copy, Term::with_count(term));
     match &joined {
         Joined::Merged(state) => from.store.acknowledge_share(KEY, &from.own(&copy.state), state),
         Joined::Ended(Some(state)) => {
@@ -78,7 +78,7 @@ fn degraded_increments_start_from_the_copy_and_merge_once() {
     let late = b.copy().unwrap();
     b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     hand_off(&b, &a, 1);
-    a.store.merge_handoff(&late, 1 << 32);
+    a.store.merge_handoff(&late, Term::with_count(1));
     assert_eq!((a.value(), b.value()), (Some(18), Some(18)));
     a.store.verify().unwrap();
     b.store.verify().unwrap();
@@ -89,7 +89,7 @@ fn counting_on_keeps_the_share_pending() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
     let copy = b.copy().unwrap();
-    let Joined::Merged(state) = a.store.merge_handoff(&copy, 1 << 32) else { panic!() };
+    let Joined::Merged(state) = a.store.merge_handoff(&copy, Term::with_count(1)) else { panic!() };
     b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     b.store.acknowledge_share(KEY, &b.own(&copy.state), &state);
     assert_eq!(b.store.rescan_dirty(), 1);
@@ -154,9 +154,9 @@ fn an_incarnation_ended_after_a_takeover_stays_ended() {
     replicate(&c, &b);
     assert_eq!((b.value(), c.value()), (Some(1), Some(1)));
     assert_eq!(b.lost(), 5);
-    assert!(matches!(c.store.merge_handoff(&old, 2 << 32), Joined::Ended(Some(_))));
+    assert!(matches!(c.store.merge_handoff(&old, Term::with_count(2)), Joined::Ended(Some(_))));
     // A, the former owner, comes back with its old copy.
-    assert!(matches!(c.store.merge_handoff(&a.copy().unwrap(), 2 << 32), Joined::Ended(Some(_))));
+    assert!(matches!(c.store.merge_handoff(&a.copy().unwrap(), Term::with_count(2)), Joined::Ended(Some(_))));
     assert_eq!(c.store.apply_copy(&a.copy().unwrap(), false), Applied::Stale);
     replicate(&c, &a);
     for host in [&a, &b, &c] {
@@ -182,7 +182,7 @@ fn a_degraded_share_revives_no_incarnation_that_its_creator_ended() {
 #[test]
 fn an_old_copy_adds_nothing_to_a_counter_that_began_after_a_sweep() {
     let [owns, begins, missed, follows] = [1_000; 4].map(Host::new);
-    let term = term_after(0, owns.origin());
+    let term = Term::NONE.next_for(owns.origin());
     owns.store.incr(KEY, 900, None, WriteRole::Owner { term }).unwrap();
     replicate(&owns, &missed);
     let old = missed.copy().unwrap();
@@ -245,10 +245,10 @@ fn a_late_handoff_is_not_taken_back_where_its_incarnation_had_ended() {
     // The owner has never heard of the share when it ends its own incarnation.
     owns.store.del(KEY, owner(1)).unwrap();
     replicate(&owns, &apart);
-    assert!(matches!(owns.store.merge_handoff(&early, 1 << 32), Joined::Merged(_)));
+    assert!(matches!(owns.store.merge_handoff(&early, Term::with_count(1)), Joined::Merged(_)));
     replicate(&owns, &apart);
     assert_eq!((owns.value(), apart.value()), (Some(2), Some(3)));
-    owns.store.merge_handoff(&late, 1 << 32);
+    owns.store.merge_handoff(&late, Term::with_count(1));
     apart.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     hand_off(&apart, &owns, 1);
     assert_eq!((owns.value(), apart.value()), (Some(4), Some(4)));
@@ -257,11 +257,11 @@ fn a_late_handoff_is_not_taken_back_where_its_incarnation_had_ended() {
 #[test]
 fn a_takeover_by_a_minority_undoes_no_delete() {
     let (owner, cut_off) = (Host::new(1_000), Host::new(1_000));
-    owner.store.incr(KEY, 5, None, WriteRole::Owner { term: 1 << 32 }).unwrap();
+    owner.store.incr(KEY, 5, None, WriteRole::Owner { term: Term::with_count(1) }).unwrap();
     cut_off.store.apply_copy(&owner.copy().unwrap(), true);
-    cut_off.store.adopt_as_owner(KEY, 2 << 32, false);
-    cut_off.store.incr(KEY, 1, None, WriteRole::Owner { term: 2 << 32 }).unwrap();
-    owner.store.del(KEY, WriteRole::Owner { term: 1 << 32 }).unwrap();
+    cut_off.store.adopt_as_owner(KEY, Term::with_count(2), false);
+    cut_off.store.incr(KEY, 1, None, WriteRole::Owner { term: Term::with_count(2) }).unwrap();
+    owner.store.del(KEY, WriteRole::Owner { term: Term::with_count(1) }).unwrap();
     // The split heals: each takes in what the other has.
     owner.store.apply_copy(&cut_off.copy().unwrap(), true);
     assert_eq!(owner.text(), None);
@@ -279,7 +279,7 @@ fn a_tombstone_travels_and_an_older_copy_does_not_bring_the_key_back() {
     assert_eq!(replicate(&a, &b), Applied::Stored);
     assert_eq!(b.value(), None);
     assert_eq!(b.store.apply_copy(&old, true), Applied::Stale);
-    assert!(matches!(b.store.merge_handoff(&old, 1 << 32), Joined::Ended(_)));
+    assert!(matches!(b.store.merge_handoff(&old, Term::with_count(1)), Joined::Ended(_)));
     assert_eq!(b.value(), None);
     // A share counted apart survives the tombstone of an incarnation it had nothing to do with.
     let c = Host::new(5_000);
@@ -379,7 +379,7 @@ fn degraded_changes_yield_to_a_write_and_unsent_increments_survive_them() {
 /// Replays the host's change and hands back the answer, as the node does.
 fn replay(from: &Host, to: &Host, term: u64) -> Replayed {
     let copy = from.copy().unwrap();
-    let replayed = to.store.replay(&copy, term << 32);
+    let replayed = to.store.replay(&copy, Term::with_count(term));
     if let Replayed::Applied(state) | Replayed::Yielded(Some(state)) = &replayed {
         let answer = KeyState { key: KeyBuf::new(KEY), state: state.clone() };
         let applied = matches!(replayed, Replayed::Applied(_));
@@ -411,7 +411,7 @@ fn degraded_changes_are_replayed_where_nothing_was_written() {
     share();
     b.store.set(KEY, b"100", Some(60_000), WriteRole::Degraded).unwrap();
     b.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
-    a.store.adopt_as_owner(KEY, 2 << 32, true);
+    a.store.adopt_as_owner(KEY, Term::with_count(2), true);
     share();
     assert_eq!((a.value(), b.value()), (Some(10), Some(105)));
     assert!(matches!(replay(&b, &a, 2), Replayed::Applied(_)));
@@ -464,7 +464,7 @@ fn a_diverged_write_yields_to_a_later_delete_of_what_was_deleted_before() {
     let sent = b.copy().unwrap();
     a.hand.fetch_add(10, Ordering::Relaxed);
     assert!(!a.store.del(KEY, owner(1)).unwrap());
-    assert!(matches!(a.store.replay(&sent, 1 << 32), Replayed::Yielded(Some(_))));
+    assert!(matches!(a.store.replay(&sent, Term::with_count(1)), Replayed::Yielded(Some(_))));
     assert_eq!(a.value(), None);
     a.store.verify().unwrap();
 }
@@ -535,7 +535,7 @@ fn a_change_made_while_an_earlier_one_is_replayed_is_one_over_that() {
     b.store.set(KEY, b"first", None, WriteRole::Degraded).unwrap();
     let sent = b.copy().unwrap();
     b.store.set(KEY, b"second", None, WriteRole::Degraded).unwrap();
-    let Replayed::Applied(state) = a.store.replay(&sent, 1 << 32) else { panic!() };
+    let Replayed::Applied(state) = a.store.replay(&sent, Term::with_count(1)) else { panic!() };
     let answer = KeyState { key: KeyBuf::new(KEY), state };
     b.store.settle_replay(&answer, sent.state.diverged.unwrap(), true);
     b.store.apply_copy(&answer, true);
@@ -549,7 +549,7 @@ fn a_minority_owner_s_changes_reach_its_side_and_are_replayed_by_whoever_is_left
     let (majority, minority, peer) = (Host::new(1_000), Host::new(1_000), Host::new(1_000));
     minority.store.set(KEY, b"old", None, owner(1)).unwrap();
     [&majority, &peer].into_iter().for_each(|to| assert_ne!(replicate(&minority, to), Applied::Full));
-    majority.store.adopt_as_owner(KEY, 2 << 32, true);
+    majority.store.adopt_as_owner(KEY, Term::with_count(2), true);
     for value in [&b"one"[..], b"two"] {
         minority.store.set(KEY, value, None, WriteRole::Degraded).unwrap();
         let copy = minority.copy().unwrap();
@@ -575,7 +575,7 @@ fn what_was_counted_on_a_change_does_not_begin_its_incarnation_before_the_change
     minority.store.incr(KEY, 7, None, WriteRole::Degraded).unwrap();
     for expired in [false, true] {
         // It still believes to be the owner, and replicates.
-        majority.store.merge_handoff(&minority.copy().unwrap(), 2 << 32);
+        majority.store.merge_handoff(&minority.copy().unwrap(), Term::with_count(2));
         if !expired {
             majority.hand.fetch_add(100, Ordering::Relaxed);
         }
@@ -649,7 +649,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
         Some(copy) if copy.state.diverged.is_some() => drop(replay(from, to, term)),
         Some(copy) => {
             let sent = from.own_share(&copy.state);
-            match to.store.merge_handoff(&copy, term << 32) {
+            match to.store.merge_handoff(&copy, Term::with_count(term)) {
                 Joined::Merged(state) => {
                     if let Some(sent) = sent {
                         from.store.acknowledge_share(KEY, &sent, &state);
@@ -690,7 +690,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
                 if new == i {
                     term += 1;
                     terms[i] = term;
-                    hosts[i].store.adopt_as_owner(KEY, term << 32, true);
+                    hosts[i].store.adopt_as_owner(KEY, Term::with_count(term), true);
                 }
             }
         } else if chance < 0.77 {
@@ -731,7 +731,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
             hosts[0].store.apply_copy(&copy, false);
         }
     }
-    hosts[0].store.adopt_as_owner(KEY, term << 32, true);
+    hosts[0].store.adopt_as_owner(KEY, Term::with_count(term), true);
     for _ in 0..3 {
         hosts[1..].iter().for_each(|host| deliver(host, &hosts[0], false, term));
         hosts[1..].iter().for_each(|host| deliver(&hosts[0], host, true, term));
@@ -837,7 +837,7 @@ fn a_share_that_was_on_its_way_when_the_key_was_deleted_begins_nothing_again() {
     a.hand.fetch_add(500, Ordering::Relaxed);
     a.store.incr(KEY, 1, None, owner(1)).unwrap();
     assert!(a.store.del(KEY, owner(1)).unwrap());
-    assert_eq!(a.store.merge_handoff(&early, 1 << 32), Joined::Early);
+    assert_eq!(a.store.merge_handoff(&early, Term::with_count(1)), Joined::Early);
     assert_eq!(a.value(), None);
     // Its host has it still, and says so once it has heard of the delete.
     replicate(&a, &b);

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::metrics::Lost;
-use kv_store::record::{Key, KeyBuf, KeyState};
+use kv_store::record::{Key, KeyBuf, KeyState, Stamp, Term};
 use kv_store::segment::Segment;
 use kv_store::snapshot::{LoadError, Loaded, load, write};
 use kv_store::store::{Inherited, Store, StoreOptions, Ttl, Value, WriteRole};
 
-const TERM: u64 = 1 << 32;
+const TERM: Term = Term::with_count(1);
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 /// Written at 1,000 ms by the first release with snapshots, from [`one_of_each`]. Never regenerate it.
 const FORMAT_1: &[u8] = include_bytes!("snapshot-format-1");
@@ -121,7 +121,8 @@ fn no_file_loads_with_a_changed_bit_or_a_missing_end() {
 #[test]
 fn a_full_standalone_store_fits_again() {
     let store = host(1_000, false);
-    (0..120_000).for_each(|number| _ = store.incr(key(&number.to_string()), 1, None, WriteRole::Owner { term: 0 }));
+    (0..120_000)
+        .for_each(|number| _ = store.incr(key(&number.to_string()), 1, None, WriteRole::Owner { term: Term::NONE }));
     assert!((5_000..120_000).contains(&store.stats().entries), "{:?}", store.stats());
     assert_eq!(restored(&save(&store), 2_000, false).stats(), store.stats());
 }
@@ -146,7 +147,8 @@ fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
     for (expired, expected, lost) in [(false, [Some("2"), Some("12"), None], 0), (true, [None; 3], 2)] {
         let store = restored(FORMAT_1, 2_000, true);
         let origins = store.segment().annex().position.predecessors();
-        let (inherited, mut page) = (Inherited { origins, expired, loaded_at: 2_000 << 16, leased_at: 0 }, Some(0));
+        let (inherited, mut page) =
+            (Inherited { origins, expired, loaded_at: Stamp::at_ms(2_000), leased_at: Stamp::NONE }, Some(0));
         while let Some(from) = page {
             page = store.forget_copies(from, &inherited).unwrap();
         }

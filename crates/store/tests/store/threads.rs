@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
-use kv_store::record::{Key, LIMIT_PREFIX};
+use kv_store::record::{Key, LIMIT_PREFIX, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Drained, Store, StoreOptions, Value, WriteRole};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const THREADS: u64 = 4;
 const KEYS: u64 = 6;
 

@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::NotApplied;
-use kv_store::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, State};
+use kv_store::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
 use tracer::{Path, Stop, Traced};
 
-const OWNER: WriteRole = WriteRole::Owner { term: 1 << 32 };
+const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const KEY: Key<'static> = Key { namespace: b"n", name: b"the key under test" };
 
 struct World {
@@ -115,16 +115,19 @@ fn leave_scraps(world: &World) {
 fn own_everything(world: &World) {
     let table = world.store.segment().table();
     table.set_self_index(Some(0));
-    (0..SLOTS as u16).for_each(|slot| table.set_owner(slot, Owner::Member(0), 1 << 32));
+    (0..SLOTS as u16).for_each(|slot| table.set_owner(slot, Owner::Member(0), Term::with_count(1)));
 }
 
 fn foreign(world: &World, amount: i64) -> KeyState {
-    let incarnation =
-        world.store.state(KEY).unwrap().map_or(Incarnation { stamp: 7, origin: 77 }, |state| state.incarnation);
+    let incarnation = world
+        .store
+        .state(KEY)
+        .unwrap()
+        .map_or(Incarnation { stamp: Stamp::from_bits(7), origin: 77 }, |state| state.incarnation);
     let share = Share { origin: 77, incarnation, sequence: world.round, amount };
     let state = State {
-        term: 0,
-        stamp: 0,
+        term: Term::NONE,
+        stamp: Stamp::NONE,
         incarnation,
         ttl_ms: None,
         diverged: None,
@@ -137,8 +140,8 @@ fn foreign(world: &World, amount: i64) -> KeyState {
 /// A set to 9 that another host made over what is here, without an owner.
 fn made_elsewhere(world: &World) -> KeyState {
     let base = world.store.state(KEY).unwrap().unwrap();
-    let incarnation = Incarnation { stamp: base.stamp + 1, origin: 77 };
-    let diverged = Some(Diverged { at: base.stamp + 1, amount: 9, sets: true });
+    let incarnation = Incarnation { stamp: base.stamp.next(), origin: 77 };
+    let diverged = Some(Diverged { at: base.stamp.next(), amount: 9, sets: true });
     KeyState { key: KeyBuf::new(KEY), state: State { incarnation, diverged, body: Body::Counter(Vec::new()), ..base } }
 }
 
@@ -232,7 +235,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
             act: |world| {
-                let _ = world.store.replay(&made_elsewhere(world), 1 << 32);
+                let _ = world.store.replay(&made_elsewhere(world), Term::with_count(1));
             },
             happened: |world| either(world, Some(b"5"), Some(b"9")),
         },
@@ -379,7 +382,7 @@ fn cases() -> Vec<Case> {
             clustered: true,
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
             act: |world| {
-                let _ = world.store.merge_handoff(&foreign(world, 4), 1 << 32);
+                let _ = world.store.merge_handoff(&foreign(world, 4), Term::with_count(1));
             },
             happened: |world| either(world, Some(b"5"), Some(b"9")),
         },

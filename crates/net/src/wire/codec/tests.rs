@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
-use kv_store::record::{Body, Diverged, Incarnation, KeyState, Share, State};
+use kv_store::record::{Body, Diverged, Incarnation, KeyState, Share, Stamp, State, Term};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -30,7 +30,7 @@ fn arb_key() -> impl Strategy<Value = KeyBuf> {
 }
 
 fn arb_incarnation() -> impl Strategy<Value = Incarnation> {
-    any::<(u64, u64)>().prop_map(|(stamp, origin)| Incarnation { stamp, origin })
+    any::<(u64, u64)>().prop_map(|(stamp, origin)| Incarnation { stamp: Stamp::from_bits(stamp), origin })
 }
 
 fn arb_shares() -> impl Strategy<Value = Vec<Share>> {
@@ -39,7 +39,15 @@ fn arb_shares() -> impl Strategy<Value = Vec<Share>> {
     vec(share, 0..4)
 }
 
-/// A term, a position or a TTL.
+fn arb_term() -> impl Strategy<Value = Term> {
+    arb_number().prop_map(Term::from_bits)
+}
+
+fn arb_stamp() -> impl Strategy<Value = Stamp> {
+    any::<u64>().prop_map(Stamp::from_bits)
+}
+
+/// A position or a TTL.
 fn arb_number() -> impl Strategy<Value = u64> {
     0..NUMBER_END
 }
@@ -59,8 +67,12 @@ fn arb_state() -> impl Strategy<Value = State> {
         arb_shares().prop_map(Body::Tombstone),
         any::<u32>().prop_map(|len| Body::Placeholder { len }),
     ];
-    let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged { at, amount, sets }));
-    (arb_number(), any::<u64>(), arb_incarnation(), arb_ttl_and_kind(), diverged, body).prop_map(
+    let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged {
+        at: Stamp::from_bits(at),
+        amount,
+        sets,
+    }));
+    (arb_term(), arb_stamp(), arb_incarnation(), arb_ttl_and_kind(), diverged, body).prop_map(
         |(term, stamp, incarnation, (ttl_ms, kind), diverged, body)| State {
             term,
             stamp,
@@ -145,7 +157,7 @@ fn arb_direct_calls() -> impl Strategy<Value = DirectCalls> {
 
 fn arb_direct_replies() -> impl Strategy<Value = DirectReplies> {
     (arb_state(), 0..3_usize, any::<bool>()).prop_map(|(state, count, is_witness)| {
-        let (request, write) = (RequestId { stream: state.stamp, id: 1 }, state.write_id());
+        let (request, write) = (RequestId { stream: state.stamp.to_bits(), id: 1 }, state.write_id());
         let receipt =
             Receipt { request, before: WriteId::default(), after: write, ttl_ms: state.ttl_ms, kind: state.kind };
         let reply = Reply { outcome: Outcome::Done(true), state: Some(state), degraded: false };
@@ -171,7 +183,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
             .prop_map(|(cursor, slots, owned, wants)| Request::Sync { cursor, slots, owned, wants }),
         (vec(arb_key(), 0..4), any::<bool>()).prop_map(|(keys, older)| Request::Fetch { keys, older }),
         (arb_slots(), arb_number()).prop_map(|(slots, synced_to)| Request::Claim { slots, synced_to }),
-        (arb_slots(), arb_number(), any::<bool>()).prop_map(|(slots, term, provisional)| Request::Announce {
+        (arb_slots(), arb_term(), any::<bool>()).prop_map(|(slots, term, provisional)| Request::Announce {
             slots,
             term,
             provisional
@@ -184,10 +196,12 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
-        (arb_copies(), arb_number()).prop_map(|(copies, term)| Request::Witness(copies, term)),
+        (arb_copies(), arb_term()).prop_map(|(copies, term)| Request::Witness(copies, term)),
         (any::<[u64; 8]>(), arb_ttl_and_kind()).prop_map(|(n, (ttl_ms, kind))| {
-            let write =
-                |n: &[u64]| WriteId { incarnation: Incarnation { stamp: n[0], origin: n[1] }, deleted_at: n[2] };
+            let write = |n: &[u64]| WriteId {
+                incarnation: Incarnation { stamp: Stamp::from_bits(n[0]), origin: n[1] },
+                deleted_at: Stamp::from_bits(n[2]),
+            };
             let request = RequestId { stream: n[0], id: n[1] };
             Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms, kind })
         }),
@@ -200,7 +214,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         vec("[a-z:0-9]{1,20}", 0..4).prop_map(Request::Forget),
         (any::<u64>(), arb_bytes(40)).prop_map(|(origin, query)| Request::Inspect(origin, query)),
         arb_direct_calls().prop_map(Request::Direct),
-        (arb_key(), arb_number()).prop_map(|(key, term)| Request::Confirm(key, term)),
+        (arb_key(), arb_term()).prop_map(|(key, term)| Request::Confirm(key, term)),
         Just(Request::Allowance),
         Just(Request::CatchUp),
         proptest::option::of((arb_key(), arb_number())).prop_map(Request::Recall),
@@ -230,7 +244,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
             .prop_map(|(outcome, state, degraded)| Response::Reply(Reply { outcome, state, degraded })),
         arb_direct_replies().prop_map(Response::Direct),
         any::<(u16, Option<u64>)>().prop_map(|(hosts, lost_ago_ms)| Response::Granted { hosts, lost_ago_ms }),
-        (option::of(".{0,20}"), arb_number()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
+        (option::of(".{0,20}"), arb_term()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         Just(Response::Voided),
         ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
             |((position, vouches), full, shortage)| {
@@ -239,7 +253,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
             }
         ),
         (arb_copies(), any::<Option<u64>>()).prop_map(|(copies, next)| Response::Page { copies, next }),
-        (arb_number(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
+        (arb_term(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
             term,
             released,
             owners
@@ -248,8 +262,10 @@ fn arb_response() -> impl Strategy<Value = Response> {
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),
         (vec(result, 0..6), any::<bool>()).prop_map(|(results, left)| Response::Results { results, left }),
-        any::<(bool, Option<u64>)>()
-            .prop_map(|(connected, stamp)| Response::WasConnected { connected, forgotten_delete: stamp.unwrap_or(0) }),
+        any::<(bool, Option<u64>)>().prop_map(|(connected, stamp)| Response::WasConnected {
+            connected,
+            forgotten_delete: Stamp::from_bits(stamp.unwrap_or(0))
+        }),
         ".{0,40}".prop_map(Response::Error),
     ]
 }
@@ -290,7 +306,7 @@ proptest! {
         key in arb_key(), op in arb_op(), node_id in ".{0,20}", origin: u64, stream: u64, id: u64
     ) {
         let call = Call { key, op };
-        let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, told: !id };
+        let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, told: Stamp::from_bits(!id) };
         let mut out = BytesMut::new();
         encode_unanswered(&unanswered, &mut out);
         for len in 0..out.len() {
@@ -417,14 +433,14 @@ fn golden_bytes() {
         )
     );
     let state = State {
-        term: 1,
-        stamp: 2,
-        incarnation: Incarnation { stamp: 3, origin: 4 },
+        term: Term::from_bits(1),
+        stamp: Stamp::from_bits(2),
+        incarnation: Incarnation { stamp: Stamp::from_bits(3), origin: 4 },
         ttl_ms: None,
-        diverged: Some(Diverged { at: 7, amount: -1, sets: true }),
+        diverged: Some(Diverged { at: Stamp::from_bits(7), amount: -1, sets: true }),
         body: Body::Counter(vec![Share {
             origin: 5,
-            incarnation: Incarnation { stamp: 3, origin: 4 },
+            incarnation: Incarnation { stamp: Stamp::from_bits(3), origin: 4 },
             sequence: 6,
             amount: -1,
         }]),
@@ -477,8 +493,8 @@ fn byte_counts_are_pinned() {
     let everything = vec![SlotRange { first: 0, count: 16_384 }];
     assert_eq!(request_len(Request::Claim { slots: everything, synced_to: 1 }), 8 + 4 + 4);
     let state = |body| State {
-        term: 0,
-        stamp: 0,
+        term: Term::NONE,
+        stamp: Stamp::NONE,
         incarnation: Incarnation::default(),
         ttl_ms: None,
         diverged: None,
@@ -504,10 +520,19 @@ fn byte_counts_are_pinned() {
 
 #[test]
 fn a_handoff_has_the_kind_that_release_0_1_expects() {
-    for (diverged, kind) in [(None, kind::SHARE), (Some(Diverged { at: 1, amount: 0, sets: true }), kind::REPLAY)] {
+    for (diverged, kind) in
+        [(None, kind::SHARE), (Some(Diverged { at: Stamp::from_bits(1), amount: 0, sets: true }), kind::REPLAY)]
+    {
         let body = Body::Counter(Vec::new());
-        let state =
-            State { term: 0, stamp: 0, incarnation: Incarnation::default(), ttl_ms: None, diverged, body, kind: None };
+        let state = State {
+            term: Term::NONE,
+            stamp: Stamp::NONE,
+            incarnation: Incarnation::default(),
+            ttl_ms: None,
+            diverged,
+            body,
+            kind: None,
+        };
         let mut bytes = BytesMut::new();
         encode_request(1, &Request::Handoff(vec![KeyState { key: key(b"k"), state }]), &mut bytes);
         assert_eq!(one_frame(&bytes).kind, kind);
@@ -593,7 +618,7 @@ fn numbers_out_of_range_are_refused() {
         (claim(vec![range(0, 16_384)]), true),
         (claim(vec![range(1, 16_384)]), false),
         (claim(vec![range(0, 16_384), range(0, 1)]), false),
-        (Request::Announce { slots: Vec::new(), term: u64::MAX, provisional: false }, false),
+        (Request::Announce { slots: Vec::new(), term: Term::MAX, provisional: false }, false),
         (batch(NUMBER_END - 1), true),
         (batch(u64::MAX), false),
     ] {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use kv_store::kind::Kind;
+use kv_store::record::Stamp;
 use kv_store::store::Applied;
 
 use super::*;
@@ -50,9 +51,11 @@ impl Scene {
         let (mut own, mut filled) = (keys.filter_map(|key| Some((term_of(&key)?, key))), Vec::new());
         for len in [20_000, 500, 0] {
             for (term, key) in own.by_ref() {
-                let (body, incarnation) = (Body::Bytes(vec![b'f'; len].into()), Incarnation { stamp: 1, origin: 7 });
+                let (body, incarnation) =
+                    (Body::Bytes(vec![b'f'; len].into()), Incarnation { stamp: Stamp::from_bits(1), origin: 7 });
                 let kind = Some(Kind::Lock);
-                let state = State { term, stamp: 1, incarnation, ttl_ms: None, diverged: None, body, kind };
+                let state =
+                    State { term, stamp: Stamp::from_bits(1), incarnation, ttl_ms: None, diverged: None, body, kind };
                 if store.apply_copy(&KeyState { key: key.clone(), state }, true) == Applied::Full {
                     break;
                 }

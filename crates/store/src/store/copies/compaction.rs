@@ -11,11 +11,11 @@
 //! A record is stored as a [`Share`]:
 //!
 //! - `origin`: the compacted segment.
-//! - `incarnation.stamp`: a hash of the incarnation (upper 32 bits) and the time of compaction (seconds since 1970).
+//! - `incarnation.stamp.to_bits()`: a hash of the incarnation (upper 32 bits) and the time of compaction (seconds since 1970).
 //! - `incarnation.origin`: the segment that absorbed the amount.
 //! - `sequence`: the share's sequence with bit 62 set.
 
-use crate::record::{COMPACTED, Incarnation, Key, Share};
+use crate::record::{COMPACTED, Incarnation, Key, Share, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
@@ -27,17 +27,17 @@ pub const COMPACTION_KEPT_S: u64 = 3_600;
 /// The hash that identifies an incarnation in compaction records.
 fn incarnation_hash(incarnation: Incarnation) -> u64 {
     let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&incarnation.stamp.to_le_bytes());
+    bytes[..8].copy_from_slice(&incarnation.stamp.to_bits().to_le_bytes());
     bytes[8..].copy_from_slice(&incarnation.origin.to_le_bytes());
     xxhash_rust::xxh3::xxh3_64(&bytes) >> 32
 }
 
 fn recorded_hash(compaction: &Share) -> u64 {
-    compaction.incarnation.stamp >> 32
+    compaction.incarnation.stamp.to_bits() >> 32
 }
 
 fn is_old(compaction: &Share, now_s: u64) -> bool {
-    now_s.saturating_sub(compaction.incarnation.stamp & 0xffff_ffff) >= COMPACTION_KEPT_S
+    now_s.saturating_sub(compaction.incarnation.stamp.to_bits() & 0xffff_ffff) >= COMPACTION_KEPT_S
 }
 
 fn covers(compaction: &Share, share: &Share) -> bool {
@@ -164,7 +164,7 @@ impl Item {
 
 impl Locked<'_> {
     /// Compacts the shares of `gone` segments in the current incarnation. Returns whether the entry changed.
-    fn compact(&mut self, key: Key<'_>, hash: u64, term: u64, gone: &dyn Fn(u64) -> bool) -> Result<bool, Fail> {
+    fn compact(&mut self, key: Key<'_>, hash: u64, term: Term, gone: &dyn Fn(u64) -> bool) -> Result<bool, Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(false) };
         self.pin(reference);
         let before = self.load(reference);
@@ -175,7 +175,7 @@ impl Locked<'_> {
             self.unpin();
             return Ok(false);
         }
-        let now_s = (now >> 16) / 1_000;
+        let now_s = now.wall_ms() / 1_000;
         item.tidy_compactions(me, now_s);
         let due = |share: &&Share| {
             !is_end_marker(share)
@@ -201,9 +201,10 @@ impl Locked<'_> {
 impl Item {
     /// Adds `share` to the own share, unless the sum overflows or another owner has already compacted some of it.
     fn absorb(&mut self, share: Share, me: u64, now_s: u64) {
-        let stamp = incarnation_hash(self.incarnation) << 32 | now_s & 0xffff_ffff;
-        let incarnation = Incarnation { stamp, origin: me };
-        let group = |compaction: &&Share| compaction.origin == share.origin && recorded_hash(compaction) == stamp >> 32;
+        let hash = incarnation_hash(self.incarnation);
+        let packed = hash << 32 | now_s & 0xffff_ffff;
+        let incarnation = Incarnation { stamp: Stamp::from_bits(packed), origin: me };
+        let group = |compaction: &&Share| compaction.origin == share.origin && recorded_hash(compaction) == hash;
         if self.compactions.iter().filter(group).any(|compaction| compaction.incarnation.origin != me) {
             return;
         }
@@ -219,7 +220,7 @@ impl Item {
 
 impl Store {
     /// As the key's owner in `term`, compacts the shares of `gone` segments. Returns whether the entry changed.
-    pub fn compact(&self, key: Key<'_>, term: u64, gone: &dyn Fn(u64) -> bool) -> bool {
+    pub fn compact(&self, key: Key<'_>, term: Term, gone: &dyn Fn(u64) -> bool) -> bool {
         let hash = self.inner.area.hash(key);
         self.attempt(hash, |locked| locked.compact(key, hash, term, gone)).unwrap_or(false)
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::placement;
-use crate::record::{Body, Key, KeyBuf, KeyState, Share, State};
+use crate::record::{Body, Key, KeyBuf, KeyState, Share, State, Term};
 use crate::segment::table::SLOTS;
 use crate::store::Store;
 use crate::store::memory::buckets::{Found, Stuck};
@@ -94,9 +94,9 @@ impl Locked<'_> {
             u64::from(item.form == Form::Counter),
             value,
             u64::from(item.expires_at != 0),
-            item.term,
-            item.stamp,
-            item.incarnation.stamp,
+            item.term.to_bits(),
+            item.stamp.to_bits(),
+            item.incarnation.stamp.to_bits(),
             item.incarnation.origin,
         ];
         words.iter().for_each(|word| key.extend_from_slice(&word.to_le_bytes()));
@@ -160,7 +160,7 @@ impl Store {
 
     /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
     /// `term`. A local state of `term` itself does not count: the owner wrote it after it sent `copy`.
-    pub fn outranks(&self, copy: &KeyState, term: u64) -> Option<State> {
+    pub fn outranks(&self, copy: &KeyState, term: Term) -> Option<State> {
         let mine = self.state(copy.key.as_key()).ok()??;
         let is_news = mine.term < term && mine.comes_after(&copy.state);
         (is_news && !self.is_pending(copy.key.as_key())).then_some(mine)
@@ -179,7 +179,7 @@ impl Store {
     /// Whether the key was created or written within the last `ms` milliseconds of the hybrid logical clock. Later
     /// increments do not count.
     pub fn changed_within(&self, state: &State, ms: u64) -> bool {
-        state.stamp >> 16 >= (self.inner.hlc() >> 16).saturating_sub(ms)
+        state.stamp.wall_ms() >= self.inner.hlc().wall_ms().saturating_sub(ms)
     }
 
     /// Drops the local copy without a tombstone. If it has an unacknowledged share or a diverged write, it stays and

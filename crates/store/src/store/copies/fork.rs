@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, Share, State};
+use crate::record::{Body, Diverged, Key, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
 use crate::segment::position::WakeState;
 use crate::store::memory::item::{Content, Form, Item, clamped, is_end_marker};
@@ -21,7 +21,7 @@ pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
 
 /// The origin of the share that corrects a total. It is even, so no segment has it.
 fn corrector(fork: &Fork) -> u64 {
-    (fork.resumed_at | 2) & !1
+    (fork.resumed_at.to_bits() | 2) & !1
 }
 
 fn is_amount(share: &&Share) -> bool {
@@ -29,11 +29,11 @@ fn is_amount(share: &&Share) -> bool {
 }
 
 fn is_unmerged(item: &Item) -> bool {
-    item.term == 0 && item.diverged.is_none()
+    item.term == Term::NONE && item.diverged.is_none()
 }
 
 /// When the content of a state was written. A replay keeps the incarnation, but that of a session is no stamp.
-fn written_at(state: &State) -> u64 {
+fn written_at(state: &State) -> Stamp {
     if state.is_tombstone() || is_version(state.incarnation) { state.stamp } else { state.incarnation.stamp }
 }
 
@@ -43,7 +43,7 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let item = self.load(reference);
-        let term = if item.diverged.is_some() { item.term } else { 0 };
+        let term = if item.diverged.is_some() { item.term } else { Term::NONE };
         self.save(key, hash, Some(reference), &Item { term, ..item }, Content::Keep, None).map(drop)
     }
 
@@ -59,9 +59,9 @@ impl Locked<'_> {
             return Ok(());
         }
         if item.form != Form::Counter {
-            return self.write_over((key, hash, Some(reference)), item, (0, 0));
+            return self.write_over((key, hash, Some(reference)), item, (Term::NONE, Stamp::NONE));
         }
-        (item.stamp, item.flags) = (0, Meta::OWN | Meta::PENDING | Meta::DIRTY);
+        (item.stamp, item.flags) = (Stamp::NONE, Meta::OWN | Meta::PENDING | Meta::DIRTY);
         self.save(key, hash, Some(reference), &item, Content::Keep, None).map(drop)
     }
 
@@ -69,7 +69,7 @@ impl Locked<'_> {
     /// applies.
     pub(super) fn merge_fork(&mut self, place: Place<'_>, local: Option<&Item>, state: &State) -> Result<bool, Fail> {
         let annex = self.area.segment().annex();
-        if annex.position.wake() != WakeState::Merging || state.term == 0 || !local.is_none_or(is_unmerged) {
+        if annex.position.wake() != WakeState::Merging || state.term == Term::NONE || !local.is_none_or(is_unmerged) {
             return Ok(false);
         }
         if state.diverged.is_some() {
@@ -93,7 +93,7 @@ impl Locked<'_> {
         let has_ended = is_newer && saved.is_none_or(|item| item.form == Form::Tombstone);
         if let Body::Counter(shares) = &state.body {
             let is_counted = local.is_some_and(|item| item.form == Form::Counter)
-                || shares.iter().filter(is_amount).any(|share| share.sequence >= fork.resumed_at && share.amount != 0);
+                || shares.iter().filter(is_amount).any(|share| share.read_at() >= fork.resumed_at && share.amount != 0);
             if is_counted {
                 let item = self.merge_counts(&fork, (local, saved), state, is_newer, has_ended);
                 return self.save(place.0, place.1, place.2, &item, Content::Shares, None).map(|_| true);
@@ -117,9 +117,9 @@ impl Locked<'_> {
     }
 
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
-    fn write_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (u64, u64)) -> Result<(), Fail> {
+    fn write_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
         let bytes = at.filter(|_| matches!(item.form, Form::Bytes(_))).map(|at| self.load_bytes(at, &item));
-        item.diverge(Diverged { at: item.stamp.max(base.1 + 1), amount: 0, sets: item.form != Form::Tombstone });
+        item.diverge(Diverged { at: item.stamp.max(base.1.next()), amount: 0, sets: item.form != Form::Tombstone });
         (item.term, item.stamp) = base;
         self.save(key, hash, at, &item, bytes.as_deref().map_or(Content::Shares, Content::Bytes), None).map(drop)
     }
@@ -135,7 +135,7 @@ impl Locked<'_> {
         has_ended: bool,
     ) -> Item {
         let (me, origin) = (self.inner.origin(), corrector(fork));
-        let is_early = |share: &&Share| is_amount(share) && share.sequence < fork.resumed_at && share.origin != origin;
+        let is_early = |share: &&Share| is_amount(share) && share.read_at() < fork.resumed_at && share.origin != origin;
         let early = |item: &Item| item.shares.iter().filter(is_early).map(|it| i128::from(it.amount)).sum::<i128>();
         let theirs = self.item_of(state, self.inner.clock.now_ms(), true);
         let mut item = theirs.clone();
@@ -149,7 +149,7 @@ impl Locked<'_> {
             if adds_up || is_newer {
                 self.join_into(&mut item, &saved.shares.iter().filter(is_amount).copied().collect::<Vec<_>>());
                 // The cluster may have shares that this side has compacted. Only for a while do records tell which.
-                let has_records = fork.until.saturating_sub(fork.since) >> 16 < COMPACTION_KEPT_S * 1_000;
+                let has_records = fork.until.ms_since(fork.since) < COMPACTION_KEPT_S * 1_000;
                 let mut known = saved.clone();
                 if adds_up && has_records {
                     let unknown = |share: &&Share| is_early(share) && !saved.is_compacted(share);
@@ -173,7 +173,7 @@ impl Locked<'_> {
         let own = local.filter(|local| local.form == Form::Counter && local.has(Meta::OWN)).map(|local| Share {
             origin: me,
             incarnation: local.incarnation,
-            sequence: self.inner.hlc(),
+            sequence: self.inner.hlc().to_bits(),
             amount: local.own,
         });
         self.join_into(&mut item, own.as_slice());

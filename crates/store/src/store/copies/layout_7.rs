@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::saved::SavedEntry;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX};
+use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Stamp, Term};
 use crate::segment::Segment;
 use crate::segment::mutex::RobustMutex;
 use crate::store::memory::bitfields::split;
@@ -113,9 +113,9 @@ impl Reader<'_> {
             flags: if meta & OWN != 0 { Meta::OWN } else { 0 } | if meta & PENDING != 0 { Meta::PENDING } else { 0 },
             diverged: (shape & DIVERGED != 0).then_some(diverged),
             expires_at: meta & (LIVE - 1),
-            incarnation: Incarnation { stamp: began, origin },
-            stamp,
-            term,
+            incarnation: Incarnation { stamp: Stamp::from_bits(began), origin },
+            stamp: Stamp::from_bits(stamp),
+            term: Term::from_bits(term),
             shares,
             compactions,
         };

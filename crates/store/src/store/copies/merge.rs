@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, State};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
@@ -74,7 +74,7 @@ fn is_superseded(earlier: &Item, later: &Item) -> bool {
     // The lower half of a term names its owner. A degraded incarnation is newer than the stamp of its base.
     let Item { incarnation, term, stamp, diverged, .. } = *earlier;
     let is_owners =
-        incarnation.origin as u32 == term as u32 && incarnation.stamp <= stamp && !diverged.is_some_and(|it| it.sets);
+        term.is_claimed_by(incarnation.origin) && incarnation.stamp <= stamp && !diverged.is_some_and(|it| it.sets);
     is_owners && term == later.term && stamp < later.stamp && incarnation != later.incarnation
 }
 
@@ -259,7 +259,7 @@ impl Locked<'_> {
             return Verdict::Write(item, content, lost);
         };
         let same = local.incarnation == state.incarnation;
-        let at = |diverged: Option<Diverged>| diverged.map_or(0, |diverged| diverged.at);
+        let at = |diverged: Option<Diverged>| diverged.map_or(Stamp::NONE, |diverged| diverged.at);
         if local.diverged.is_some() && state.diverged.is_none() && state.stamp == local.stamp {
             return self.merge_with_base(local, state, theirs);
         }
@@ -336,7 +336,8 @@ impl Locked<'_> {
     fn tidy(&self, item: &mut Item) {
         if !item.compactions.is_empty() {
             // A record must not age during a stop: another host's snapshot may still have the share.
-            let now_s = if self.inner.tombstones_frozen_until_ms() == 0 { (self.inner.hlc() >> 16) / 1_000 } else { 0 };
+            let now_s =
+                if self.inner.tombstones_frozen_until_ms() == 0 { self.inner.hlc().wall_ms() / 1_000 } else { 0 };
             item.tidy_compactions(self.inner.origin(), now_s);
         }
     }
@@ -376,7 +377,8 @@ impl Locked<'_> {
             // A byte value cannot take shares.
             return Verdict::Write(item, content, lost);
         }
-        let inline = Share { origin, incarnation: local.incarnation, sequence: self.inner.hlc(), amount: local.own };
+        let inline =
+            Share { origin, incarnation: local.incarnation, sequence: self.inner.hlc().to_bits(), amount: local.own };
         if item.form == Form::Tombstone {
             let ends = |incarnation: Incarnation| {
                 incarnation == item.incarnation
@@ -535,7 +537,7 @@ impl Locked<'_> {
     }
 
     /// Replies with a tombstone to a share of a counter that this owner has swept.
-    fn end_swept(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
+    fn end_swept(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
         let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
         let state = State { term, stamp, ttl_ms: None, diverged: None, kind: None, body, ..copy.state.clone() };
         // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
@@ -551,7 +553,7 @@ impl Locked<'_> {
         hash: u64,
         reference: u32,
         mut item: Item,
-        term: u64,
+        term: Term,
         now_ms: u64,
     ) -> Result<Option<State>, Fail> {
         if !item.has_expired(now_ms) {
@@ -572,7 +574,7 @@ impl Locked<'_> {
     }
 
     /// Joins another host's shares into the key's entry, as its owner in `term`.
-    fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: u64) -> Result<Joined, Fail> {
+    fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let found = self.find(key, hash);
         let local = found.map(|reference| {
@@ -610,7 +612,7 @@ impl Locked<'_> {
         let sent = theirs
             .iter()
             .filter(|share| share.incarnation == state.incarnation && !is_end_marker(share) && !share.is_compaction());
-        let sent_at = sent.map(|share| share.sequence).max().unwrap_or(0);
+        let sent_at = sent.map(|share| share.read_at()).max().unwrap_or(Stamp::NONE);
         if before.as_ref().is_some_and(|item| item.form == Form::Tombstone && sent_at < item.stamp) {
             // The share was sent before the delete, and its host may have ended the incarnation since. If not, that
             // host sends the share again, and knows of the delete by then.
@@ -639,7 +641,7 @@ impl Locked<'_> {
             }
             None => {
                 let now = self.inner.hlc();
-                let known = before.as_ref().map_or((0, 0), |item| (item.term, item.stamp));
+                let known = before.as_ref().map_or((Term::NONE, Stamp::NONE), |item| (item.term, item.stamp));
                 let (term, stamp) = if is_provisional { known.max((state.term, state.stamp)) } else { (term, now) };
                 let mut item = Item {
                     form: Form::Counter,
@@ -723,7 +725,7 @@ impl Store {
         segment.hlc_observe(state.incarnation.stamp, clock);
         if let Body::Counter(shares) | Body::Tombstone(shares) = &state.body {
             for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
-                segment.hlc_observe(share.sequence, clock);
+                segment.hlc_observe(share.read_at(), clock);
             }
         }
     }
@@ -745,7 +747,7 @@ impl Store {
     }
 
     /// Hinted handoff: as the owner in `term`, merges the shares of another host's state.
-    pub fn merge_handoff(&self, copy: &KeyState, term: u64) -> Joined {
+    pub fn merge_handoff(&self, copy: &KeyState, term: Term) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
         self.attempt_for(hash, Room::Copy, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
@@ -774,7 +776,7 @@ impl Store {
     ///
     /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
     /// not lose to this entry. A pending share stays pending, so that it is kept if this host drops its copies.
-    pub fn adopt_as_owner(&self, key: Key<'_>, term: u64, raise: bool) -> bool {
+    pub fn adopt_as_owner(&self, key: Key<'_>, term: Term, raise: bool) -> bool {
         let hash = self.inner.area.hash(key);
         let settled = self.attempt_for(hash, Room::Copy, |locked| {
             debug_assert_eq!(shard_of(hash), locked.index);

@@ -27,7 +27,8 @@ impl Locked<'_> {
             && shape.has(Shape::FIRST_SHARE)
             && entry.chain() == 0;
         let is_same_write = entry.incarnation() == state.incarnation
-            && [STAMP, STAMP + 1].map(|at| entry.words[at].load(Relaxed)) == [state.stamp, state.term]
+            && [STAMP, STAMP + 1].map(|at| entry.words[at].load(Relaxed))
+                == [state.stamp.to_bits(), state.term.to_bits()]
             && state.diverged.is_none()
             && state.kind.unwrap_or(Kind::Counter) == kind;
         let keeps_expiry = state.ttl_ms.map_or(shape.expires_at() == 0, |ttl_ms| {
@@ -61,7 +62,7 @@ impl Locked<'_> {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{Key, KeyBuf};
+    use crate::record::{Key, KeyBuf, Term};
     use crate::segment::Segment;
     use crate::segment::table::Owner;
     use crate::store::{Op, Store, StoreOptions, WriteRole};
@@ -77,7 +78,7 @@ mod tests {
         owner.segment().table().set_self_index(Some(0));
         for step in 0..20_000_u64 {
             let [kind, by, ttl, wait, late, ..] = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes()).to_le_bytes();
-            let (term, ttl_ms) = ((1 + step / 500) << 32, (ttl > 80).then_some(8 * u64::from(ttl)));
+            let (term, ttl_ms) = (Term::with_count(1 + step / 500), (ttl > 80).then_some(8 * u64::from(ttl)));
             owner.segment().table().set_owner(crate::placement::slot(key.name), Owner::Member(0), term);
             let op = match kind {
                 0..8 => Op::Del,

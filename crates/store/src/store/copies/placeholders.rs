@@ -1,7 +1,7 @@
 //! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
 
 use crate::error::Refusal;
-use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState};
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Term};
 use crate::store::memory::buckets::{Buckets, Found, GROUP};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{Meta, shard_of};
@@ -112,7 +112,7 @@ impl Store {
 
     /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of
     /// the two expiries; without one, deletes the key. Returns `false` if the key has changed or the write failed.
-    pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: u64) -> bool {
+    pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: Term) -> bool {
         let key = held.key.as_key();
         let kind = older.and_then(|older| older.state.kind);
         let change = Change { kind, ..self.change(key, WriteRole::Owner { term }) };

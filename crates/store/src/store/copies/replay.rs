@@ -2,7 +2,7 @@
 
 use super::merge::follows;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, State};
+use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -12,10 +12,10 @@ use crate::store::{Fail, Replayed, Store, WriteRole};
 
 impl Locked<'_> {
     /// Whether the owner's entry differs from the base of the diverged write.
-    fn was_written(found: Option<&Item>, live: bool, state: &State, at: u64) -> bool {
+    fn was_written(found: Option<&Item>, live: bool, state: &State, at: Stamp) -> bool {
         let Some(item) = found else { return false };
         // The writer had no entry for the key. That base matches a dead entry that was last written before `at`.
-        let over_nothing = state.stamp == 0 && !live && item.stamp < at;
+        let over_nothing = state.stamp == Stamp::NONE && !live && item.stamp < at;
         item.diverged.is_some() || item.stamp != state.stamp && !over_nothing
     }
 
@@ -153,7 +153,7 @@ impl Locked<'_> {
 
 impl Store {
     /// As the owner in `term`, applies a diverged write if the key was not written since its base.
-    pub fn replay(&self, copy: &KeyState, term: u64) -> Replayed {
+    pub fn replay(&self, copy: &KeyState, term: Term) -> Replayed {
         self.observe(&copy.state);
         let change = Change { kind: copy.state.kind, ..self.change(copy.key.as_key(), WriteRole::Owner { term }) };
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };

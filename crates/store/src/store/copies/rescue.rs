@@ -1,7 +1,7 @@
 //! Preserves two things that a merge by (term, stamp) would lose: the newer version of a session, and bytes that lose
 //! to their own placeholder when either state is diverged. `docs/design/store.md` has the decision table.
 
-use crate::record::{Body, Diverged, Key, State};
+use crate::record::{Body, Diverged, Key, Stamp, State};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::ops::session;
@@ -34,7 +34,7 @@ impl Locked<'_> {
             return None;
         }
         let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };
-        let at = changed_at(winner).max(changed_at(loser)).saturating_add(1);
+        let at = changed_at(winner).max(changed_at(loser)).next();
         Some(if is_newer {
             State {
                 term: winner.term,
@@ -52,6 +52,6 @@ impl Locked<'_> {
     }
 }
 
-fn changed_at(state: &State) -> u64 {
-    state.diverged.map_or(0, |diverged| diverged.at)
+fn changed_at(state: &State) -> Stamp {
+    state.diverged.map_or(Stamp::NONE, |diverged| diverged.at)
 }

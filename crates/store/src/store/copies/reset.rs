@@ -1,7 +1,7 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
 use crate::error::Refusal;
-use crate::record::{Key, KeyBuf};
+use crate::record::{Key, KeyBuf, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -11,7 +11,7 @@ use crate::store::{Fail, Store};
 const ENTRIES_PER_CALL: usize = 2_048;
 
 /// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
-const UNCONFIRMED: u64 = 1;
+const UNCONFIRMED: Stamp = Stamp::from_bits(1);
 
 /// The undelivered shares and diverged writes that a segment has from a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,9 +21,9 @@ pub struct Inherited {
     /// They are too old to deliver: an owner may have applied them and forgotten it.
     pub expired: bool,
     /// Diverged writes before this stamp come from the snapshot.
-    pub loaded_at: u64,
+    pub loaded_at: Stamp,
     /// After this stamp the host had no lease. So no owner knew the incarnations that it began later.
-    pub leased_at: u64,
+    pub leased_at: Stamp,
 }
 
 /// The action of a walk on each entry.
@@ -65,17 +65,17 @@ impl Locked<'_> {
                 return Ok(());
             }
         }
-        let known =
-            item.term != 0 && !(is_inherited(item.incarnation.origin) && item.incarnation.stamp > inherited.leased_at);
+        let known = item.term != Term::NONE
+            && !(is_inherited(item.incarnation.origin) && item.incarnation.stamp > inherited.leased_at);
         // A walk that is repeated meets its own result.
-        let known = known || (item.term, item.stamp) == (0, UNCONFIRMED);
-        (item.term, item.stamp) = (0, if known { UNCONFIRMED } else { 0 });
+        let known = known || (item.term, item.stamp) == (Term::NONE, UNCONFIRMED);
+        (item.term, item.stamp) = (Term::NONE, if known { UNCONFIRMED } else { Stamp::NONE });
         self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
         Ok(())
     }
 
     fn confirm(&mut self, key: Key<'_>, hash: u64) {
-        let unconfirmed = |item: &Item| (item.term, item.stamp) == (0, UNCONFIRMED) && item.diverged.is_none();
+        let unconfirmed = |item: &Item| (item.term, item.stamp) == (Term::NONE, UNCONFIRMED) && item.diverged.is_none();
         let Some(reference) = self.find(key, hash) else { return };
         if unconfirmed(&self.load(reference)) {
             self.pin(reference);
@@ -98,8 +98,9 @@ impl Store {
     /// decide. Cursors and errors are those of [`Store::scan`].
     pub fn unconfirmed_keys(&self, cursor: u64, is_merging: bool) -> Result<(Vec<KeyBuf>, Option<u64>), Refusal> {
         let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0))?;
-        let unconfirmed =
-            copies.into_iter().filter(|copy| copy.state.term == 0 && (is_merging || copy.state.stamp == UNCONFIRMED));
+        let unconfirmed = copies
+            .into_iter()
+            .filter(|copy| copy.state.term == Term::NONE && (is_merging || copy.state.stamp == UNCONFIRMED));
         Ok((unconfirmed.map(|copy| copy.key).collect(), next))
     }
 

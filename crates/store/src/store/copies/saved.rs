@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Share};
+use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Share, Stamp, Term};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::Owner;
@@ -23,8 +23,6 @@ use crate::store::{Fail, Store, TOMBSTONE_GRACE_MS};
 const WORK_PER_LOCK: usize = 256;
 /// No bucket has so many entries.
 const CHAIN_MAX: usize = 256;
-/// No slot has changed its owner that often.
-const TERM_MAX: u64 = 1 << 62;
 
 /// An entry, independent of the segment's layout. Its fields and their order are part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,8 +34,8 @@ pub struct SavedEntry<'a> {
     body: SavedBody<'a>,
     /// Milliseconds from the start of the snapshot.
     ttl_ms: Option<u64>,
-    term: u64,
-    stamp: u64,
+    term: Term,
+    stamp: Stamp,
     incarnation: Incarnation,
     /// The amount and the sequence of the own share.
     own: Option<(i64, u64)>,
@@ -76,7 +74,7 @@ pub struct Source {
     /// Other hosts may have copies of its shares.
     pub clustered: bool,
     /// Its stamp at the start of the snapshot.
-    pub stamp: u64,
+    pub stamp: Stamp,
     /// The same moment on this host's coarse monotonic clock. It is negative if the machine has booted since.
     pub at_ms: i64,
 }
@@ -127,8 +125,8 @@ impl<'a> SavedEntry<'a> {
             name: RANKS.name,
             body: SavedBody::Bytes(ranks),
             ttl_ms: Some(0),
-            term: 0,
-            stamp: 0,
+            term: Term::NONE,
+            stamp: Stamp::NONE,
             incarnation: Incarnation::default(),
             own: None,
             shares: Vec::new(),
@@ -160,7 +158,7 @@ impl<'a> SavedEntry<'a> {
     pub fn is_valid(&self) -> bool {
         (1..=KEY_LEN_MAX).contains(&self.name.len())
             && self.namespace.len() <= NAMESPACE_LEN_MAX
-            && self.term < TERM_MAX
+            && self.term <= Term::MAX
             && self.shares.len() <= SHARES_MAX
             && self.shares.iter().all(|share| share.origin != 0)
             && (self.own.is_none() || matches!(self.body, SavedBody::Counter | SavedBody::Tombstone))
@@ -217,7 +215,7 @@ impl Store {
         guard(|| {
             let locked = self.inner.lock(cursor / per_shard)?;
             // Without a cluster no other host has a sequence to compare with, and a small one saves space.
-            let sequence = if self.is_shared() { self.inner.hlc() } else { 1 };
+            let sequence = if self.is_shared() { self.inner.hlc().to_bits() } else { 1 };
             let is_empty = locked.shard.entries() == 0;
             let (mut bucket, mut work, mut key) = (if is_empty { end } else { cursor }, 0, Vec::new());
             while bucket < end && work < WORK_PER_LOCK {
@@ -244,11 +242,11 @@ impl Store {
     /// it does not fit.
     pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
         // An older snapshot of another host may have the state before a recent write, with a later expiry.
-        let is_recent = source.stamp.saturating_sub(entry.stamp) >> 16 < TOMBSTONE_GRACE_MS;
+        let is_recent = source.stamp.ms_since(entry.stamp) < TOMBSTONE_GRACE_MS;
         let shortened = source.clustered && (entry.shortened || is_recent);
         let Some((item, content)) = self.item_of(entry, source, shortened) else { return false };
         let (key, table) = (entry.key(), self.segment().table());
-        if item.term != 0 && item.term > table.term(placement::slot(key.name)) {
+        if item.term != Term::NONE && item.term > table.term(placement::slot(key.name)) {
             table.set_owner(placement::slot(key.name), Owner::Nobody, item.term);
         }
         let (hash, is_live) = (self.inner.area.hash(key), item.form != Form::Tombstone);
@@ -275,7 +273,9 @@ impl Store {
             && entry.diverged.is_none()
             && self.inner.is_covered(entry.key());
         let (ends_ms, expired) = if is_owed { (Some(now_ms), false) } else { (ends_ms, expired) };
-        if expired && (!shortened || entry.diverged.is_some() && entry.stamp == 0) || entry.is_dead_lock(source) {
+        if expired && (!shortened || entry.diverged.is_some() && entry.stamp == Stamp::NONE)
+            || entry.is_dead_lock(source)
+        {
             return None;
         }
         let (form, content) = match if expired { SavedBody::Tombstone } else { entry.body } {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Incarnation, Key, KeyBuf, Share};
+use crate::record::{Incarnation, Key, KeyBuf, Share, Stamp};
 use crate::store::is_end_marker;
 
 /// The first byte of the namespaces of ledgers. No setting can name such a namespace.
@@ -12,7 +12,7 @@ pub(crate) const LEDGER_PREFIX: u8 = 2;
 const SPANS_MAX: usize = 4;
 
 /// The amount of one incarnation, by its stamp and origin.
-pub type Amount = ((u64, u64), i64);
+pub type Amount = ((Stamp, u64), i64);
 
 impl Key<'_> {
     /// The key of this counter's ledger. It has the same slot and the same shard.
@@ -68,9 +68,9 @@ pub struct Account {
     /// The length of the drain's prefix in bytes.
     pub prefix_len: usize,
     /// The stamp of its creation, which tells it from earlier accounts.
-    pub id: u64,
+    pub id: Stamp,
     /// The stamp of the drain's last call before that.
-    pub first_call: u64,
+    pub first_call: Stamp,
     /// The incarnations that have expired last.
     pub latest: Vec<Amount>,
     /// They come from a copy, which may be older than what the drain has read.
@@ -78,26 +78,26 @@ pub struct Account {
     /// The sum of all earlier incarnations.
     pub sum: i64,
     /// Their stamps, as ascending inclusive ranges. An incarnation between two ranges was deleted or replaced.
-    pub spans: Vec<(u64, u64)>,
+    pub spans: Vec<(Stamp, Stamp)>,
     /// The stamp of the drain's last call before `latest` was entered.
-    pub last_call: u64,
+    pub last_call: Stamp,
     /// The drain has called between the last span and `latest`, so it may know an incarnation between them.
     pub has_gap: bool,
 }
 
 impl Account {
-    /// The stamp of the last incarnation in the sum; 0: none.
-    pub fn summed_until(&self) -> u64 {
-        self.spans.last().map_or(0, |(_, last)| *last)
+    /// The stamp of the last incarnation in the sum, if any.
+    pub fn summed_until(&self) -> Stamp {
+        self.spans.last().map_or(Stamp::NONE, |(_, last)| *last)
     }
 
     /// Whether the sum has the incarnation with this stamp.
-    pub fn has_summed(&self, stamp: u64) -> bool {
+    pub fn has_summed(&self, stamp: Stamp) -> bool {
         self.spans.iter().any(|(first, last)| (first..=last).contains(&&stamp))
     }
 
     /// Enters an expired counter. `call` is the stamp of the drain's last call. A repetition changes nothing.
-    pub fn enter(&mut self, amounts: &[Amount], is_copy: bool, call: u64) {
+    pub fn enter(&mut self, amounts: &[Amount], is_copy: bool, call: Stamp) {
         let news: Vec<Amount> = amounts.iter().copied().filter(|(of, _)| of.0 > self.summed_until()).collect();
         let Some(first) = news.iter().map(|(of, _)| of.0).min() else { return };
         let earlier: Vec<Amount> = self.latest.extract_if(.., |(of, _)| of.0 < first).collect();
@@ -127,9 +127,15 @@ mod tests {
 
     #[test]
     fn a_stored_ledger_keeps_its_bytes() {
-        let mut account = Account { prefix_len: 6, id: 7, first_call: 8, last_call: 8, ..Account::default() };
+        let mut account = Account {
+            prefix_len: 6,
+            id: Stamp::from_bits(7),
+            first_call: Stamp::from_bits(8),
+            last_call: Stamp::from_bits(8),
+            ..Account::default()
+        };
         for (stamp, call) in [(10, 8), (11, 8), (11, 8), (10, 8), (12, 9)] {
-            account.enter(&[((stamp, 5), 1)], false, call);
+            account.enter(&[((Stamp::from_bits(stamp), 5), 1)], false, Stamp::from_bits(call));
         }
         let (ledger, bytes) = (Ledger(vec![account]), [1, 6, 7, 8, 1, 12, 5, 2, 0, 4, 1, 10, 11, 9, 1]);
         assert_eq!((ledger.encode(), Ledger::decode(&bytes)), (bytes.to_vec(), Some(ledger)));

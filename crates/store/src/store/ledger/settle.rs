@@ -8,7 +8,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Key, KeyBuf, KeyState, State};
+use crate::record::{Key, KeyBuf, KeyState, State, Term};
 use crate::store::memory::buckets::Stuck;
 use crate::store::memory::item::Item;
 use crate::store::memory::layout::{Meta, Shape};
@@ -49,8 +49,8 @@ impl Locked<'_> {
     }
 
     /// The term in which this host decides about `key`.
-    fn deciding_term(&self, key: Key<'_>) -> Option<u64> {
-        if self.inner.options.clustered { self.own_term(key) } else { Some(0) }
+    fn deciding_term(&self, key: Key<'_>) -> Option<Term> {
+        if self.inner.options.clustered { self.own_term(key) } else { Some(Term::NONE) }
     }
 
     /// Counts an owed entry as lost. This host does not know how much of it was drained, so it counts 1.
@@ -90,7 +90,7 @@ impl Locked<'_> {
         }
     }
 
-    fn with_counter(&self, Ledger(mut accounts): Ledger, key: Key<'_>, counter: &Item, term: Option<u64>) -> Ledger {
+    fn with_counter(&self, Ledger(mut accounts): Ledger, key: Key<'_>, counter: &Item, term: Option<Term>) -> Ledger {
         let amounts = amounts_of(counter.incarnation, counter.total(self.inner.origin()), &counter.shares);
         let is_copy = term != Some(counter.term);
         for (prefix_len, call) in self.inner.drains_of(key, counter.expires_at) {
@@ -128,7 +128,7 @@ impl Locked<'_> {
     fn settle(&mut self, key: Key<'_>, hash: u64, reference: u32, has_room: bool) -> Result<(), Fail> {
         let clustered = self.inner.options.clustered;
         let may_write =
-            |term: &u64| !clustered || !self.inner.is_lease_status_lost() && self.load(reference).term <= *term;
+            |term: &Term| !clustered || !self.inner.is_lease_status_lost() && self.load(reference).term <= *term;
         if self.deciding_term(key).filter(may_write).is_none() {
             return Ok(());
         }

@@ -6,12 +6,12 @@ use super::bitfields::join;
 use super::buckets::Buckets;
 use super::chain::{Part, header_of_block};
 use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, is_end_marker, sort_records};
-use super::layout::{ENTRY_HEAD, EntryRef, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, STAMP, Shape, shard_of, unpair};
+use super::layout::{ENTRY_HEAD, EntryRef, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, Shape, shard_of, unpair};
 use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State};
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State};
 use crate::store::{Fail, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
@@ -37,7 +37,7 @@ pub(crate) fn entry_granules(shape: Shape) -> usize {
 
 /// The words of a share in a chain.
 fn words_of(share: &Share) -> [u64; SHARE_LEN / 8] {
-    [share.origin, share.incarnation.stamp, share.incarnation.origin, share.sequence, share.amount as u64]
+    [share.origin, share.incarnation.stamp.to_bits(), share.incarnation.origin, share.sequence, share.amount as u64]
 }
 
 fn encode(records: &[Share]) -> Vec<u8> {
@@ -70,14 +70,14 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn window_ms(self) -> Option<u64> {
         let [of, window_ms] = self.spare_room()?.map(|word| word.load(Ordering::Acquire));
-        (of == !self.incarnation().stamp).then_some(window_ms)
+        (of == !self.incarnation().stamp.to_bits()).then_some(window_ms)
     }
 
     /// Notes the window of this incarnation, under the lock. It needs no transaction: the later store validates it.
     pub fn set_window_ms(self, window_ms: u64) {
         if let Some([of, window]) = self.spare_room() {
             window.store(window_ms, Ordering::Relaxed);
-            of.store(!self.incarnation().stamp, Ordering::Release);
+            of.store(!self.incarnation().stamp.to_bits(), Ordering::Release);
         }
     }
 }
@@ -141,8 +141,8 @@ impl Locked<'_> {
             diverged: shape.has(Shape::DIVERGED).then_some(diverged),
             expires_at: shape.expires_at(),
             incarnation,
-            stamp: entry.words[STAMP].load(Ordering::Relaxed),
-            term: entry.words[STAMP + 1].load(Ordering::Relaxed),
+            stamp: entry.stamp(),
+            term: entry.term(),
             shares,
             compactions,
         }
@@ -236,7 +236,7 @@ impl Locked<'_> {
             .with(Shape::SHORTENED, self.shortens(at, item));
         let next = old.map_or_else(|| area.first_of(bucket), |old| old.next());
         let Incarnation { stamp: began, origin } = item.incarnation;
-        let words = [join(next, chain), began, origin, item.stamp, item.term, shape.0];
+        let words = [join(next, chain), began.to_bits(), origin, item.stamp.to_bits(), item.term.to_bits(), shape.0];
         for (cell, word) in area.checked_entry(reference).words[LINKS..].iter().zip(words) {
             if at.is_none() {
                 // The entry is not linked yet, so its words need no journal.
@@ -467,7 +467,7 @@ impl Locked<'_> {
         self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
         self.wake_later(key, hash);
         if !self.inner.options.clustered {
-            self.inner.follow_batch(key, Kind::Tombstone, false, u64::MAX);
+            self.inner.follow_batch(key, Kind::Tombstone, false, Stamp::from_bits(u64::MAX));
         }
         self.inner.count_pending(meta.has(Meta::PENDING), false);
         self.free_unlinked();
@@ -491,7 +491,7 @@ impl Locked<'_> {
                 shares.extend_from_slice(&item.compactions);
             }
             if item.has(Meta::OWN) {
-                let (origin, sequence) = (self.inner.origin(), self.inner.hlc());
+                let (origin, sequence) = (self.inner.origin(), self.inner.hlc().to_bits());
                 shares.push(Share { origin, incarnation: item.incarnation, sequence, amount: item.own });
             }
             shares

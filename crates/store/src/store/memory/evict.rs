@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
 use super::census::Spared;
-use super::layout::{Meta, STAMP, Shape};
+use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::placement;
-use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED};
+use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED, Stamp, Term};
 use crate::segment::table::Owner;
 use crate::store::ops::change::Change;
 use crate::store::{Fail, StoreCore, WriteRole};
@@ -45,7 +45,7 @@ pub(crate) enum Reach {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Eviction {
     /// As the owner in this term: the key is deleted in the whole cluster.
-    Delete(u64),
+    Delete(Term),
     /// The entry is freed. No other host has a newer state of the key.
     Free,
     /// The bytes are freed. They stay readable at their owner.
@@ -60,7 +60,7 @@ enum Eviction {
 #[derive(Clone, Copy)]
 struct Candidate {
     /// Uses, the harm to other hosts, and the stamp. The lowest goes first.
-    rank: (u8, u8, u64),
+    rank: (u8, u8, Stamp),
     bucket: usize,
     reference: u32,
     meta: Meta,
@@ -107,7 +107,7 @@ impl Locked<'_> {
         }
         if meta.has(Meta::PENDING) || entry.shape().has(Shape::DIVERGED) {
             // These wait for an owner. But a long fault must not let them take all memory.
-            let has_base = entry.words[STAMP].load(Relaxed) != 0;
+            let has_base = entry.stamp() != Stamp::NONE;
             return match kind {
                 _ if reach == Reach::Own || !kind.is_evictable() || self.is_session_part(reference, key) => None,
                 _ if kind == Kind::Limit || !has_base => Some(Eviction::DropCopy),
@@ -128,7 +128,7 @@ impl Locked<'_> {
         let (namespace, name) = key.split_at(namespace_len);
         let key = Key { namespace, name };
         let table = self.area.segment().table();
-        let own_term = self.own_term(key).filter(|term| entry.words[STAMP + 1].load(Relaxed) <= *term);
+        let own_term = self.own_term(key).filter(|term| entry.term() <= *term);
         match (own_term, table.ownership(placement::slot(name)).0) {
             (Some(term), _) => Some(Eviction::Delete(term)),
             // The copy of a marker may be part of the quorum of a lock.
@@ -151,7 +151,7 @@ impl Locked<'_> {
 
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
     /// authority's value.
-    pub(crate) fn own_term(&self, key: Key<'_>) -> Option<u64> {
+    pub(crate) fn own_term(&self, key: Key<'_>) -> Option<Term> {
         let table = self.area.segment().table();
         let (owner, term) = table.ownership(placement::slot(key.name));
         (self.inner.options.clustered && table.is_self(owner) && !self.inner.is_provisional(key)).then_some(term)
@@ -168,8 +168,8 @@ impl Locked<'_> {
             kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
-                let lived = entry.words[STAMP].load(Relaxed).abs_diff(entry.incarnation().stamp);
-                u8::from(lived >> 16 >= 1_000)
+                let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
+                u8::from(lived_ms >= 1_000)
             }
             _ => u8::from(meta.has(Meta::DIRTY) && !meta.has(Meta::LIVE)),
         }
@@ -208,7 +208,7 @@ impl Locked<'_> {
                 Eviction::DropCopy | Eviction::DeleteDiverged => 2,
             };
             // A key that was made without an owner has no stamp. Its incarnation has a time, unless it is a session.
-            let stamp = Some(entry.words[STAMP].load(Relaxed)).filter(|stamp| *stamp != 0);
+            let stamp = Some(entry.stamp()).filter(|stamp| *stamp != Stamp::NONE);
             let rank = (self.uses_of(reference), harm, stamp.unwrap_or(entry.incarnation().stamp));
             let candidate = Candidate { rank, bucket, reference, meta };
             let is_unused = rank.0 == 0 && harm == 0;
@@ -242,13 +242,13 @@ impl Locked<'_> {
             return None;
         };
         let (entry, size, global) = (self.area.checked_entry(reference), self.size_of(reference), self.area.global());
-        let (meta, stamp, now_ms) = (entry.meta(), entry.words[STAMP].load(Relaxed), self.inner.clock.now_ms());
+        let (meta, stamp, now_ms) = (entry.meta(), entry.stamp(), self.inner.clock.now_ms());
         let (key, hash) = self.key_of(reference, &mut bytes);
         // Each is noted first, in case this process is killed.
         match meta.kind() {
             Kind::Limit => global.limit_evicted_ms.store(now_ms, Relaxed),
             Kind::Marker => self.area.tallies().marker_flood_ms.store(now_ms, Relaxed),
-            Kind::Tombstone => _ = global.forgotten_delete.fetch_max(stamp, Relaxed),
+            Kind::Tombstone => global.forgotten_delete.raise(stamp),
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
         }
@@ -275,7 +275,7 @@ impl Locked<'_> {
     }
 
     /// The owner evicts a key by deleting it, so that no copy outlives it. The entry must be pinned.
-    fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: u64) -> Result<(), Fail> {
+    fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: Term) -> Result<(), Fail> {
         let mut item = self.load(reference);
         let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
         (item.kind, item.term, item.stamp) = (Kind::Evicted, term, self.inner.hlc());

@@ -6,7 +6,7 @@ use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, Key, Share};
+use crate::record::{Diverged, Incarnation, Key, Share, Stamp, Term};
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
 /// The sequence bit that makes a share an end marker. It exceeds any stamp, so the marker wins every merge. The other
@@ -55,8 +55,8 @@ pub(crate) struct Item {
     /// The expiry in coarse monotonic milliseconds; 0 for none. For a tombstone: the end of its longest grace period.
     pub expires_at: u64,
     pub incarnation: Incarnation,
-    pub stamp: u64,
-    pub term: u64,
+    pub stamp: Stamp,
+    pub term: Term,
     /// The other shares, and end markers. For a tombstone: the shares that it ended.
     pub shares: Vec<Share>,
     /// Compaction records, see `compaction`.
@@ -80,8 +80,8 @@ pub(crate) enum Content<'a> {
 }
 
 /// An end marker: `incarnation` and all earlier incarnations of its origin have ended. It has no amount.
-pub(crate) fn end_marker(incarnation: Incarnation, at: u64) -> Share {
-    Share { origin: incarnation.origin, incarnation, sequence: ENDED | at, amount: 0 }
+pub(crate) fn end_marker(incarnation: Incarnation, at: Stamp) -> Share {
+    Share { origin: incarnation.origin, incarnation, sequence: ENDED | at.to_bits(), amount: 0 }
 }
 
 /// Whether it only records the end of an incarnation, and counts nothing.
@@ -97,10 +97,10 @@ pub(crate) fn clamped(sum: i128) -> i64 {
 /// Moves the record of a diverged write and the compaction records out of the `records` of a chain.
 pub(crate) fn sort_records(records: &mut Vec<Share>) -> (Diverged, Vec<Share>) {
     let write = records.iter().position(|share| share.origin == DIVERGED_ORIGIN).map(|at| records.remove(at));
-    let diverged = write.map_or(Diverged { at: 0, amount: 0, sets: false }, |record| Diverged {
-        at: record.sequence,
+    let diverged = write.map_or(Diverged { at: Stamp::NONE, amount: 0, sets: false }, |record| Diverged {
+        at: Stamp::from_bits(record.sequence),
         amount: record.amount,
-        sets: record.incarnation.stamp != 0,
+        sets: record.incarnation.stamp.to_bits() != 0,
     });
     (diverged, records.extract_if(.., |share| share.is_compaction()).collect())
 }
@@ -109,7 +109,7 @@ pub(crate) fn sort_records(records: &mut Vec<Share>) -> (Diverged, Vec<Share>) {
 pub(crate) fn decode_records(bytes: &[u8], count: usize) -> impl Iterator<Item = Share> {
     bytes.as_chunks::<SHARE_LEN>().0.iter().take(count).map(|record| {
         let word = |index: usize| u64::from_le_bytes(record.as_chunks::<8>().0[index]);
-        let incarnation = Incarnation { stamp: word(1), origin: word(2) };
+        let incarnation = Incarnation { stamp: Stamp::from_bits(word(1)), origin: word(2) };
         Share { origin: word(0), incarnation, sequence: word(3), amount: word(4) as i64 }
     })
 }
@@ -120,7 +120,7 @@ impl Item {
     }
 
     /// The stamp of the delete, if this is a tombstone.
-    pub fn deleted_at(&self) -> Option<u64> {
+    pub fn deleted_at(&self) -> Option<Stamp> {
         (self.form == Form::Tombstone).then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
     }
 
@@ -176,9 +176,9 @@ impl Item {
         if self.form.len().is_none() {
             records.extend_from_slice(&self.compactions);
         }
-        if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != 0) {
-            let incarnation = Incarnation { stamp: sets.into(), origin: 0 };
-            records.push(Share { origin: DIVERGED_ORIGIN, incarnation, sequence: at, amount });
+        if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != Stamp::NONE) {
+            let incarnation = Incarnation { stamp: Stamp::from_bits(sets.into()), origin: 0 };
+            records.push(Share { origin: DIVERGED_ORIGIN, incarnation, sequence: at.to_bits(), amount });
         }
         records
     }
@@ -191,7 +191,7 @@ impl Item {
 
     /// The end markers for a new incarnation of `origin`: one for each other origin with an incarnation in this entry.
     /// Existing markers stay for [`TOMBSTONE_GRACE_MS`].
-    pub fn end_markers_for(&self, origin: u64, now: u64) -> Vec<Share> {
+    pub fn end_markers_for(&self, origin: u64, now: Stamp) -> Vec<Share> {
         let mut end_markers: Vec<Share> = Vec::new();
         let mut add = |marker: Share| match end_markers.iter_mut().find(|have| have.origin == marker.origin) {
             Some(have) if have.incarnation.stamp < marker.incarnation.stamp => *have = marker,
@@ -200,7 +200,7 @@ impl Item {
         };
         for share in &self.shares {
             if is_end_marker(share) {
-                let age_ms = (now >> 16).saturating_sub((share.sequence & !ENDED) >> 16);
+                let age_ms = now.wall_ms().saturating_sub(Stamp::from_bits(share.sequence & !ENDED).wall_ms());
                 if share.origin != origin && age_ms < TOMBSTONE_GRACE_MS {
                     add(*share);
                 }
@@ -216,7 +216,7 @@ impl Item {
 }
 
 impl StoreCore {
-    pub(crate) fn hlc(&self) -> u64 {
+    pub(crate) fn hlc(&self) -> Stamp {
         self.area.segment().hlc(&self.clock)
     }
 

@@ -18,7 +18,7 @@ pub(crate) use super::bitfields::{Meta, Shape, pair, unpair};
 use super::buckets::{BucketSet, GROUP, SETS};
 use crate::error::SetupError;
 use crate::kind::Kind;
-use crate::record::{Incarnation, Key};
+use crate::record::{Incarnation, Key, Stamp, StampCell, Term};
 use crate::segment::Segment;
 use crate::segment::listed_locks::{ListedLocks, LockCell};
 use crate::segment::long_mail::{LongLetter, LongMail};
@@ -147,7 +147,7 @@ pub(crate) struct Global {
     /// The same for the last search for expired entries of lasting kinds that found none.
     pub searched_in_vain_ms: AtomicU64,
     /// The stamp of the latest delete whose tombstone was evicted.
-    pub forgotten_delete: AtomicU64,
+    pub forgotten_delete: StampCell,
 }
 
 /// The applied ids of one stream.
@@ -225,7 +225,20 @@ impl EntryRef<'_> {
 
     #[inline(always)]
     pub fn incarnation(self) -> Incarnation {
-        Incarnation { stamp: self.words[3].load(Ordering::Relaxed), origin: self.words[4].load(Ordering::Relaxed) }
+        Incarnation {
+            stamp: Stamp::from_bits(self.words[3].load(Ordering::Relaxed)),
+            origin: self.words[4].load(Ordering::Relaxed),
+        }
+    }
+
+    #[inline]
+    pub fn stamp(&self) -> Stamp {
+        Stamp::from_bits(self.words[STAMP].load(Ordering::Relaxed))
+    }
+
+    #[inline]
+    pub fn term(&self) -> Term {
+        Term::from_bits(self.words[STAMP + 1].load(Ordering::Relaxed))
     }
 
     /// Whether the entry itself holds `key`. In a race with a writer the answer may be wrong.

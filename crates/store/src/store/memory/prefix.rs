@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::record::{Key, KeyBuf};
+use crate::record::{Key, KeyBuf, Stamp};
 
 /// A prefix has at most so many words.
 const WORDS_MAX: u8 = 15;
@@ -27,7 +27,7 @@ pub(crate) struct Sampled {
     /// The memory that its entry takes.
     pub bytes: usize,
     /// When it was written, by the hybrid logical clock.
-    pub stamp: u64,
+    pub stamp: Stamp,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -186,7 +186,7 @@ mod tests {
             let hash = xxh3_64_with_seed(b"", stamp);
             let user: String = hash.to_le_bytes().iter().map(|byte| char::from(b'g' + byte % 20)).collect();
             let name = name.replace('#', &stamp.to_string()).replace('%', &format!("{hash:x}")).replace('?', &user);
-            Sampled { key: KeyBuf::new(key(&name)), expires: true, bytes, stamp }
+            Sampled { key: KeyBuf::new(key(&name)), expires: true, bytes, stamp: Stamp::from_bits(stamp) }
         };
         names.zip(1..).map(sampled).collect()
     }

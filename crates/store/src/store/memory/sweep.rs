@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use super::buckets::{Buckets, Found, GROUP, Stuck};
 use super::item::{Content, Item, is_end_marker};
-use super::layout::{Meta, STAMP, Shape};
+use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
-use crate::record::Key;
+use crate::record::{Key, Stamp};
 use crate::segment::damage::guard;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -91,7 +91,7 @@ impl Locked<'_> {
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
         let entry = self.area.checked_entry(reference);
         let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
-        let lacks_base = entry.shape().has(Shape::DIVERGED) && entry.words[STAMP].load(Ordering::Relaxed) == 0;
+        let lacks_base = entry.shape().has(Shape::DIVERGED) && entry.stamp() == Stamp::NONE;
         shortened && self.inner.options.clustered && !lacks_base
     }
 

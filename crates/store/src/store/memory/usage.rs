@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::layout::SHARDS;
 use crate::kind::Kind;
 use crate::metrics::KindUsage;
+use crate::record::Stamp;
 use crate::store::{Stats, Store, StoreCore};
 
 /// Time between two reports of evictions and refusals, in milliseconds.
@@ -143,7 +144,7 @@ impl Store {
     }
 
     /// The stamp of the latest delete whose tombstone this host has evicted; 0: none.
-    pub fn forgotten_delete(&self) -> u64 {
-        self.inner.area.global().forgotten_delete.load(Relaxed)
+    pub fn forgotten_delete(&self) -> Stamp {
+        self.inner.area.global().forgotten_delete.get()
     }
 }

@@ -9,7 +9,7 @@ use super::lock_free::{Quick, count_use};
 use super::session;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Diverged, Incarnation, Key, State, canonical_integer};
+use crate::record::{Diverged, Incarnation, Key, Stamp, State, Term, canonical_integer};
 use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
@@ -65,7 +65,7 @@ impl Locked<'_> {
             // The write is degraded, or this owner was replaced after it read the table.
             WriteRole::Owner { .. } | WriteRole::Degraded => {
                 let at = |old: &Item| old.diverged.map(|_| Diverged { at: stamp, amount: 0, sets: true });
-                old.map_or((0, 0, None), |old| (old.term, old.stamp, at(old)))
+                old.map_or((Term::NONE, Stamp::NONE, None), |old| (old.term, old.stamp, at(old)))
             }
         };
         let pending = old.is_some_and(|old| old.has(Meta::PENDING));
@@ -107,7 +107,7 @@ impl Locked<'_> {
             }
             // The write is degraded, or this owner was replaced after it read the table.
             WriteRole::Owner { .. } | WriteRole::Degraded => {
-                let before = item.diverged.unwrap_or(Diverged { at: 0, amount: 0, sets: false });
+                let before = item.diverged.unwrap_or(Diverged { at: Stamp::NONE, amount: 0, sets: false });
                 item.diverge(Diverged { at: self.inner.hlc(), ..before });
             }
         }
@@ -327,7 +327,7 @@ impl Locked<'_> {
                     // Lock-free increments may have run since the failed attempt.
                     item.own = value;
                 }
-                item.diverge(Diverged { at: 0, amount: 0, sets: false });
+                item.diverge(Diverged { at: Stamp::NONE, amount: 0, sets: false });
                 Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
             }
             put => put.map(|reference| (true, Some(reference))),
@@ -523,7 +523,7 @@ impl Store {
         key: Key<'_>,
         by: i64,
         ttl_ms: Option<u64>,
-        answered_at: u64,
+        answered_at: Stamp,
     ) -> Result<(), Refusal> {
         let change = Change { kind, ..self.change(key, WriteRole::Degraded) };
         self.run(change.hash, |locked| {

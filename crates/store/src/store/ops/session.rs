@@ -12,7 +12,7 @@ use super::change::Change;
 use super::kinds::Write;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Incarnation, Key, State, canonical_integer};
+use crate::record::{Body, Incarnation, Key, Stamp, State, canonical_integer};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, StoreCore, WriteRole};
@@ -28,22 +28,22 @@ const DELETED: u64 = 0xffff_ffff;
 
 /// Whether this is the incarnation of a session.
 pub(crate) fn is_version(incarnation: Incarnation) -> bool {
-    incarnation.stamp & FLAG != 0
+    incarnation.stamp.to_bits() & FLAG != 0
 }
 
 /// The version of an incarnation. A plain stamp from an earlier release begins a lineage, the same on every host.
 fn version(incarnation: Incarnation) -> u64 {
-    if is_version(incarnation) { incarnation.stamp } else { FLAG | mixed(incarnation) & LINEAGE }
+    if is_version(incarnation) { incarnation.stamp.to_bits() } else { FLAG | mixed(incarnation) & LINEAGE }
 }
 
 fn mixed(incarnation: Incarnation) -> u64 {
-    xxhash_rust::xxh3::xxh3_64_with_seed(&incarnation.stamp.to_le_bytes(), incarnation.origin)
+    xxhash_rust::xxh3::xxh3_64_with_seed(&incarnation.stamp.to_bits().to_le_bytes(), incarnation.origin)
 }
 
 /// The incarnation for a version. Its origin is even and those of segments are odd, so it never ends a counter's
 /// incarnation.
 fn incarnation_of(version: u64, origin: u64) -> Incarnation {
-    Incarnation { stamp: version, origin: origin & !1 }
+    Incarnation { stamp: Stamp::from_bits(version), origin: origin & !1 }
 }
 
 /// The incarnation that a delete of this one leaves.
@@ -177,13 +177,13 @@ impl Store {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{KeyBuf, KeyState};
+    use crate::record::{KeyBuf, KeyState, Term};
     use crate::segment::Segment;
     use crate::store::{Op, Outcome, StoreOptions};
 
     const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
-    const OLD: WriteRole = WriteRole::Owner { term: 1 };
-    const NEW: WriteRole = WriteRole::Owner { term: 2 };
+    const OLD: WriteRole = WriteRole::Owner { term: Term::from_bits(1) };
+    const NEW: WriteRole = WriteRole::Owner { term: Term::from_bits(2) };
 
     fn host() -> Store {
         Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
@@ -226,7 +226,7 @@ mod tests {
         write(&owner, NEW, &["a", "owner's"]);
         cut_off(&other);
         other.apply_copy(&copy(&owner), true);
-        owner.replay(&copy(&other), 2);
+        owner.replay(&copy(&other), Term::from_bits(2));
         other.apply_copy(&copy(&owner), true);
         assert_eq!(copy(&owner).state, copy(&other).state);
         copy(&owner).state.body

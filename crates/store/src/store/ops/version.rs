@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::Refusal;
-use crate::record::Key;
+use crate::record::{Key, Stamp};
 use crate::segment::waits::Wakeup;
 use crate::store::memory::item::Form;
 use crate::store::memory::shard::Locked;
@@ -64,16 +64,16 @@ impl Store {
         let hash = self.inner.area.hash(key);
         self.run(hash, |locked| {
             let (found, now_ms) = (locked.find(key, hash).map(|at| (at, locked.load(at))), self.clock().now_ms());
-            let deleted = found.as_ref().and_then(|(_, item)| item.deleted_at()).unwrap_or(0);
+            let deleted = found.as_ref().and_then(|(_, item)| item.deleted_at()).map_or(0, Stamp::to_bits);
             let Some((at, item)) = found.filter(|(_, item)| item.is_live(now_ms)) else {
                 let version = if assigns { locked.assign(hash, 0, ABSENT, last.max(deleted << 1)) } else { 0 };
                 return Ok(Versioned { version, ..Versioned::default() });
             };
             let total = (item.form == Form::Counter).then(|| item.total(self.inner.origin()));
-            let words = [item.incarnation.stamp, item.incarnation.origin, total.unwrap_or(0) as u64];
+            let words = [item.incarnation.stamp.to_bits(), item.incarnation.origin, total.unwrap_or(0) as u64];
             let fingerprint = xxh3_64(words.map(u64::to_le_bytes).as_flattened());
             // The incarnation of a session is no time.
-            let written = if total.is_some() || key.is_session() { 0 } else { item.incarnation.stamp << 1 };
+            let written = if total.is_some() || key.is_session() { 0 } else { item.incarnation.stamp.to_bits() << 1 };
             let version = if assigns { locked.assign(hash, fingerprint, written, last) } else { written };
             let value = match item.form {
                 _ if version <= last => None,
@@ -94,7 +94,7 @@ impl Locked<'_> {
         let rank = |at: &usize| (cells[*at].key.load(Relaxed) != hash, cells[*at].version.load(Relaxed));
         let cell = &cells[(0..cells.len()).min_by_key(rank).unwrap_or(0)];
         let given = if cell.key.load(Relaxed) == hash { cell.version.load(Relaxed) } else { 0 };
-        let new = self.inner.hlc() << 1 | own & ABSENT;
+        let new = self.inner.hlc().to_bits() << 1 | own & ABSENT;
         let least = if least < new { least } else { 0 }.max(ABSENT + 1);
         if given >= least && cell.fingerprint.load(Relaxed) == fingerprint {
             return given;
