@@ -7,7 +7,7 @@
 //! - A node that has promised a ballot needs a quorum of both sets.
 //! - A node that has accepted a ballot does not vouch for a member that does not know the new set.
 
-use std::collections::BTreeSet;
+mod follow;
 
 use super::gossip_peer::Phase;
 use super::quorum::Voters;
@@ -22,32 +22,46 @@ const PROPAGATION_MS: u64 = 200;
 
 /// A node that may own slots, as this node last heard of it. No two have one node id.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Elector<'a> {
+pub struct Elector<'a> {
+    /// Its name in a voter set.
     pub voter: &'a Voter,
+    /// Only a hint of which ballot to propose, and when.
     pub phase: Phase,
     /// It is in the view.
     pub present: bool,
+    /// Its vote.
     pub vote: &'a Vote,
+}
+
+impl<'a> Elector<'a> {
+    /// Its vote, if it will cast no other.
+    fn last_vote(&self) -> Option<&'a Vote> {
+        self.vote.left.contains(self.voter).then_some(self.vote)
+    }
 }
 
 /// This node's own state, as the input of one step.
 #[derive(Clone, Copy)]
-pub(super) struct Facts<'a> {
+pub struct Facts<'a> {
+    /// Its name in a voter set.
     pub voter: &'a Voter,
+    /// Its phase.
     pub phase: Phase,
     /// The time up to which it has all keys of the ready members. `None`: it lacks some.
     pub in_sync_ms: Option<u64>,
+    /// It holds the lease.
     pub has_lease: bool,
     /// Whether every slot has an owner in the view.
     pub slots_are_owned: &'a dyn Fn() -> bool,
     /// It has run for as long as dead members are remembered. So a voter that it does not know has been dead that long.
     pub knows_the_dead: bool,
+    /// Milliseconds of any monotonic clock.
     pub now_ms: u64,
 }
 
 /// This node's part in the agreement.
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq)]
-pub(super) struct Election {
+pub struct Election {
     /// The vote that this node publishes. It is all that the next node of the segment needs.
     pub vote: Vote,
     /// The time since which all members have promised this node's ballot.
@@ -60,11 +74,6 @@ impl Election {
     /// Whether a voter is removed as soon as it is dead.
     pub fn can_shrink(&self) -> bool {
         self.vote.number != 0 && self.vote.voters.len() > if self.failover { 2 } else { VOTERS_KEPT }
-    }
-
-    /// The voters, and those that a ballot may have added.
-    pub fn candidates(&self) -> impl Iterator<Item = &Voter> {
-        self.vote.voters.union(&self.vote.changes)
     }
 
     /// The sets in each of which this node now needs a quorum. `id_in_view` gives the voter id of a node in the view.
@@ -89,33 +98,6 @@ impl Election {
         let latest = accepted.as_ref().unwrap_or(&self.vote.voters);
         let knows = theirs.voters == *latest || next(theirs, &theirs.promised).as_ref() == Some(latest);
         self.vote.number != 0 && theirs.rank() <= self.vote.rank() && !knows
-    }
-
-    /// Adopts the highest-ranked set of the members in the view. If there is none, proposes the `founders`. `me` is
-    /// `None` if this node does not vote.
-    pub fn follow(&mut self, me: Option<&Voter>, others: &[Elector<'_>], founders: BTreeSet<Voter>) {
-        let is_known =
-            |voter: &Voter| me.is_some_and(|me| me.node_id == voter.node_id) || named(others, voter).is_some();
-        let is_over = |voter: &Voter| match me.filter(|me| me.node_id == voter.node_id) {
-            Some(me) => me != voter,
-            None => named(others, voter).is_some_and(|it| it.voter != voter || !it.present && it.phase.leaves()),
-        };
-        let has_ended = |vote: &Vote| vote.number == 0 || vote.voters.union(&vote.changes).all(is_over);
-        // A set without any known node belongs to a cluster that has ended. New hosts must not pass it on.
-        let is_valid = |vote: &&Vote| !has_ended(vote) && vote.voters.iter().any(is_known);
-        // But a member may only have forgotten these nodes. It must not vote in an earlier set, nor found a cluster.
-        let is_bound = me.is_some() && !has_ended(&self.vote);
-        let goes_back = |vote: &Vote| vote.rank() < self.vote.rank() && me.is_some_and(|me| vote.voters.contains(me));
-        let present = || others.iter().filter(|other| other.present).map(|other| other.vote);
-        // A client can outlive its cluster and meet a new one.
-        let own = (me.is_some() || present().next().is_none()).then_some(&self.vote);
-        let sets = present().filter(|vote| !(is_bound && goes_back(vote))).chain(own);
-        match sets.filter(is_valid).max_by_key(|vote| vote.rank()) {
-            Some(best) if best.rank() == self.vote.rank() => {}
-            Some(best) => self.vote = Vote::new(best.number, best.voters.clone()),
-            None if is_bound => {}
-            None => self.vote = Vote::new(0, founders),
-        }
     }
 
     /// Proposes, promises, accepts and installs, as far as the votes of the `others` allow.
@@ -148,8 +130,7 @@ impl Election {
         let accepted = votes().filter_map(|vote| vote.accepted.as_ref()).max();
         let has_accepted = |elector: &Elector<'_>| agrees(elector) && elector.vote.accepted.as_ref() == accepted;
         if let Some(chosen) = accepted.filter(|ballot| self.decides(&ballot.voter, all, has_accepted)) {
-            self.vote = Vote::new(self.vote.number.saturating_add(1), self.vote.after(&chosen.voter));
-            return;
+            return self.install(&chosen.voter, me, all);
         }
         let ballot = match (votes().filter_map(|vote| vote.promised.as_ref()).max(), accepted) {
             // An accepted ballot may have been chosen, so every later ballot proposes the same change.
@@ -175,6 +156,17 @@ impl Election {
         }
     }
 
+    /// Moves on to the set that a ballot about `change` has chosen.
+    fn install(&mut self, change: &Voter, me: Facts<'_>, all: &[Elector<'_>]) {
+        let mut next = Vote::new(self.vote.number.saturating_add(1), self.vote.after(change));
+        // The others began to remove this node while it was cut off, and have gone since. Only it can go on.
+        let is_put_out = change == me.voter && !me.phase.leaves();
+        if is_put_out && next.voters.iter().all(|voter| self.is_gone(all, voter)) {
+            next = Vote::new(next.number.saturating_add(1), [change.clone()].into());
+        }
+        self.vote = Vote { left: std::mem::take(&mut self.vote.left), ..next };
+    }
+
     /// Whether this node has all writes that quorums of the old set confirmed. Call it after all members have promised.
     fn has_data_for(&mut self, change: &Voter, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
         // If the ballot removes a voter, its slots have just moved, and their new owners are resending every key.
@@ -186,20 +178,34 @@ impl Election {
     /// Whether the owners in the view have all confirmed writes. Without the lease they may have taken over a missing
     /// voter's slots without its data. A leaving node is exempt: it has given up its lease, and decides nothing alone.
     fn owners_have_all(&self, me: Facts<'_>, all: &[Elector<'_>]) -> bool {
-        let is_whole = || !self.vote.voters.iter().any(|voter| is_dead(all, voter));
+        let is_whole = || !self.vote.voters.iter().any(|voter| self.is_dead(all, voter));
         (me.has_lease || me.phase.leaves() || is_whole()) && (me.slots_are_owned)()
     }
 
-    /// Whether the nodes that match `pick` can decide a ballot: a quorum of both sets, or all voters that stay.
+    /// Whether the nodes that match `pick` can decide a ballot: a quorum of both sets, or all voters that can still vote.
     fn decides(&self, change: &Voter, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
         let picks = |voter: &Voter| find(all, voter).is_some_and(&pick);
-        let leaves = |voter: &&Voter| find(all, voter).is_some_and(|elector| elector.phase.leaves());
         let both = || self.vote.voters.iter().chain([change]);
-        let staying = || both().filter(|voter| !leaves(voter) && !is_replaced(all, voter));
         let id_in_view = |node_id: &str| all.iter().find(|it| it.present && it.voter.node_id == node_id);
         let sets = self.joint([change].into_iter(), |node_id| id_in_view(node_id).map(|it| it.voter.id));
-        sets.is_quorum(|node_id| both().any(|voter| voter.node_id == node_id && picks(voter)))
-            || staying().next().is_some() && staying().all(picks)
+        if sets.is_quorum(|node_id| both().any(|voter| voter.node_id == node_id && picks(voter))) {
+            return true;
+        }
+        // Without a voter, each new host could add itself.
+        let remains = |voter: &Voter| !self.is_gone(all, voter);
+        self.vote.voters.iter().any(remains) && both().filter(|voter| remains(voter)).all(picks)
+    }
+
+    /// Whether a voter casts no more votes: this node has taken its last one into account, or it was replaced.
+    fn is_gone(&self, all: &[Elector<'_>], voter: &Voter) -> bool {
+        let last_vote = find(all, voter).and_then(Elector::last_vote);
+        let is_read = last_vote.is_some_and(|last| last.rank() <= self.vote.rank());
+        is_read || self.vote.left.contains(voter) || is_replaced(all, voter)
+    }
+
+    /// Whether a voter is out of the view, and may still vote.
+    fn is_dead(&self, all: &[Elector<'_>], voter: &Voter) -> bool {
+        find(all, voter).is_none_or(|it| !it.present) && !self.is_gone(all, voter)
     }
 
     /// The voter that this node proposes to add or remove. Dead voters go first, while a leaving node can still vote.
@@ -209,22 +215,17 @@ impl Election {
         let is_new = |voter: &Voter| !voters.iter().any(|it| it.node_id == voter.node_id);
         let joiner = first(&|it| it.present && it.phase == Phase::Ready && is_new(it.voter));
         let leaver = first(&|it| it.phase.leaves() && voters.contains(it.voter));
-        let replaced = voters.iter().find(|voter| is_replaced(all, voter));
+        let gone = voters.iter().find(|voter| self.is_gone(all, voter));
 
         let is_forgotten = me.knows_the_dead && voters.iter().any(|voter| find(all, voter).is_none());
         let must_go = self.can_shrink() || joiner.or(leaver).is_some() || is_forgotten;
-        let dead = voters.iter().find(|voter| must_go && is_dead(all, voter));
-        let change = replaced.or(dead).or(joiner).or(leaver)?;
+        let dead = voters.iter().find(|voter| must_go && self.is_dead(all, voter));
+        let change = gone.or(dead).or(joiner).or(leaver)?;
         // A ballot that cannot pass would only make the quorum harder to get.
         let can_pass =
             me.phase == Phase::Ready && me.in_sync_ms.is_some() && self.decides(change, all, |elector| elector.present);
         (can_pass && self.owners_have_all(me, all)).then(|| change.clone())
     }
-}
-
-/// Whether a voter is out of the view, and may return: it has neither left gracefully nor been replaced.
-fn is_dead(all: &[Elector<'_>], voter: &Voter) -> bool {
-    find(all, voter).is_none_or(|it| !it.present && !it.phase.leaves()) && !is_replaced(all, voter)
 }
 
 /// Whether the host of a voter is back as another voter.

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use super::vote::{Vote, Voter};
 
-/// The stage of a node's lifecycle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// What a node tells the others of its life cycle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// Catching up; owns nothing yet.
+    /// Is to own no slots for now.
+    #[default]
     Joining,
     /// Owns slots, if it is not a client.
     Ready,

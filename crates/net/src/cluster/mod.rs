@@ -3,7 +3,7 @@
 //! [`gossip`] runs chitchat over UDP and reports its state as a [`GossipState`]. [`membership`] does no I/O. It turns
 //! gossip states and the results of TCP pings into the [`View`], from which placement and quorum are computed.
 
-mod election;
+pub mod election;
 pub mod gossip;
 mod gossip_peer;
 mod handle;

@@ -34,7 +34,8 @@ pub struct Vote {
     pub accepted: Option<Ballot>,
     /// The voters of all ballots that the node has promised for this set. Any of them may have been chosen.
     pub changes: BTreeSet<Voter>,
-    /// The voters that the node has seen leave, and that some member still has in its set.
+    /// The voters whose last vote has no bearing on this set, while some member still counts them. A node that names
+    /// itself here casts its own last vote.
     pub left: BTreeSet<Voter>,
 }
 
@@ -47,6 +48,16 @@ impl Vote {
     /// The set with the higher rank wins. Clusters that were founded separately can have the same number.
     pub fn rank(&self) -> (u64, usize, &BTreeSet<Voter>) {
         (self.number, self.voters.len(), &self.voters)
+    }
+
+    /// The voters, and those that a ballot may have added.
+    pub fn candidates(&self) -> impl Iterator<Item = &Voter> {
+        self.voters.union(&self.changes)
+    }
+
+    /// Whether `voter` is one of the [candidates](Self::candidates).
+    pub fn counts(&self, voter: &Voter) -> bool {
+        self.voters.contains(voter) || self.changes.contains(voter)
     }
 
     /// The voters after a ballot about `voter`.

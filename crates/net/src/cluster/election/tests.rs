@@ -1,6 +1,6 @@
 //! Tests the agreement on the voter set under random delays and partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 

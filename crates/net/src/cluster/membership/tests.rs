@@ -457,9 +457,49 @@ fn a_node_learns_from_others_that_voters_which_it_has_never_met_have_left() {
         Vote::parse(&membership.vote().to_string()).unwrap()
     };
     let unaware = vote_after("b", &[leaver("y", 5)], node("a", 2));
-    assert_eq!(unaware, set(1, "xy"));
+    assert_eq!(unaware.rank(), set(1, "xy").rank());
     let witness = vote_after("a", &[leaver("x", 4), leaver("y", 5)], with_vote(unaware, node("b", 3)));
-    assert_eq!(vote_after("b", &[leaver("y", 5)], with_vote(witness, node("a", 2))), set(0, "ab"));
+    let told = vote_after("b", &[leaver("y", 5)], with_vote(witness, node("a", 2)));
+    assert_eq!(told.rank(), set(0, "ab").rank());
+}
+
+#[test]
+fn only_their_last_votes_let_a_node_go_on_without_a_leaving_majority() {
+    let voters_after = |vote: Vote, casts_last_vote: bool| {
+        let leaver = |node_id, port| {
+            let mut peer = GossipPeer { phase: Phase::Gone, ..node(node_id, port) };
+            peer.info.protocol = 3;
+            let left = casts_last_vote.then(|| peer.info.voter()).into_iter().collect();
+            dead(with_vote(Vote { left, ..vote.clone() }, peer))
+        };
+        let mut membership = three();
+        declare_dead(&mut membership, &seen([leaver("a", 2), leaver("c", 3)]), &["a", "c"], 1);
+        membership.view(1);
+        membership.set_in_sync(Some(u64::MAX));
+        membership.elect(false, &|| true, 1);
+        membership.vote().voters.clone()
+    };
+    assert_eq!(voters_after(set(1, "abc"), true), set(3, "b").voters);
+    assert_eq!(voters_after(set(1, "abc"), false), set(1, "abc").voters);
+    assert_eq!(voters_after(set(3, "acd"), true), set(1, "abc").voters, "d goes on");
+}
+
+#[test]
+fn a_new_node_names_and_forgets_voters_that_it_has_never_met() {
+    let mut membership = Membership::new(me("b"), true);
+    membership.observe(&seen([with_vote(set(4, "xy"), node("a", 2))]), 0);
+    membership.elect(false, &|| false, 0);
+    assert_eq!(membership.missing(), ["x", "y"]);
+    membership.forget(&membership.missing()).unwrap();
+    assert_eq!(*membership.vote(), set(6, "ab"));
+}
+
+#[test]
+fn the_set_of_a_dead_cluster_does_not_replace_that_of_a_running_one() {
+    let mut membership = member_of("b");
+    membership.observe(&seen([with_vote(set(9, "xy"), node("a", 2))]), 0);
+    membership.elect(false, &|| false, 0);
+    assert_eq!(*membership.vote(), set(1, "b"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Connects the election to the known nodes, and computes the voters of a view.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{KnownNode, Membership};
@@ -12,6 +12,9 @@ const FOUNDER_KEPT_MS: u64 = 10_000;
 
 /// The same if the silent founders are fewer than the others, so that the larger side of a partition founds first.
 const FEW_FOUNDERS_KEPT_MS: u64 = 7_000;
+
+/// The first protocol version whose nodes cast a last vote.
+const LAST_VOTE_SINCE: u16 = 3;
 
 impl Membership {
     /// Sets `ephpm_kv.two_host_failover`.
@@ -38,21 +41,16 @@ impl Membership {
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
         let ran_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
         let knows_the_dead = ran_ms >= self.remember_ms;
-        let members: Vec<_> =
-            self.members().map(|known| (known, known.peer.info.voter(), self.vote_of(known))).collect();
-        let seen = members.iter().map(|(known, voter, vote)| Elector {
-            voter,
-            phase: known.peer.phase,
-            present: known.in_view(),
-            vote,
-        });
-        let (seen, no_vote): (Vec<Elector<'_>>, _) = (seen.collect(), Vote::default());
-        let gone = |voter| Elector { voter, phase: Phase::Gone, present: false, vote: &no_vote };
-        let others: Vec<Elector<'_>> = seen.iter().copied().chain(self.left_unseen(&seen).map(gone)).collect();
+        let members = self.with_votes();
+        let others: Vec<Elector<'_>> = members.iter().map(elector).collect();
         // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
         let mut election = self.election.clone();
-        election.follow(me.as_ref(), &others, self.other_founders(ran_ms, now_ms).chain(me.clone()).collect());
+        if self.phase.leaves() {
+            election.follow_while_leaving(me.as_ref(), &others);
+        } else {
+            election.follow(me.as_ref(), &others, self.other_founders(ran_ms, now_ms).chain(me.clone()).collect());
+        }
         if let Some(voter) = me.as_ref().filter(|_| !self.is_resending) {
             // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
             let mut last = self.view.iter().flat_map(|view| &view.members);
@@ -62,8 +60,21 @@ impl Membership {
             let facts = Facts { voter, phase, in_sync_ms, has_lease, slots_are_owned, knows_the_dead, now_ms };
             election.take_part(facts, &others);
         }
-        election.vote.left = left_voters(&seen);
         self.election = election;
+    }
+
+    /// See [`Election::cast_last_vote`](crate::cluster::election::Election::cast_last_vote). Call [`Self::elect`] no more.
+    pub fn cast_last_vote(&mut self) -> Vote {
+        let members = self.with_votes();
+        let others: Vec<Elector<'_>> = members.iter().map(elector).collect();
+        let mut election = self.election.clone();
+        election.cast_last_vote(&self.me.voter(), &others);
+        self.election = election;
+        self.vote().clone()
+    }
+
+    fn with_votes(&self) -> Vec<(&KnownNode, Voter, Arc<Vote>)> {
+        self.members().map(|known| (known, known.peer.info.voter(), self.vote_of(known))).collect()
     }
 
     /// The other members that this node proposes for the first set, when it has run for `ran_ms`.
@@ -82,16 +93,9 @@ impl Membership {
         voter.node_id != self.me.node_id && !self.known.contains_key(&voter.node_id)
     }
 
-    /// The voters that other members have seen leave, and that this node has never met. It would wait for them for ever.
-    fn left_unseen<'a>(&self, seen: &[Elector<'a>]) -> impl Iterator<Item = &'a Voter> {
-        let left = seen.iter().filter(|other| other.present).flat_map(|other| &other.vote.left);
-        let unknown = left.filter(|voter| self.is_unknown(voter));
-        unknown.map(|voter| (&voter.node_id, voter)).collect::<BTreeMap<_, _>>().into_values()
-    }
-
     /// Removes voters without a quorum, because an operator knows that they are dead. An error means no change.
     pub fn forget(&mut self, node_ids: &[String]) -> Result<(), String> {
-        let Vote { number, mut voters, .. } = self.vote().clone();
+        let Vote { number, mut voters, left, .. } = self.vote().clone();
         if self.me.client {
             return Err("this node is a client: call it on a member, as root or as the user of PHP".to_owned());
         }
@@ -108,6 +112,7 @@ impl Membership {
         }
         let is_replaced = |voter: &Voter| self.id_in_view(&voter.node_id).is_some_and(|id| id != voter.id);
         voters.retain(|voter| !node_ids.contains(&voter.node_id) && !is_replaced(voter));
+        voters.retain(|voter| !left.contains(voter));
         if voters.is_empty() {
             let present = self.members().filter(|known| known.in_view() && !known.peer.phase.leaves());
             voters.extend(present.map(|known| known.peer.info.voter()).chain([self.me.voter()]));
@@ -125,7 +130,7 @@ impl Membership {
 
     /// The node ids of the voters whose hosts are not in the view.
     pub fn missing(&self) -> Vec<String> {
-        let node_ids = self.election.candidates().map(|voter| &voter.node_id);
+        let node_ids = self.vote().candidates().map(|voter| &voter.node_id);
         node_ids.filter(|node_id| self.id_in_view(node_id).is_none()).cloned().collect()
     }
 
@@ -142,13 +147,26 @@ impl Membership {
         self.known.values().filter(|known| !known.peer.info.client)
     }
 
-    /// The vote of a member. That of release 0.2.0 has only node ids: they stand for the voters that this node knows.
+    /// The vote of a member. Earlier releases cast no last vote, so silence in the phase gone must do.
     fn vote_of(&self, known: &KnownNode) -> Arc<Vote> {
+        let vote = self.vote_with_ids(known);
+        if known.peer.info.protocol >= LAST_VOTE_SINCE {
+            return vote;
+        }
+        let has_left = known.peer.phase == Phase::Gone && !known.in_view();
+        // They also name voters that were only seen leaving. This node judges those that it has met by itself.
+        let never_met = vote.left.iter().filter(|voter| self.is_unknown(voter)).cloned();
+        let left = never_met.chain(has_left.then(|| known.peer.info.voter())).collect();
+        Arc::new(Vote { left, ..Vote::clone(&vote) })
+    }
+
+    /// A vote of release 0.2.0 has only node ids: they stand for the voters that this node knows.
+    fn vote_with_ids(&self, known: &KnownNode) -> Arc<Vote> {
         let vote = known.peer.vote.clone().unwrap_or_default();
         if known.peer.info.voter_id != 0 {
             return vote;
         }
-        let in_set = |node_id: &str| self.election.candidates().find(|voter| voter.node_id == node_id);
+        let in_set = |node_id: &str| self.vote().candidates().find(|voter| voter.node_id == node_id);
         let of_node =
             |node_id: &str| self.id_in_view(node_id).or(self.known.get(node_id).map(|it| it.peer.info.voter_id));
         Arc::new(vote.with_ids(|node_id| in_set(node_id).map(|voter| voter.id).or(of_node(node_id)).unwrap_or(0)))
@@ -165,10 +183,6 @@ impl Membership {
     }
 }
 
-/// See [`Vote::left`].
-fn left_voters(seen: &[Elector<'_>]) -> BTreeSet<Voter> {
-    let votes = || seen.iter().filter(|other| other.present).map(|other| other.vote);
-    let is_counted = |voter: &&Voter| votes().any(|vote| vote.voters.contains(voter) || vote.changes.contains(voter));
-    let left = seen.iter().filter(|other| !other.present && other.phase.leaves());
-    left.map(|other| other.voter).filter(is_counted).cloned().collect()
+fn elector<'a>((known, voter, vote): &'a (&KnownNode, Voter, Arc<Vote>)) -> Elector<'a> {
+    Elector { voter, phase: known.peer.phase, present: known.in_view(), vote }
 }
